@@ -27,8 +27,8 @@ impl FromStr for Algorithms {
     }
 }
 
-/// Runs `measure` for each algorithm, and returns the worst status.
-pub(crate) fn show(
+/// Runs `measure` for each algorithm, prints a row for each, and returns the worst status.
+pub(crate) fn print_comparison(
     mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&format!(
@@ -59,14 +59,6 @@ pub(crate) fn show(
 }
 
 fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
-    let class = |name: &str| report.classes.iter().find(|class| class.name == name);
-
-    let at = |name, quantile| {
-        class(name)
-            .and_then(|class| latency(class, quantile))
-            .map_or("-".to_owned(), nanos)
-    };
-
     let admitted = report.measure("admitted").unwrap_or_default();
     let worst_burst = report.measure("worst_burst").unwrap_or_default();
     let verdict = if report.verdict.exit_code == 0 {
@@ -82,15 +74,25 @@ fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
         quantity(report.work().per_s),
         100.0 * admitted,
         grouped(worst_burst as u64),
-        at("allowed", 0.5),
-        at("allowed", 0.99),
-        at("denied", 0.5),
-        at("denied", 0.99),
+        latency_cell(report, "allowed", 0.5),
+        latency_cell(report, "allowed", 0.99),
+        latency_cell(report, "denied", 0.5),
+        latency_cell(report, "denied", 0.99),
         report.config.get("quota").map_or("", String::as_str),
     )
 }
 
-fn latency(class: &ClassReport, quantile: f64) -> Option<f64> {
-    let latency = class.response.as_ref().or(class.service.as_ref())?;
-    latency.at(quantile).map(|ns| ns as f64)
+/// A quantile of the latencies of the outcome `class`, such as "denied"; a dash if there are none.
+fn latency_cell(report: &ExtendedReport, class: &str, quantile: f64) -> String {
+    let class = report.classes.iter().find(|other| other.name == class);
+    match class.and_then(|class| latency_nanos(class, quantile)) {
+        Some(latency) => nanos(latency as f64),
+        None => "-".to_owned(),
+    }
+}
+
+/// The response time, which includes queueing, if the run has measured it; otherwise the service time.
+fn latency_nanos(class: &ClassReport, quantile: f64) -> Option<u64> {
+    let latencies = class.response.as_ref().or(class.service.as_ref())?;
+    latencies.at(quantile)
 }

@@ -1,20 +1,26 @@
-//! Flags for limits that a server keeps.
+//! The flags for a run against a server, and the settings that follow from them and the other flags.
+//!
+//! A *decision* allows or denies one request. `--batch` sends many decisions in one round trip. `--lease`
+//! instead takes tokens from the server in advance, and decides in memory.
 
 use std::path::PathBuf;
 
 use bench::Report;
 use binkit::{Backend, count_in, defaults};
-use clap::Args;
 use rate_limiter::Limit;
 
-#[derive(Args, Clone, Debug)]
+use crate::Args;
+
+const MAX_BATCH_SIZE: usize = 10_000;
+
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct ServerArgs {
     /// URL of the server; for scylla with an existing keyspace [default: the one that scripts/backends
     /// starts]
     #[arg(long)]
     url: Option<String>,
-    /// Decisions in one round trip to Redis [default: what loads the server; 1 with --concurrency or --rate]
+    /// Decisions in one round trip to Redis [default: enough to saturate it; 1 with --concurrency or --rate]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<usize>,
     /// Take permits from the server in batches of up to N, and decide in memory; a batch is at most 10 ms
@@ -33,93 +39,119 @@ pub(crate) struct ServerArgs {
 }
 
 impl ServerArgs {
+    /// Checks that these flags fit `backend` and each other. The error is a message for the user.
     pub(crate) fn check(&self, backend: Backend) -> Result<(), String> {
         if backend == Backend::Kafka {
-            let text = "kafka cannot keep limits, since a log has no read-modify-write; \
-                        use --backend memory, redis or postgres";
-            return Err(text.to_owned());
+            let message = "kafka cannot keep limits, since a log has no read-modify-write; \
+                           use --backend memory, redis or postgres";
+            return Err(message.to_owned());
         }
 
-        let has = |feature: &str| match feature {
-            "scylla" => cfg!(feature = "scylla"),
-            "postgres" => cfg!(feature = "postgres"),
-            _ => true,
-        };
+        backend.check(self.url.as_deref(), "rate-limiter", is_feature_enabled)?;
 
-        backend.check(self.url.as_deref(), "rate-limiter", has)?;
-        let is_redis = matches!(backend, Backend::Redis | Backend::RedisCluster);
-
-        // Each flag, whether it is given, and whether the backend supports it.
-        let flags = [
-            ("--lease", self.lease.is_some(), backend != Backend::Memory),
-            ("--share", self.share.is_some(), backend != Backend::Memory),
-            ("--tally", self.tally.is_some(), backend != Backend::Memory),
-            ("--batch", self.batch() != 1, is_redis || self.lease.is_some()),
-            ("--wait", self.wait.is_some(), is_redis),
-        ];
-
-        for (flag, is_given, is_supported) in flags {
-            if is_given && !is_supported {
-                return Err(format!("{flag} does not go with --backend {backend}"));
-            }
+        if let Some(flag) = self.unsupported_flag(backend) {
+            return Err(format!("{flag} does not go with --backend {backend}"));
         }
 
-        if self.wait.is_some() && (self.lease.is_some() || self.batch() > 1) {
+        let groups_decisions = self.lease.is_some() || self.batch_size() > 1;
+        if self.wait.is_some() && groups_decisions {
             return Err("--wait goes with neither --lease nor --batch".to_owned());
         }
 
-        if self.lease == Some(0) || !(1..=10_000).contains(&self.batch()) {
+        if self.lease == Some(0) || !(1..=MAX_BATCH_SIZE).contains(&self.batch_size()) {
             return Err("--lease takes at least 1, --batch from 1 to 10,000".to_owned());
         }
         Ok(())
     }
 
-    /// The number of decisions in one operation.
-    pub(crate) fn batch(&self) -> usize {
+    /// The first flag that is given although `backend` does not support it.
+    fn unsupported_flag(&self, backend: Backend) -> Option<&'static str> {
+        if backend == Backend::Memory {
+            if self.lease.is_some() {
+                return Some("--lease");
+            }
+            if self.share.is_some() {
+                return Some("--share");
+            }
+            if self.tally.is_some() {
+                return Some("--tally");
+            }
+        }
+
+        if !matches!(backend, Backend::Redis | Backend::RedisCluster) {
+            // With a lease, a batch is decided in memory, whatever the server is.
+            if self.batch_size() != 1 && self.lease.is_none() {
+                return Some("--batch");
+            }
+            if self.wait.is_some() {
+                return Some("--wait");
+            }
+        }
+
+        None
+    }
+
+    /// The number of decisions in one batch.
+    pub(crate) fn batch_size(&self) -> usize {
         self.batch.unwrap_or(1)
     }
 
+    /// The value of `--url`, or else the URL of the local server that `scripts/backends` starts.
     pub(crate) fn url(&self, backend: Backend) -> String {
+        if let Some(url) = &self.url {
+            return url.clone();
+        }
+
         let keyspace = if backend == Backend::Scylla {
             "/rate_limiter"
         } else {
             ""
         };
-
-        self.url
-            .clone()
-            .unwrap_or_else(|| format!("{}{keyspace}", backend.url()))
+        format!("{}{keyspace}", backend.url())
     }
 }
 
-impl crate::Args {
-    /// These flags, with the concurrency and the batch size that load the backend where the user has set
-    /// none.
+// `Args` has all flags of the program; its field `server` has those above.
+impl Args {
+    /// A copy in which `--concurrency` and `--batch`, unless given, have values that saturate the backend.
     pub(crate) fn with_defaults(&self) -> Self {
         // Leased permits are spent in memory, and a decision that waits for replicas cannot be batched.
         let can_batch = self.server.lease.is_none() && self.server.wait.is_none();
-        let batch = self.server.batch.or((!can_batch).then_some(1));
-        let (run, batch) = defaults::concurrency_and_batch("rate-limiter", self.backend, &self.run, batch);
+        let fixed_batch_size = if can_batch {
+            self.server.batch
+        } else {
+            Some(self.server.batch_size())
+        };
 
-        let mut args = Self { run, ..self.clone() };
-        args.server.batch = Some(batch);
+        let (run, batch_size) =
+            defaults::concurrency_and_batch("rate-limiter", self.backend, &self.run, fixed_batch_size);
+
+        let mut args = self.clone();
+        args.run = run;
+        args.server.batch = Some(batch_size);
         args
     }
 
     /// A rough guess of the decisions per second at full speed, from which the default quota is calculated.
     pub(crate) fn expected_rate(&self) -> f64 {
-        match (self.backend, self.server.lease, self.server.batch()) {
-            (Backend::Memory, ..) => 10e6,
-            (_, Some(_), _) => 3e6,
-            (Backend::Scylla, ..) => 1e3,
-            (_, None, 2..) => 1e5,
-            _ => 4e4,
+        if self.backend == Backend::Memory {
+            10_000_000.0
+        } else if self.server.lease.is_some() {
+            3_000_000.0
+        } else if self.backend == Backend::Scylla {
+            1_000.0
+        } else if self.server.batch_size() > 1 {
+            100_000.0
+        } else {
+            40_000.0
         }
     }
 
     /// Adds the flags that affect the measurement to the report.
-    pub(crate) fn describe(&self, limit: &Limit, report: &mut Report) {
+    pub(crate) fn add_to_report(&self, limit: &Limit, report: &mut Report) {
         report.add_flag("backend", self.backend);
+
+        // A limit has one part for each of its quotas.
         for part in limit.parts() {
             report.add_flag("algorithm", part.algorithm());
             report.add_flag("quota", part.quota());
@@ -127,5 +159,15 @@ impl crate::Args {
 
         report.add_flag("keys", self.keys);
         report.add_flag("distribution", self.distribution);
+    }
+}
+
+/// Whether this program was built with the Cargo feature of a backend.
+fn is_feature_enabled(feature: &str) -> bool {
+    match feature {
+        "scylla" => cfg!(feature = "scylla"),
+        "postgres" => cfg!(feature = "postgres"),
+        // Redis is always built in.
+        _ => true,
     }
 }

@@ -24,10 +24,17 @@ pub(crate) struct WorstBurst {
 #[derive(Debug)]
 struct Window {
     slot_nanos: u64,
-    /// The number of each slot in the window that has grants, and their count; oldest first.
-    slots: VecDeque<(u64, u64)>,
+    /// The slots in the window that have grants, oldest first.
+    slots: VecDeque<Slot>,
     count: u64,
     max_count: u64,
+}
+
+#[derive(Debug)]
+struct Slot {
+    /// Counted from the start of the clock.
+    index: u64,
+    grants: u64,
 }
 
 impl WorstBurst {
@@ -56,6 +63,7 @@ impl WorstBurst {
         self.windows.lock().each_ref().map(|window| window.max_count)
     }
 
+    /// The result as a line of the report.
     pub(crate) fn fact(&self) -> Fact {
         let [in_period, in_tenth] = self.max_counts();
         let period = self.period;
@@ -67,6 +75,7 @@ impl WorstBurst {
         Fact::new("worst burst", value)
     }
 
+    /// The result as numbers, by which runs are compared.
     pub(crate) fn measures(&self) -> [Measurement; 2] {
         let [in_period, in_tenth] = self.max_counts();
         [
@@ -92,20 +101,20 @@ impl Window {
     }
 
     fn add(&mut self, at: Time) {
-        let slot = at.as_nanos() / self.slot_nanos;
+        let index = at.as_nanos() / self.slot_nanos;
 
         // Workers report slightly out of order; a late grant counts for the newest slot.
         match self.slots.back_mut() {
-            Some((newest, count)) if *newest >= slot => *count += 1,
-            _ => self.slots.push_back((slot, 1)),
+            Some(newest) if newest.index >= index => newest.grants += 1,
+            _ => self.slots.push_back(Slot { index, grants: 1 }),
         }
         self.count += 1;
 
-        while let Some(&(oldest, count)) = self.slots.front()
-            && oldest + SLOTS <= slot
+        while let Some(oldest) = self.slots.front()
+            && oldest.index + SLOTS <= index
         {
+            self.count -= oldest.grants;
             self.slots.pop_front();
-            self.count -= count;
         }
 
         self.max_count = self.max_count.max(self.count);

@@ -1,5 +1,7 @@
 //! The *ceilings* of a run: throughputs of simpler operations, which the limiter cannot exceed. These are the
 //! minimum work of a decision in memory, and bare requests to a database.
+//!
+//! Each such operation implements [`Part`], and `binkit::alone` measures it in a loop.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,25 +9,26 @@ use bench::{Ceiling, Config, Keys, Rng};
 use binkit::{Backend, Part, Runtime};
 use clock::{Clock, PreciseClock};
 
-/// One number for each key. Its [`Part`] reads the clock, and does a compare-and-swap.
-pub(crate) struct Slots {
-    slots: Box<[AtomicU64]>,
+/// The minimum work of a decision in memory: it reads the clock, and does a compare-and-swap on the number
+/// of one key.
+pub(crate) struct BareCounters {
+    counters: Box<[AtomicU64]>,
     keys: Keys,
     clock: PreciseClock,
 }
 
-impl Slots {
-    pub(crate) fn of(keys: &Keys) -> Self {
-        let slots = (0..keys.count()).map(|_| AtomicU64::new(0)).collect();
+impl BareCounters {
+    pub(crate) fn new(keys: &Keys) -> Self {
+        let counters = (0..keys.count()).map(|_| AtomicU64::new(0)).collect();
         Self {
-            slots,
+            counters,
             keys: keys.clone(),
             clock: PreciseClock::new(),
         }
     }
 }
 
-impl Part for Slots {
+impl Part for BareCounters {
     type Input = u64;
 
     fn input(&self, rng: &mut Rng) -> u64 {
@@ -34,12 +37,12 @@ impl Part for Slots {
 
     async fn op(&self, key: &u64) -> bool {
         let now = self.clock.now().as_nanos();
-        let Some(slot) = usize::try_from(*key).ok().and_then(|key| self.slots.get(key)) else {
+        let Some(counter) = usize::try_from(*key).ok().and_then(|key| self.counters.get(key)) else {
             return false;
         };
 
         // Retries after lost races are part of the cost.
-        let _ = slot.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
+        let _ = counter.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
         true
     }
 }

@@ -1,4 +1,5 @@
-//! The classes of outcomes in the report.
+//! The classes of outcomes in the report. A workload names the class of an operation by its index in the
+//! list that it gives to the runner.
 
 use bench::{Class, ClassKind};
 
@@ -27,9 +28,9 @@ const ALL: [Class; 4] = [
     },
 ];
 /// The classes of a run with single decisions.
-pub(crate) const SINGLE: &[Class] = ALL.split_at(BATCH as usize).0;
+pub(crate) const WITHOUT_BATCH: &[Class] = ALL.split_at(BATCH as usize).0;
 /// The classes of a run whose decisions may be made in batches.
-pub(crate) const CLASSES: &[Class] = &ALL;
+pub(crate) const WITH_BATCH: &[Class] = &ALL;
 
 pub(crate) const fn class_of(allowed: bool) -> u8 {
     if allowed { ALLOWED } else { DENIED }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage};
-use binkit::{Backend, alone};
+use binkit::Backend;
 use clap::Parser;
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, Quota, RateLimiter};
@@ -24,7 +24,7 @@ mod tally;
 
 use all_algorithms::Algorithms;
 use args::ServerArgs;
-use ceiling::Slots;
+use ceiling::BareCounters;
 use memory_workload::MemoryWorkload;
 use run_clock::RunClock;
 
@@ -107,7 +107,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 "a file holds one report: choose one algorithm, not all".to_owned()
             ))
         }
-        Algorithms::All => all_algorithms::show(|algorithm| measure(args, &keys, algorithm)),
+        Algorithms::All => all_algorithms::print_comparison(|algorithm| measure(args, &keys, algorithm)),
     }
 }
 
@@ -120,14 +120,14 @@ fn measure(
     let virtual_clock = args.run.virtual_clock();
     let config = args.run.config(virtual_clock.clone());
 
-    // In a comparison, all algorithms get the same quota, and windows cannot have a burst of their own.
-    let has_own_burst = matches!(args.algorithm, Algorithms::One(_)) && !algorithm.is_windowed();
+    // In a comparison, all algorithms get the same quota, and windowed ones cannot have a separate burst.
+    let has_separate_burst = matches!(args.algorithm, Algorithms::One(_)) && !algorithm.is_windowed();
     let quota = args.quota.unwrap_or_else(|| {
         quota::admitting_half(
             &config,
             args.keys,
             args.distribution,
-            has_own_burst,
+            has_separate_burst,
             args.expected_rate(),
         )
     });
@@ -155,10 +155,11 @@ fn measure_in_memory(
     limit: Limit,
     clock: RunClock,
 ) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
-    let ceiling = alone(
+    // The report compares the limiter with the least work that any decision needs.
+    let ceiling = binkit::alone(
         config,
         "clock and compare-and-swap in a bare array",
-        Slots::of(keys),
+        BareCounters::new(keys),
     )?;
 
     // A fifth more than necessary, because keys are spread over the shards of the store at random.
@@ -174,7 +175,7 @@ fn measure_in_memory(
     let worst_burst = Arc::clone(&workload.worst_burst);
 
     binkit::measure("rate-limiter", &args.run, config, workload, |report| {
-        args.describe(limiter.limit(), report);
+        args.add_to_report(limiter.limit(), report);
         report.ceilings.push(ceiling);
         report.facts.push(worst_burst.fact());
 

@@ -1,4 +1,8 @@
 //! The workload for limits in memory.
+//!
+//! For each operation, the runner draws a key (`input`), times the decision (`op`), and has it recorded
+//! (`settle`). After the run, `verify` checks that no key was granted more than its quota ([`Tally`]), and
+//! that the busiest key was not granted too little ([`MinGrants`]).
 
 use std::sync::Arc;
 
@@ -8,7 +12,7 @@ use rate_limiter::{Decision, Limit, Memory, RateLimiter, Result};
 
 use crate::{
     burst::WorstBurst,
-    classes::{FAILED, SINGLE, class_of},
+    classes::{FAILED, WITHOUT_BATCH, class_of},
     min_grants::{BUSIEST_KEY, MinGrants, Observer},
     tally::{Expectations, Tally, WorkerTally},
 };
@@ -46,7 +50,7 @@ impl<C: Clock> MemoryWorkload<C> {
     /// Records a decision on the busiest key, for the lower bound on its grants and for the worst burst.
     fn observe(&self, observer: &mut Observer, decision: Decision) {
         if let Some(min_grants) = &self.min_grants {
-            observer.end(min_grants, decision.is_allowed(), || self.clock.now());
+            observer.after_request(min_grants, decision.is_allowed(), || self.clock.now());
         }
         if let Decision::Allowed { delay, .. } = decision {
             self.worst_burst.grant(self.clock.now() + delay);
@@ -60,7 +64,7 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
     type Output = Result<Decision>;
 
     fn classes(&self) -> &'static [Class] {
-        SINGLE
+        WITHOUT_BATCH
     }
 
     fn unit(&self) -> Unit {
@@ -83,7 +87,7 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
         if *key == BUSIEST_KEY {
             worker
                 .observer
-                .begin(|| self.clock.now(), || self.tally.grants_of_busiest_key());
+                .before_request(|| self.clock.now(), || self.tally.grants_of_busiest_key());
         }
         self.limiter.try_acquire(key, 1)
     }
@@ -99,7 +103,8 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
             self.observe(&mut worker.observer, decision);
         }
 
-        self.tally.count_by(&worker.tally, key, decision.is_allowed());
+        self.tally
+            .count_in_worker(&worker.tally, key, decision.is_allowed());
         Outcome::Class(class_of(decision.is_allowed()))
     }
 

@@ -23,14 +23,16 @@ use rate_limiter::{Limit, Quota};
 pub(crate) const BUSIEST_KEY: u64 = 0;
 /// One request in this many is observed, so that reading the clock takes negligible time.
 const OBSERVE_EVERY: u32 = 64;
+/// The limiter rounds times to this.
+const LIMITER_RESOLUTION: Duration = Duration::from_micros(1);
 
 /// The minimum number of grants for the observed key.
 pub(crate) struct MinGrants {
     quota: Quota,
     /// For this long after a denial, the bucket cannot be full.
-    refill: Duration,
+    min_refill_time: Duration,
     /// The highest lower bound that any worker has found.
-    min: AtomicU64,
+    bound: AtomicU64,
 }
 
 /// The observations of one worker.
@@ -57,72 +59,72 @@ struct DenialSeries {
     /// The number of grants before the first denial.
     granted: u64,
     /// The reading of the clock just after the first denied request.
-    began: Time,
+    first_denial: Time,
     /// The reading of the clock just before the latest denied request.
-    last: Time,
+    last_denial: Time,
 }
 
 impl MinGrants {
     /// Returns `None` if the bound does not apply: for a limit of several quotas, for windows, for a bucket
     /// that can be full within a microsecond, and for a quota that the limiter does not count exactly.
     pub(crate) fn new(limit: &Limit) -> Option<Self> {
-        let mut parts = limit.parts();
-        let (part, None) = (parts.next()?, parts.next()) else {
+        let part = limit.parts().next()?;
+        if limit.parts().len() > 1 || part.algorithm().is_windowed() {
             return None;
-        };
+        }
 
+        // The limiter counts in fractions of a token, at most one for each microsecond of the period. It is
+        // exact while a full bucket and one period's refill stay below 2^53 of them; 2^52 leaves a margin.
         let quota = *part.quota();
-        // The limiter divides a token into units, at most as many as the period has microseconds. So this
-        // bounds the units of a full bucket and of one period's refill.
-        let units = u128::from(quota.burst() + quota.tokens()) * quota.period().as_micros();
+        let max_fractions = u128::from(quota.burst() + quota.tokens()) * quota.period().as_micros();
+        if max_fractions >= 1 << 52 {
+            return None;
+        }
+
         // A denied bucket has less than one token, so it must gain more than `burst - 1` to be full.
-        let refill = quota.period().as_nanos() * u128::from(quota.burst() - 1) / u128::from(quota.tokens());
+        let refill_nanos =
+            quota.period().as_nanos() * u128::from(quota.burst() - 1) / u128::from(quota.tokens());
+        let refill = Duration::from_nanos(u64::try_from(refill_nanos).ok()?);
 
-        // The limiter rounds times to microseconds.
-        let refill =
-            Duration::from_nanos(u64::try_from(refill).ok()?).checked_sub(Duration::from_micros(1))?;
-
-        // The limiter counts exactly as long as its units stay below 2^53; 2^52 leaves a margin.
-        let is_exact = !part.algorithm().is_windowed() && units < 1 << 52;
-        is_exact.then_some(Self {
+        Some(Self {
             quota,
-            refill,
-            min: AtomicU64::new(0),
+            min_refill_time: refill.checked_sub(LIMITER_RESOLUTION)?,
+            bound: AtomicU64::new(0),
         })
     }
 
     /// The minimum number of grants; 0 if it is unknown.
     pub(crate) fn get(&self) -> u64 {
-        self.min.load(Ordering::Relaxed)
+        self.bound.load(Ordering::Relaxed)
     }
 
     /// Records a denial that was decided between `before.at` and `after`, and raises the bound.
-    fn deny(&self, observer: &mut Observer, before: Snapshot, after: Time) {
+    fn record_denial(&self, observer: &mut Observer, before: Snapshot, after: Time) {
         // The series continues if even the longest possible time since its last denial cannot fill the
         // bucket.
         let series = match observer.series.take() {
-            Some(series) if after.since(series.last) < self.refill => DenialSeries {
-                last: before.at,
+            Some(series) if after.since(series.last_denial) < self.min_refill_time => DenialSeries {
+                last_denial: before.at,
                 ..series
             },
             _ => DenialSeries {
                 granted: before.granted,
-                began: after,
-                last: before.at,
+                first_denial: after,
+                last_denial: before.at,
             },
         };
 
         // The shortest possible length of the series, less a microsecond for the limiter's rounding.
-        let lasted = series
-            .last
-            .since(series.began)
-            .saturating_sub(Duration::from_micros(1));
-        let flowed = u128::from(self.quota.tokens()) * lasted.as_nanos() / self.quota.period().as_nanos();
+        let min_length = series
+            .last_denial
+            .since(series.first_denial)
+            .saturating_sub(LIMITER_RESOLUTION);
+        let gained = u128::from(self.quota.tokens()) * min_length.as_nanos() / self.quota.period().as_nanos();
 
         // Up to one of the gained tokens may still be in the bucket.
-        let granted = u64::try_from(flowed).unwrap_or(u64::MAX).saturating_sub(1);
+        let granted = u64::try_from(gained).unwrap_or(u64::MAX).saturating_sub(1);
         if granted > 0 {
-            self.min
+            self.bound
                 .fetch_max(series.granted.saturating_add(granted), Ordering::Relaxed);
         }
 
@@ -131,21 +133,31 @@ impl MinGrants {
 }
 
 impl Observer {
-    /// Called before each request of the observed key. `at` reads the clock and `granted` the grants of the
-    /// key; they are called only if this request is observed.
-    pub(crate) fn begin(&mut self, at: impl FnOnce() -> Time, granted: impl FnOnce() -> u64) {
+    /// Called before each request of the observed key. The closures are called only if this request is
+    /// observed.
+    pub(crate) fn before_request(
+        &mut self,
+        read_clock: impl FnOnce() -> Time,
+        read_grants: impl FnOnce() -> u64,
+    ) {
         self.requests = self.requests.wrapping_add(1);
         // The grants are read before the time, so that the number does not include later ones.
         self.before = self.requests.is_multiple_of(OBSERVE_EVERY).then(|| Snapshot {
-            granted: granted(),
-            at: at(),
+            granted: read_grants(),
+            at: read_clock(),
         });
     }
 
-    /// Called after the request. `at` reads the clock.
-    pub(crate) fn end(&mut self, grants: &MinGrants, allowed: bool, at: impl FnOnce() -> Time) {
-        if let Some(before) = self.before.take().filter(|_| !allowed) {
-            grants.deny(self, before, at());
+    /// Called after the request.
+    pub(crate) fn after_request(
+        &mut self,
+        min_grants: &MinGrants,
+        allowed: bool,
+        read_clock: impl FnOnce() -> Time,
+    ) {
+        let before = self.before.take();
+        if !allowed && let Some(before) = before {
+            min_grants.record_denial(self, before, read_clock());
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Runs the benchmark on a server.
+//!
+//! The report compares the result with a *ceiling*: the throughput of bare requests to the same server.
 
 use std::sync::Arc;
 
@@ -23,21 +25,21 @@ pub(crate) fn drive(
     let runtime = Runtime::with_threads(1)?;
     let server = servers::config("--url", &args.server.url(args.backend))?;
     let strategy = runtime.block_on(connect(args, &server))?;
-    let batch = args.server.batch();
+    let batch = args.server.batch_size();
     let ceiling = measure_ceiling(args, config, &server, &runtime)?;
 
     let is_shared = args.server.share.is_some();
     let workload = ServerWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
-    let shared = workload.shared();
+    let state = workload.state();
 
     let config = config.in_batches(batch);
     let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
-        args.describe(limit, report);
+        args.add_to_report(limit, report);
         report.add_flag("batch", batch);
         report.add_optional_flag("lease", args.server.lease);
         report.add_optional_flag("wait", args.server.wait);
         report.ceilings.extend(ceiling);
-        shared.add_facts(report);
+        state.add_facts(report);
 
         if matches!(args.backend, Backend::Redis | Backend::RedisCluster) {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
@@ -45,7 +47,7 @@ pub(crate) fn drive(
     });
 
     if let Some(path) = &args.server.tally {
-        shared.write_tally(path)?;
+        state.write_tally(path)?;
     }
     measured
 }
@@ -58,12 +60,15 @@ fn measure_ceiling(
     server: &Config,
     runtime: &Runtime,
 ) -> anyhow::Result<Option<Ceiling>> {
+    if args.server.lease.is_some() {
+        return Ok(None);
+    }
+
     match args.backend {
-        _ if args.server.lease.is_some() => Ok(None),
         Backend::Redis | Backend::RedisCluster => Ok(servers::redis_ceiling(
             server,
             config.concurrency,
-            args.server.batch(),
+            args.server.batch_size(),
         )),
         backend => ceiling::bare_selects(backend, server, config, runtime),
     }
@@ -84,17 +89,22 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
                 .prefix(format!("{name}:"))
                 .build(Redis::connect(config).await?);
 
-            match (args.server.wait, args.server.batch(), args.server.lease) {
-                (Some(replicas), ..) => return Ok(Strategy::Acknowledged(Arc::new(store), replicas)),
-                (_, 2.., None) => return Ok(Strategy::Many(Arc::new(store))),
-                _ => Arc::new(store),
+            let store = Arc::new(store);
+
+            // These two strategies exist only on Redis.
+            if let Some(replicas) = args.server.wait {
+                return Ok(Strategy::Acknowledged(store, replicas));
             }
+            if args.server.batch_size() > 1 && args.server.lease.is_none() {
+                return Ok(Strategy::Batched(store));
+            }
+            store
         }
     };
 
     Ok(match args.server.lease {
         Some(permits) => Strategy::Leased(Arc::new(Leased::builder().max_batch(permits).build(store)?)),
-        None => Strategy::Each(store),
+        None => Strategy::Single(store),
     })
 }
 

@@ -1,4 +1,7 @@
 //! The workload for limits on a server.
+//!
+//! For each operation, the runner draws a batch of keys (`input`), times their decisions (`op`), and has them
+//! recorded (`settle`). After the run, `verify` compares the grants of each key ([`Tally`]) with its quota.
 
 use std::{
     fs,
@@ -17,7 +20,7 @@ use rate_limiter::{BatchStore, Decision, DynStore, Limit, RedisStore, Request, R
 
 use crate::{
     burst::WorstBurst,
-    classes::{BATCH, CLASSES, FAILED, class_of},
+    classes::{BATCH, FAILED, WITH_BATCH, class_of},
     min_grants::BUSIEST_KEY,
     tally::{Counts, Expectations, Tally},
 };
@@ -25,9 +28,9 @@ use crate::{
 /// How decisions are made.
 pub(crate) enum Strategy {
     /// With one round trip per decision.
-    Each(Arc<dyn DynStore>),
+    Single(Arc<dyn DynStore>),
     /// On Redis, with one round trip per batch of decisions.
-    Many(Arc<RedisStore>),
+    Batched(Arc<RedisStore>),
     /// With one round trip per decision, which waits until this many replicas have received it.
     Acknowledged(Arc<RedisStore>, u32),
     /// In memory, from leased permits.
@@ -36,7 +39,7 @@ pub(crate) enum Strategy {
 
 /// Decisions on keys drawn from a distribution, `batch` at a time.
 pub(crate) struct ServerWorkload {
-    shared: Arc<RunState>,
+    state: Arc<RunState>,
 }
 
 /// The state of a run, which the report also uses.
@@ -65,7 +68,7 @@ impl ServerWorkload {
         let start = clock.now();
         let under_acknowledged = AtomicU64::new(0);
 
-        let shared = RunState {
+        let state = RunState {
             worst_burst: WorstBurst::new(&limit),
             strategy,
             limit,
@@ -79,12 +82,12 @@ impl ServerWorkload {
         };
 
         Self {
-            shared: Arc::new(shared),
+            state: Arc::new(state),
         }
     }
 
-    pub(crate) fn shared(&self) -> Arc<RunState> {
-        Arc::clone(&self.shared)
+    pub(crate) fn state(&self) -> Arc<RunState> {
+        Arc::clone(&self.state)
     }
 }
 
@@ -94,14 +97,8 @@ impl RunState {
         let Counts { allowed, denied } = self.tally.total();
         report.add_fact("decisions", allowed + denied);
 
-        report.add_fact(
-            "admitted",
-            format!(
-                "{allowed} ({:.1} %)",
-                100.0 * allowed as f64 / (allowed + denied).max(1) as f64
-            ),
-        );
-
+        let percent = 100.0 * allowed as f64 / (allowed + denied).max(1) as f64;
+        report.add_fact("admitted", format!("{allowed} ({percent:.1} %)"));
         report.facts.push(self.worst_burst.fact());
 
         match &self.strategy {
@@ -121,13 +118,13 @@ impl RunState {
                 );
             }
             Strategy::Acknowledged(_, replicas) => {
-                let under = self.under_acknowledged.load(Ordering::Relaxed);
+                let under_acknowledged = self.under_acknowledged.load(Ordering::Relaxed);
                 report.add_fact(
                     &format!("grants that fewer than {replicas} replicas acknowledged"),
-                    under,
+                    under_acknowledged,
                 );
             }
-            Strategy::Each(_) | Strategy::Many(_) => {}
+            Strategy::Single(_) | Strategy::Batched(_) => {}
         }
 
         if self.batch > 1 {
@@ -144,16 +141,12 @@ impl RunState {
         let limit = &self.limit;
 
         match &self.strategy {
-            Strategy::Each(store) => Ok((**store).ask(&key, limit, Request::Take(1)).await?.decision),
-            Strategy::Many(store) => Ok(DynStore::ask(&**store, &key, limit, Request::Take(1))
-                .await?
-                .decision),
+            Strategy::Single(store) => decide_on(store.as_ref(), &key, limit).await,
+            Strategy::Batched(store) => decide_on(store.as_ref(), &key, limit).await,
             Strategy::Leased(leased) => match leased.try_acquire(&key, limit, 1)? {
                 Some(decision) => Ok(decision),
                 // No permit is at hand, so wait for the server.
-                None => Ok(DynStore::ask(&**leased, &key, limit, Request::Take(1))
-                    .await?
-                    .decision),
+                None => decide_on(leased.as_ref(), &key, limit).await,
             },
             Strategy::Acknowledged(store, replicas) => {
                 let response = store
@@ -183,7 +176,9 @@ impl RunState {
 
     fn record(&self, key: u64, decision: Decision) {
         self.tally.count(key, decision.is_allowed());
-        if let (BUSIEST_KEY, Decision::Allowed { delay, .. }) = (key, decision) {
+        if key == BUSIEST_KEY
+            && let Decision::Allowed { delay, .. } = decision
+        {
             self.worst_burst.grant(self.clock.now() + delay);
         }
     }
@@ -194,17 +189,24 @@ impl RunState {
     }
 }
 
+/// Takes one token of `key` from `store`.
+#[inline]
+async fn decide_on(store: &(impl DynStore + ?Sized), key: &[u8], limit: &Limit) -> Result<Decision> {
+    let response = store.ask(key, limit, Request::Take(1)).await?;
+    Ok(response.decision)
+}
+
 impl Workload for ServerWorkload {
     type Worker = ();
     type Input = Vec<u64>;
     type Output = Vec<Result<Decision>>;
 
     fn classes(&self) -> &'static [Class] {
-        CLASSES
+        WITH_BATCH
     }
 
     fn unit(&self) -> Unit {
-        Unit::new("decisions").in_batches_of(self.shared.batch)
+        Unit::new("decisions").in_batches_of(self.state.batch)
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -212,35 +214,35 @@ impl Workload for ServerWorkload {
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Vec<u64> {
-        (0..self.shared.batch)
-            .map(|_| self.shared.keys.choose(rng))
+        (0..self.state.batch)
+            .map(|_| self.state.keys.choose(rng))
             .collect()
     }
 
     async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Vec<Result<Decision>> {
-        if let Strategy::Many(store) = &self.shared.strategy {
-            return self.shared.decide_batch(store, keys).await;
+        if let Strategy::Batched(store) = &self.state.strategy {
+            return self.state.decide_batch(store, keys).await;
         }
 
         let mut decisions = Vec::with_capacity(keys.len());
         for key in keys {
-            decisions.push(self.shared.decide(*key).await);
+            decisions.push(self.state.decide(*key).await);
         }
 
         decisions
     }
 
     fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Vec<Result<Decision>>) -> Outcome {
-        let mut outcome = BATCH;
+        let mut last_class = BATCH;
         let mut failure = None;
         for (key, decision) in keys.iter().zip(decisions) {
             match decision {
                 Ok(decision) => {
-                    self.shared.record(*key, decision);
-                    outcome = class_of(decision.is_allowed());
+                    self.state.record(*key, decision);
+                    last_class = class_of(decision.is_allowed());
                 }
                 Err(error) => {
-                    self.shared.tally.count_failure();
+                    self.state.tally.count_failure();
                     failure = Some(error.to_string().into());
                 }
             }
@@ -249,31 +251,31 @@ impl Workload for ServerWorkload {
         match failure {
             Some(message) => Outcome::Error(FAILED, message),
             None if keys.len() > 1 => Outcome::Class(BATCH),
-            None => Outcome::Class(outcome),
+            None => Outcome::Class(last_class),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let shared = &*self.shared;
-        let elapsed = shared.clock.now().since(shared.start);
+        let state = &*self.state;
+        let elapsed = state.clock.now().since(state.start);
         let run = RunFacts {
-            operations: run.operations * shared.batch as u64,
+            operations: run.operations * state.batch as u64,
             ..*run
         };
 
         // A denial before the burst is used up is correct if other processes have taken tokens, or if leased
         // permits are on their way to another worker.
-        let may_deny_early = shared.is_shared || matches!(shared.strategy, Strategy::Leased(_));
+        let may_deny_early = state.is_shared || matches!(state.strategy, Strategy::Leased(_));
         let expected = Expectations {
             may_deny_early,
             ..Expectations::default()
         };
-        shared.tally.check(&shared.limit, elapsed, &run, expected)
+        state.tally.check(&state.limit, elapsed, &run, expected)
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let mut measures = vec![self.shared.tally.admitted()];
-        measures.extend(self.shared.worst_burst.measures());
+        let mut measures = vec![self.state.tally.admitted()];
+        measures.extend(self.state.worst_burst.measures());
         measures
     }
 }
@@ -298,7 +300,7 @@ mod tests {
         );
 
         let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
-        let workload = ServerWorkload::new(Strategy::Each(Arc::new(store)), limit, keys, 1, is_shared);
+        let workload = ServerWorkload::new(Strategy::Single(Arc::new(store)), limit, keys, 1, is_shared);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
         for _ in 0..3 {

@@ -27,10 +27,12 @@ const MAX_WORKER_KEYS: usize = 1 << 17;
 /// Further workers use the shared counters only, which bounds the memory.
 const MAX_WORKER_TALLIES: usize = 256;
 
+/// The two counters of a key. The index is `usize::from(allowed)`.
+type DeniedAndAllowed<T> = [T; 2];
+
 /// The number of grants and denials of each key.
 pub(crate) struct Tally {
-    /// For each key, its denials and its grants: the index is whether a request was allowed.
-    shared: Box<[[AtomicU64; 2]]>,
+    shared: Box<[DeniedAndAllowed<AtomicU64>]>,
     workers: Mutex<Vec<WorkerTally>>,
     /// The number of failed decisions, which may or may not have taken tokens.
     failed: AtomicU64,
@@ -38,7 +40,7 @@ pub(crate) struct Tally {
 
 /// The counts of one worker that it has not carried into the [`Tally`]. Only that worker writes them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WorkerTally(Arc<[[AtomicU8; 2]]>);
+pub(crate) struct WorkerTally(Arc<[DeniedAndAllowed<AtomicU8>]>);
 
 /// The totals of one key, or of all.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,11 +84,13 @@ impl Tally {
 
     /// Counts a decision in the counters of `worker`.
     #[inline]
-    pub(crate) fn count_by(&self, worker: &WorkerTally, key: u64, allowed: bool) {
+    pub(crate) fn count_in_worker(&self, worker: &WorkerTally, key: u64, allowed: bool) {
         // The grants of the busiest key are read during the run, so they are never held back.
+        // `&` avoids a branch on `allowed`, which is hard to predict.
         let must_be_visible = (key == BUSIEST_KEY) & allowed;
-        let Some(counters) = worker.0.get(key as usize).filter(|_| !must_be_visible) else {
-            return self.count(key, allowed);
+        let counters = match worker.0.get(key as usize) {
+            Some(counters) if !must_be_visible => counters,
+            _ => return self.count(key, allowed),
         };
 
         // With one writer, a load and a store suffice, which are much cheaper than an atomic addition.
@@ -95,7 +99,7 @@ impl Tally {
         counter.store(count, Relaxed);
 
         if has_overflowed {
-            self.add(key, allowed, 1 << u8::BITS);
+            self.add(key, allowed, u64::from(u8::MAX) + 1);
         }
     }
 
@@ -162,14 +166,13 @@ impl Tally {
 
     /// Lines with a key and the number of its grants.
     pub(crate) fn to_csv(&self) -> String {
-        let granted = self
-            .by_key()
-            .into_iter()
-            .enumerate()
-            .filter(|(_, counts)| counts.allowed > 0);
-        granted
-            .map(|(key, counts)| format!("{key},{}\n", counts.allowed))
-            .collect()
+        let mut csv = String::new();
+        for (key, counts) in self.by_key().iter().enumerate() {
+            if counts.allowed > 0 {
+                csv += &format!("{key},{}\n", counts.allowed);
+            }
+        }
+        csv
     }
 
     /// Compares each key with the maximum that `limit` admits within `elapsed`, starting with a full quota.
@@ -224,7 +227,7 @@ impl Tally {
 
 fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invariant {
     let max_grants = limit.max_within(elapsed);
-    let above = counts
+    let keys_above = counts
         .iter()
         .filter(|counts| u128::from(counts.allowed) > max_grants)
         .count();
@@ -232,24 +235,28 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invarian
 
     let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
     let detail = format!(
-        "{above} of {} keys above {max_grants} ({} for {:.3} s); the highest was {highest}",
+        "{keys_above} of {} keys above {max_grants} ({} for {:.3} s); the highest was {highest}",
         counts.len(),
         quotas.join(", "),
         elapsed.as_secs_f64()
     );
 
-    Invariant::new("no key was admitted more than its quota", above == 0, detail)
+    Invariant::new("no key was admitted more than its quota", keys_above == 0, detail)
 }
 
 fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
     let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
-    let early = counts
+    let denied_early = counts
         .iter()
         .filter(|counts| counts.denied > 0 && counts.allowed < burst)
         .count();
-    let detail = format!("{early} of {} keys denied below {burst}", counts.len());
+    let detail = format!("{denied_early} of {} keys denied below {burst}", counts.len());
 
-    Invariant::new("no key was denied before its burst was used", early == 0, detail)
+    Invariant::new(
+        "no key was denied before its burst was used",
+        denied_early == 0,
+        detail,
+    )
 }
 
 #[cfg(test)]
@@ -260,7 +267,7 @@ mod tests {
         let tally = Tally::new(2);
         let worker = tally.worker();
         for decision in 0..allowed + denied {
-            tally.count_by(&worker, 1, decision < allowed);
+            tally.count_in_worker(&worker, 1, decision < allowed);
         }
 
         let elapsed = Duration::from_secs(2);

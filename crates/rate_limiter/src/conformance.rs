@@ -69,11 +69,11 @@ impl Fixture {
     }
 
     /// Chooses the size of a case.
-    fn size<T>(&self, full: T, brief: T) -> T {
+    fn full_or_brief<T>(&self, full: T, brief: T) -> T {
         if self.is_brief { brief } else { full }
     }
 
-    fn with(self, algorithm: Algorithm) -> Self {
+    fn with_algorithm(self, algorithm: Algorithm) -> Self {
         Self { algorithm, ..self }
     }
 
@@ -128,4 +128,11 @@ fn retry_after(decision: Decision) -> Duration {
     decision
         .retry_after()
         .unwrap_or_else(|| panic!("expected a denial, got {decision:?}"))
+}
+
+/// The next number of Knuth's linear congruential generator. Its high bits are the most random ones.
+const fn next_random(previous: u64) -> u64 {
+    previous
+        .wrapping_mul(6_364_136_223_846_793_005)
+        .wrapping_add(1_442_695_040_888_963_407)
 }

@@ -1,4 +1,7 @@
 //! A limiter without keys, in the memory of this process.
+//!
+//! The state of a bucket is one atomic *word*: the instant at which it is full again. The word is *ahead* of
+//! a request if that instant is later than for a bucket that is empty at the time of the request.
 
 use std::fmt;
 
@@ -49,7 +52,7 @@ impl Direct {
 impl<C: Clock> Direct<C> {
     /// Enforces `limit` on `clock`.
     pub fn with_clock(limit: Limit, clock: C) -> Self {
-        let cell = match limit.word() {
+        let cell = match limit.word_bucket() {
             Some(bucket) => StateCell::Word(bucket, AtomicU64::new(0)),
             None => StateCell::Locked(Mutex::default()),
         };
@@ -66,9 +69,9 @@ impl<C: Clock> Direct<C> {
                     return false;
                 };
 
-                match take(&request, word) {
+                match try_take(&request, word) {
                     Some((_, taken)) => taken,
-                    None => self.take_again(bucket, word, 1).is_allowed(),
+                    None => self.take_with_new_time(bucket, word, 1).is_allowed(),
                 }
             }
             StateCell::Locked(state) => self.take_locked(state, 1).is_allowed(),
@@ -100,9 +103,9 @@ impl<C: Clock> Direct<C> {
     #[inline]
     fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, now: u64, cost: u32) -> Decision {
         match bucket.request(now, cost) {
-            Ok(request) => match take(&request, word) {
+            Ok(request) => match try_take(&request, word) {
                 Some((word, taken)) => request.decision(word, taken),
-                None => self.take_again(bucket, word, cost),
+                None => self.take_with_new_time(bucket, word, cost),
             },
             Err(never_fits) => never_fits,
         }
@@ -119,8 +122,8 @@ impl<C: Clock> Direct<C> {
     /// time, or the clock was set back.
     #[cold]
     #[inline(never)]
-    fn take_again(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
-        let mut seen = word.load(Ordering::Relaxed);
+    fn take_with_new_time(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
+        let mut current = word.load(Ordering::Relaxed);
         loop {
             // Read after the word: if the word is still ahead, the clock was set back.
             let request = match bucket.request(self.now(), cost) {
@@ -128,16 +131,18 @@ impl<C: Clock> Direct<C> {
                 Err(never_fits) => return never_fits,
             };
 
-            let (next, taken) = match (request.take(seen), request.repair(seen)) {
+            let (next, taken) = if let Some(next) = request.take(current) {
+                (next, true)
+            } else if let Some(repaired) = request.repair(current) {
                 // A denial stores nothing, unless it has to correct the word.
-                (Some(next), _) => (next, true),
-                (None, Some(repaired)) => (repaired, false),
-                (None, None) => return request.decision(seen, false),
+                (repaired, false)
+            } else {
+                return request.decision(current, false);
             };
 
-            match word.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
+            match word.compare_exchange_weak(current, next, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return request.decision(next, taken),
-                Err(other) => seen = other,
+                Err(other) => current = other,
             }
         }
     }
@@ -152,21 +157,21 @@ impl<C: Clock> Direct<C> {
 /// Takes from a word that other threads use concurrently. Returns the word as it was left or found, and
 /// whether the cost was taken; `None` if the word is ahead of the request.
 #[inline]
-fn take(request: &WordRequest<'_>, word: &AtomicU64) -> Option<(u64, bool)> {
+fn try_take(request: &WordRequest<'_>, word: &AtomicU64) -> Option<(u64, bool)> {
     // The word publishes no other data, so relaxed ordering is sufficient.
-    let mut seen = word.load(Ordering::Relaxed);
+    let mut current = word.load(Ordering::Relaxed);
     loop {
-        let Some(next) = request.take(seen) else {
-            return if request.is_ahead(seen) {
+        let Some(next) = request.take(current) else {
+            return if request.is_ahead(current) {
                 None
             } else {
-                Some((seen, false))
+                Some((current, false))
             };
         };
 
-        match word.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
+        match word.compare_exchange_weak(current, next, Ordering::Relaxed, Ordering::Relaxed) {
             Ok(_) => return Some((next, true)),
-            Err(other) => seen = other,
+            Err(other) => current = other,
         }
     }
 }

@@ -50,15 +50,8 @@ fn write_state(out: &mut Vec<u8>, state: &AnyState) {
             taken,
             period_log2,
         }) => {
-            write_fields(
-                out,
-                b'c',
-                &[
-                    *end,
-                    u64::from(*before) << 32 | u64::from(*taken),
-                    u64::from(*period_log2),
-                ],
-            );
+            let counts = u64::from(*before) << 32 | u64::from(*taken);
+            write_fields(out, b'c', &[*end, counts, u64::from(*period_log2)]);
         }
         AnyState::Log(log) => {
             write_fields(out, b'l', &[log.fresh_at(), log.entries().count() as u64]);

@@ -3,6 +3,9 @@
 //! A store that is down, frozen or unresponsive must not stop the service that uses it. When a request
 //! exceeds its deadline, the decision is made locally. Later requests are decided locally at once, except for
 //! one in a while, which probes the store.
+//!
+//! The *share* of a limit is the fraction of it that this process enforces by itself meanwhile. A *part* of a
+//! limit is one of its quotas.
 
 use std::{
     fmt,
@@ -197,22 +200,12 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     }
 
     /// Chooses where a request is decided. While the store is down, this may claim the next probe.
-    fn decided_by(&self, limit: &Limit) -> Result<DecidedBy> {
+    fn choose_decider(&self, limit: &Limit) -> Result<DecidedBy> {
         let now = self.now();
-        let next = self.next_attempt.load(Ordering::Relaxed);
-        if next != 0 {
-            // The store is down. Once the pause is over, the one request that wins the exchange probes it.
-            // The next probe is postponed by the deadline as well, so that it does not overlap with this one.
-            let pause = self.pause.load(Ordering::Relaxed) + capped_micros(self.deadline.as_micros());
-            let is_probe = now >= next
-                && self
-                    .next_attempt
-                    .compare_exchange(next, now + pause, Ordering::Relaxed, Ordering::Relaxed)
-                    .is_ok();
-
-            if !is_probe {
-                return Ok(DecidedBy::Local);
-            }
+        let next_attempt = self.next_attempt.load(Ordering::Relaxed);
+        let is_store_down = next_attempt != 0;
+        if is_store_down && !self.try_claim_probe(next_attempt, now) {
+            return Ok(DecidedBy::Local);
         }
 
         let last_down = self.last_down.load(Ordering::Relaxed);
@@ -221,10 +214,23 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         };
 
         // Tokens that were granted locally matter only until they have flowed in again.
-        if last_down == 0 || now > last_down.saturating_add(refill_time(limit)) {
+        if last_down == 0 || now > last_down.saturating_add(refill_micros(limit)) {
             return Ok(DecidedBy::Store);
         }
         Ok(DecidedBy::StoreAfterOutage(self.share(limit, fraction)?))
+    }
+
+    /// Returns whether this request may probe the store: the pause is over, and it is the first one since.
+    fn try_claim_probe(&self, next_attempt: u64, now: u64) -> bool {
+        if now < next_attempt {
+            return false;
+        }
+
+        // The next probe is postponed by the deadline as well, so that it does not overlap with this one.
+        let pause = self.pause.load(Ordering::Relaxed) + capped_micros(self.deadline.as_micros());
+        self.next_attempt
+            .compare_exchange(next_attempt, now + pause, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 
     /// Sends the request to the store. `None` if the store is down or too slow.
@@ -236,7 +242,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                     .store(capped_micros(FIRST_PAUSE.as_micros()), Ordering::Relaxed);
                 Some(Ok(response))
             }
-            Ok(Err(error)) if !is_down(&error) => Some(Err(error)),
+            Ok(Err(error)) if !is_outage(&error) => Some(Err(error)),
             Ok(Err(_)) | Err(_) => {
                 self.record_failure();
                 None
@@ -248,8 +254,13 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     fn record_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         #[cfg(feature = "metrics")]
-                backends::telemetry::metrics::counter!("patterns.rate_limiter.store_errors", backends::telemetry::BACKEND => self.store.capability().backend)
-                    .increment(1);
+        {
+            use backends::telemetry::{self, metrics};
+
+            let backend = self.store.capability().backend;
+            metrics::counter!("patterns.rate_limiter.store_errors", telemetry::BACKEND => backend)
+                .increment(1);
+        }
 
         let now = self.now();
         let pause = self.pause.load(Ordering::Relaxed);
@@ -279,13 +290,9 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                 at: now,
             }),
             OnStoreError::Deny => {
-                let until = self
-                    .next_attempt
-                    .load(Ordering::Relaxed)
-                    .saturating_sub(now)
-                    .max(1);
-
-                Ok(Response::denied(Duration::from_micros(until), now))
+                let next_attempt = self.next_attempt.load(Ordering::Relaxed);
+                let retry_after = Duration::from_micros(next_attempt.saturating_sub(now).max(1));
+                Ok(Response::denied(retry_after, now))
             }
             OnStoreError::Local { fraction } => {
                 self.local.try_decide(key, &self.share(limit, fraction)?, request)
@@ -302,7 +309,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             OnStoreError::Local { .. } => "local",
         };
 
-        telemetry::decided_here(self.store.capability().backend, policy);
+        telemetry::count_local_decision(self.store.capability().backend, policy);
     }
 
     /// Corrects a response of the store, which does not know what was granted while it was down. If `key` has
@@ -325,21 +332,14 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             return Ok(response);
         };
 
-        // How many tokens of its local share the key has left.
-        let unused = match self.local.try_decide(key, share, Request::Peek(1))?.decision {
-            // `remaining` is what would be left after the one token of the peek.
-            Decision::Allowed { remaining, .. } => remaining + 1,
-            _ => 0,
-        };
-
-        // The same fraction of the whole limit is held back.
-        let used = burst(share).saturating_sub(unused);
-        let held = (u128::from(burst(limit)) * u128::from(used)).div_ceil(burst(share).into()) as u64;
+        let local_left = self.local_tokens_left(key, share)?;
+        let held = tokens_to_hold_back(limit, share, local_left);
 
         // Tokens that the store has granted out of those held back.
         let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
         // A request for "up to" some tokens may keep those that are not held back.
-        let is_allowed = excess == 0 || matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
+        let is_partly_allowed = matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
+        let is_allowed = excess == 0 || is_partly_allowed;
 
         let taken = if is_allowed { response.taken - excess } else { 0 };
         if taken < response.taken {
@@ -355,8 +355,12 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             }
         } else {
             // Less is held back once the local share has another token.
-            let next = Request::Peek(u32::try_from(unused + 1).unwrap_or(u32::MAX));
-            let retry_after = self.local.try_decide(key, share, next)?.decision.retry_after();
+            let one_more = Request::Peek(u32::try_from(local_left + 1).unwrap_or(u32::MAX));
+            let retry_after = self
+                .local
+                .try_decide(key, share, one_more)?
+                .decision
+                .retry_after();
             Decision::Denied {
                 retry_after: retry_after.unwrap_or(FIRST_PAUSE),
             }
@@ -369,6 +373,17 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         })
     }
 
+    /// How many tokens of its local `share` the key has left.
+    fn local_tokens_left(&self, key: &[u8], share: &Limit) -> Result<u64> {
+        Ok(
+            match self.local.try_decide(key, share, Request::Peek(1))?.decision {
+                // `remaining` is what would be left after the one token of the peek.
+                Decision::Allowed { remaining, .. } => remaining + 1,
+                _ => 0,
+            },
+        )
+    }
+
     /// The *share* of `limit`: the fraction of it that this process enforces. It has the name of `limit`.
     fn share(&self, limit: &Limit, fraction: f64) -> Result<Limit> {
         /// A service usually has a few limits. With more than this, the oldest share is dropped from the
@@ -376,7 +391,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         const MAX_CACHED: usize = 64;
 
         let mut shares = self.shares.lock();
-        if let Some((_, share)) = shares.iter().find(|(whole, _)| whole == limit) {
+        if let Some((_, share)) = shares.iter().find(|(cached, _)| cached == limit) {
             return Ok(share.clone().or_named_as(Some(limit)));
         }
 
@@ -404,7 +419,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        match self.decided_by(limit)? {
+        match self.choose_decider(limit)? {
             DecidedBy::Local => {}
             DecidedBy::Store => {
                 if let Some(response) = self.try_store(key, limit, request).await {
@@ -467,8 +482,14 @@ fn scale_limit(limit: &Limit, fraction: f64) -> Result<Limit, QuotaError> {
     }
 }
 
+/// The same fraction of the burst of `limit` that a key has used of its local `share`, rounded up.
+fn tokens_to_hold_back(limit: &Limit, share: &Limit, local_left: u64) -> u64 {
+    let local_used = burst(share).saturating_sub(local_left);
+    (u128::from(burst(limit)) * u128::from(local_used)).div_ceil(burst(share).into()) as u64
+}
+
 /// Whether the error is caused by the store rather than the request.
-fn is_down(error: &Error) -> bool {
+fn is_outage(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Overloaded
@@ -482,7 +503,7 @@ fn burst(limit: &Limit) -> u64 {
 
 /// Microseconds after which tokens taken under `limit` no longer count: the time to refill a burst, and at
 /// least the two periods for which a sliding window counter remembers them.
-fn refill_time(limit: &Limit) -> u64 {
+fn refill_micros(limit: &Limit) -> u64 {
     let of_part = |part: &crate::Part| {
         let quota = part.quota();
         let period = quota.period().as_micros();

@@ -4,6 +4,8 @@
 //!
 //! **Bound.** At most `tokens` in each window, so up to `2 * tokens` in a trailing window of one period: at
 //! the end of one window and the beginning of the next. Greedy demand gets all `tokens` of every window.
+//!
+//! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 
 use std::time::Duration;
 
@@ -81,7 +83,7 @@ impl Rule for FixedWindow {
         let until_end = Duration::from_micros(current.end - now);
 
         if current.taken + cost > self.tokens {
-            // The clock was set back. Store the corrected window, although nothing is taken.
+            // If the clock was set back, store the corrected window, although nothing is taken.
             if current.end < state.end {
                 *state = current;
             }
@@ -106,7 +108,7 @@ impl Rule for FixedWindow {
             if state.taken >= self.tokens {
                 return Some((word, false));
             }
-            if state.taken + 1 < 1 << TAKEN_BITS {
+            if state.taken < MAX_PACKED_TAKEN {
                 return Some((word + 1, true));
             }
         }
@@ -122,7 +124,8 @@ impl Rule for FixedWindow {
     fn refund(&self, state: &mut WindowState, now: u64, taken_at: u64, cost: u32) {
         let current = self.current(*state, now.min(MAX_TIME));
         // Tokens taken in an earlier window no longer count.
-        if taken_at.saturating_add(self.period.micros()) >= current.end {
+        let is_in_window = taken_at.saturating_add(self.period.micros()) >= current.end;
+        if is_in_window {
             *state = WindowState {
                 taken: current.taken.saturating_sub(u64::from(cost)),
                 ..current
@@ -147,6 +150,7 @@ impl Rule for FixedWindow {
 /// lasts until the year 2109.
 const TAKEN_BITS: u32 = 18;
 const END_BITS: u32 = 42;
+const MAX_PACKED_TAKEN: u64 = (1 << TAKEN_BITS) - 1;
 
 impl State for WindowState {
     #[inline]
@@ -158,7 +162,8 @@ impl State for WindowState {
     #[inline]
     fn pack(&self) -> Option<u64> {
         let millis = self.end / 1_000;
-        let fits = self.end.is_multiple_of(1_000) && millis < 1 << END_BITS && self.taken < 1 << TAKEN_BITS;
+        let end_fits = self.end.is_multiple_of(1_000) && millis < (1 << END_BITS);
+        let fits = end_fits && self.taken <= MAX_PACKED_TAKEN;
         fits.then_some(millis << TAKEN_BITS | self.taken)
     }
 
@@ -166,7 +171,7 @@ impl State for WindowState {
     fn unpack(word: u64) -> Self {
         Self {
             end: (word >> TAKEN_BITS) * 1_000,
-            taken: word & ((1 << TAKEN_BITS) - 1),
+            taken: word & MAX_PACKED_TAKEN,
         }
     }
 }

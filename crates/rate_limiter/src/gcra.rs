@@ -8,7 +8,7 @@
 
 use crate::{
     Quota, QuotaError,
-    token_bucket::{TokenBucket, as_token_bucket},
+    token_bucket::{TokenBucket, forward_rule_to_token_bucket},
 };
 
 /// A [`Quota`] enforced by the generic cell rate algorithm.
@@ -26,4 +26,4 @@ impl Gcra {
     }
 }
 
-as_token_bucket!(Gcra);
+forward_rule_to_token_bucket!(Gcra);

@@ -11,8 +11,8 @@
 //! the queue, at most `rate * t` and one more request leave, if callers observe their delays.
 
 use crate::{
-    Decision, Quota, QuotaError,
-    token_bucket::{TokenBucket, as_token_bucket},
+    BucketState, Decision, Quota, QuotaError, Rule,
+    token_bucket::{TokenBucket, forward_rule_to_token_bucket},
 };
 
 /// A [`Quota`] enforced by a leaky bucket as a meter.
@@ -50,21 +50,44 @@ impl LeakyBucketQueue {
     }
 }
 
-as_token_bucket!(LeakyBucketMeter);
+forward_rule_to_token_bucket!(LeakyBucketMeter);
 
-as_token_bucket!(LeakyBucketQueue, |queue, state, now, cost| {
-    // Everything in the queue leaves first.
-    let delay = queue.0.until_full(state, now);
-    match queue.0.take(state, now, cost) {
-        Decision::Allowed {
-            remaining,
-            reset_after,
-            ..
-        } => Decision::Allowed {
-            delay,
-            remaining,
-            reset_after,
-        },
-        refusal => refusal,
+/// A token bucket whose grants have a delay. The tokens that the bucket lacks are the contents of the queue.
+impl Rule for LeakyBucketQueue {
+    type State = BucketState;
+
+    #[inline]
+    fn take(&self, state: &mut BucketState, now: u64, cost: u32) -> Decision {
+        // Everything in the queue leaves first.
+        let delay = self.0.until_full(state, now);
+        match self.0.take(state, now, cost) {
+            Decision::Allowed {
+                remaining,
+                reset_after,
+                ..
+            } => Decision::Allowed {
+                delay,
+                remaining,
+                reset_after,
+            },
+            refusal => refusal,
+        }
     }
-});
+
+    fn available(&self, state: &BucketState, now: u64) -> u64 {
+        self.0.available(state, now)
+    }
+
+    fn refund(&self, state: &mut BucketState, now: u64, taken_at: u64, cost: u32) {
+        self.0.refund(state, now, taken_at, cost);
+    }
+
+    fn mend(&self, state: &mut BucketState, now: u64) {
+        self.0.mend(state, now);
+    }
+
+    #[inline]
+    fn is_ahead(&self, word: u64, now: u64) -> bool {
+        self.0.is_ahead(word, now)
+    }
+}

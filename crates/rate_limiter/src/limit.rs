@@ -1,8 +1,9 @@
 //! A limit: one or more parts, each a quota with its algorithm, and the name that separates its state from
 //! that of other limits. As a [`Rule`], it dispatches to the algorithm of each part.
 //!
-//! Methods that take a `word` work on a *packed* state: one that fits in 64 bits. `WINDOW` and `COUNTER` are
-//! the tags in its highest bits; a word without one is a bucket. Times are microseconds.
+//! Methods that take a `word` work on a *packed* state: one that fits in 64 bits. `WINDOW_TAG` and
+//! `COUNTER_TAG` in its highest bits say what kind of state it is; a word without a tag is a bucket. Times
+//! are microseconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ pub(crate) mod stored;
 
 pub use state::LimitState;
 pub(crate) use state::{AnyState, PartId, Slot};
-use state::{COUNTER, PackedKind, WINDOW};
+use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
 
 /// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a
 /// request.
@@ -63,15 +64,27 @@ pub(crate) struct Name {
 }
 
 impl Name {
+    const EMPTY: Self = Self {
+        hash: 0,
+        is_derived: false,
+    };
+
     /// FNV-1a with a final mixing step: the same on every machine and in every release.
-    fn of(words: &[&[u8]]) -> Self {
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        // 0xff ends each word. It never occurs in UTF-8.
-        for byte in words.iter().copied().flat_map(|word| word.iter().chain(&[0xff])) {
-            hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    fn of(strings: &[&[u8]]) -> Self {
+        const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+        const FNV_PRIME: u64 = 0x0100_0000_01b3;
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        /// Ends each string. It never occurs in UTF-8.
+        const TERMINATOR: u8 = 0xff;
+
+        let mut hash = FNV_OFFSET_BASIS;
+        for string in strings {
+            for byte in string.iter().chain(&[TERMINATOR]) {
+                hash = (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
+            }
         }
 
-        hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        hash = (hash ^ (hash >> 32)).wrapping_mul(GOLDEN_RATIO);
         Self {
             // 0 is reserved for the empty name.
             hash: (hash ^ (hash >> 29)).max(1),
@@ -148,15 +161,15 @@ impl Limit {
     ///
     /// [`QuotaError::Empty`] if there are none.
     pub fn all_of(limits: impl IntoIterator<Item = Self>) -> Result<Self, QuotaError> {
-        let parts = limits
-            .into_iter()
-            .flat_map(|limit| limit.parts().copied().collect::<Vec<_>>());
+        let mut parts = Vec::new();
+        for limit in limits {
+            parts.extend(limit.parts().copied());
+        }
 
-        let parts: Box<[Part]> = parts.collect();
         if parts.is_empty() {
             Err(QuotaError::Empty)
         } else {
-            Ok(Self::unnamed(Parts::All(parts)))
+            Ok(Self::unnamed(Parts::All(parts.into())))
         }
     }
 
@@ -190,20 +203,15 @@ impl Limit {
     /// ```
     #[must_use]
     pub fn named(self, name: &str) -> Self {
-        let none = Name {
-            hash: 0,
-            is_derived: false,
-        };
-
-        let hash = if name.is_empty() {
-            none
+        let hashed = if name.is_empty() {
+            Name::EMPTY
         } else {
             Name::of(&[b"named", name.as_bytes()])
         };
 
         Self {
             parts: self.parts,
-            name: Some(hash),
+            name: Some(hashed),
             label: Some(name.into()),
         }
     }
@@ -278,7 +286,7 @@ impl Limit {
 
     /// The limit as a bucket whose state is one atomic word. `None` unless it is a single bucket whose rate
     /// allows that.
-    pub(crate) fn word(&self) -> Option<WordBucket> {
+    pub(crate) fn word_bucket(&self) -> Option<WordBucket> {
         let Parts::One(part) = &self.parts else {
             return None;
         };
@@ -294,13 +302,22 @@ impl Limit {
         take_unpacked(self, word, now, cost)
     }
 
+    /// The rule of a limit that has only one part.
+    #[inline(always)]
+    const fn only_rule(&self) -> Option<&AnyRule> {
+        match &self.parts {
+            Parts::One(part) => Some(&part.rule),
+            Parts::All(_) => None,
+        }
+    }
+
     /// The quotas with their algorithms.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &Part> {
-        match &self.parts {
+        let parts = match &self.parts {
             Parts::One(part) => std::slice::from_ref(part),
             Parts::All(parts) => parts,
-        }
-        .iter()
+        };
+        parts.iter()
     }
 }
 
@@ -359,7 +376,7 @@ impl Part {
 
 impl AnyState {
     /// Whether this is the kind of state that `rule` keeps.
-    const fn is_of(&self, rule: &AnyRule) -> bool {
+    const fn belongs_to(&self, rule: &AnyRule) -> bool {
         match rule {
             AnyRule::Bucket(..) | AnyRule::LeakyBucketQueue(_) => matches!(self, Self::Bucket(_)),
             AnyRule::FixedWindow(_) => matches!(self, Self::Window(_)),
@@ -369,29 +386,29 @@ impl AnyState {
     }
 }
 
-/// Calls a method of the rule in `$part` with the matching state in `$state`. A state of another kind is
-/// reset.
+/// Evaluates `$call` with the rule of `$part` and the state in `$state`, each as its concrete type. A state
+/// of another kind is reset first. A closure cannot do this, because the types differ from arm to arm.
 macro_rules! with_state {
     ($part:expr, $state:expr, |$rule:ident, $typed_state:ident| $call:expr) => {
         match &$part.rule {
             AnyRule::Bucket(_, $rule) => {
-                let $typed_state = $state.bucket();
+                let $typed_state = $state.bucket_or_reset();
                 $call
             }
             AnyRule::LeakyBucketQueue($rule) => {
-                let $typed_state = $state.bucket();
+                let $typed_state = $state.bucket_or_reset();
                 $call
             }
             AnyRule::FixedWindow($rule) => {
-                let $typed_state = $state.window();
+                let $typed_state = $state.window_or_reset();
                 $call
             }
             AnyRule::SlidingWindowCounter($rule) => {
-                let $typed_state = $state.counter();
+                let $typed_state = $state.counter_or_reset();
                 $call
             }
             AnyRule::SlidingWindowLog($rule) => {
-                let $typed_state = $state.log();
+                let $typed_state = $state.log_or_reset();
                 $call
             }
         }
@@ -432,7 +449,7 @@ impl Part {
 
     /// Corrects a state from before the clock was set back. A state of another kind is left as it is.
     fn mend(&self, state: &mut AnyState, now: u64) {
-        if state.is_of(&self.rule) {
+        if state.belongs_to(&self.rule) {
             with_state!(self, state, |rule, typed_state| rule.mend(typed_state, now));
         }
     }
@@ -449,45 +466,35 @@ impl Rule for Limit {
     fn take(&self, state: &mut LimitState, now: u64, cost: u32) -> Decision {
         match &self.parts {
             Parts::One(part) => part.take(&mut state.0, now, cost),
-            Parts::All(parts) => take_all(parts, state.0.all(parts.len()), now, cost),
+            Parts::All(parts) => take_all(parts, state.0.all_or_reset(parts.len()), now, cost),
         }
     }
 
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         // Call the rule of a single part directly. A `LimitState` would be built in memory, not in registers.
-        match &self.parts {
-            Parts::One(Part {
-                rule: AnyRule::Bucket(_, rule),
-                ..
-            }) => rule.take_packed(word, now, cost),
-            Parts::One(Part {
-                rule: AnyRule::FixedWindow(rule),
-                ..
-            }) if WINDOW.has(word) => WINDOW.apply(word, |word| rule.take_packed(word, now, cost)),
-            Parts::One(Part {
-                rule: AnyRule::SlidingWindowCounter(rule),
-                ..
-            }) if COUNTER.has(word) => COUNTER.apply(word, |word| rule.take_packed(word, now, cost)),
+        match self.only_rule() {
+            Some(AnyRule::Bucket(_, rule)) => rule.take_packed(word, now, cost),
+            Some(AnyRule::FixedWindow(rule)) if WINDOW_TAG.is_tag_of(word) => {
+                WINDOW_TAG.change_untagged(word, |word| rule.take_packed(word, now, cost))
+            }
+            Some(AnyRule::SlidingWindowCounter(rule)) if COUNTER_TAG.is_tag_of(word) => {
+                COUNTER_TAG.change_untagged(word, |word| rule.take_packed(word, now, cost))
+            }
             _ => self.unpack_and_take(word, now, cost),
         }
     }
 
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        match &self.parts {
-            Parts::One(Part {
-                rule: AnyRule::Bucket(_, rule),
-                ..
-            }) => rule.allow_packed(word, now),
-            Parts::One(Part {
-                rule: AnyRule::FixedWindow(rule),
-                ..
-            }) if WINDOW.has(word) => WINDOW.apply(word, |word| rule.allow_packed(word, now)),
-            Parts::One(Part {
-                rule: AnyRule::SlidingWindowCounter(rule),
-                ..
-            }) if COUNTER.has(word) => COUNTER.apply(word, |word| rule.allow_packed(word, now)),
+        match self.only_rule() {
+            Some(AnyRule::Bucket(_, rule)) => rule.allow_packed(word, now),
+            Some(AnyRule::FixedWindow(rule)) if WINDOW_TAG.is_tag_of(word) => {
+                WINDOW_TAG.change_untagged(word, |word| rule.allow_packed(word, now))
+            }
+            Some(AnyRule::SlidingWindowCounter(rule)) if COUNTER_TAG.is_tag_of(word) => {
+                COUNTER_TAG.change_untagged(word, |word| rule.allow_packed(word, now))
+            }
             _ => into_allowed(self.unpack_and_take(word, now, 1)),
         }
     }
@@ -495,7 +502,7 @@ impl Rule for Limit {
     fn peek(&self, state: &LimitState, now: u64, cost: u32) -> Decision {
         match &self.parts {
             Parts::One(part) => part.peek(&state.0, now, cost),
-            Parts::All(parts) => peek_all(parts, state.0.clone().all(parts.len()), now, cost),
+            Parts::All(parts) => peek_all(parts, state.0.clone().all_or_reset(parts.len()), now, cost),
         }
     }
 
@@ -504,7 +511,7 @@ impl Rule for Limit {
             Parts::One(part) => part.available(&state.0, now),
             Parts::All(parts) => {
                 let mut state = state.0.clone();
-                let states = state.all(parts.len());
+                let states = state.all_or_reset(parts.len());
 
                 parts
                     .iter()
@@ -520,7 +527,7 @@ impl Rule for Limit {
         match &self.parts {
             Parts::One(part) => part.refund(&mut state.0, now, taken_at, cost),
             Parts::All(parts) => {
-                for (part, state) in parts.iter().zip(state.0.all(parts.len())) {
+                for (part, state) in parts.iter().zip(state.0.all_or_reset(parts.len())) {
                     part.refund(state, now, taken_at, cost);
                 }
             }
@@ -541,23 +548,15 @@ impl Rule for Limit {
 
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
-        match &self.parts {
-            Parts::One(Part {
-                rule: AnyRule::Bucket(_, rule),
-                ..
-            }) => rule.is_ahead(word, now),
-            Parts::One(Part {
-                rule: AnyRule::LeakyBucketQueue(rule),
-                ..
-            }) => rule.is_ahead(word, now),
-            Parts::One(Part {
-                rule: AnyRule::FixedWindow(rule),
-                ..
-            }) if WINDOW.has(word) => rule.is_ahead(word & PackedKind::STATE, now),
-            Parts::One(Part {
-                rule: AnyRule::SlidingWindowCounter(rule),
-                ..
-            }) if COUNTER.has(word) => rule.is_ahead(word & PackedKind::STATE, now),
+        match self.only_rule() {
+            Some(AnyRule::Bucket(_, rule)) => rule.is_ahead(word, now),
+            Some(AnyRule::LeakyBucketQueue(rule)) => rule.is_ahead(word, now),
+            Some(AnyRule::FixedWindow(rule)) if WINDOW_TAG.is_tag_of(word) => {
+                rule.is_ahead(PackedKind::untagged(word), now)
+            }
+            Some(AnyRule::SlidingWindowCounter(rule)) if COUNTER_TAG.is_tag_of(word) => {
+                rule.is_ahead(PackedKind::untagged(word), now)
+            }
             // A state of another kind is reset.
             _ => false,
         }

@@ -143,7 +143,8 @@ impl<S: Store> RateLimiter<S> {
                 return Ok(self.apply_shadow(response.decision).is_allowed());
             }
 
-            // The request has entered the queue, and has to leave it again.
+            // Only a leaky bucket as a queue gives a delay. The request has entered it, and has to leave
+            // again.
             self.store.refund(key, &self.limit, 1, response.at).await?;
 
             let denied = Decision::Denied {
@@ -228,7 +229,7 @@ impl<S: Store> RateLimiter<S> {
     /// Sends `request` to the store, and records the result in the metrics.
     pub(crate) async fn decide(&self, key: &[u8], request: Request) -> Result<Response> {
         let backend = self.store.capability().backend;
-        let result = telemetry::observe(backend, self.store.ask(key, &self.limit, request)).await;
+        let result = telemetry::in_span(backend, self.store.ask(key, &self.limit, request)).await;
         self.decisions.count_result(backend, &self.limit, &result);
         result
     }
@@ -237,7 +238,7 @@ impl<S: Store> RateLimiter<S> {
     #[cfg(feature = "tower")]
     pub(crate) async fn acquire_under(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Decision> {
         let backend = self.store.capability().backend;
-        let result = telemetry::observe(backend, self.store.ask(key, limit, Request::Take(cost))).await;
+        let result = telemetry::in_span(backend, self.store.ask(key, limit, Request::Take(cost))).await;
         self.decisions.count_result(backend, &self.limit, &result);
         Ok(self.apply_shadow(result?.decision))
     }
@@ -290,11 +291,11 @@ impl<S: BatchStore> RateLimiter<S> {
             let responses = self.store.ask_many(&self.limit, &requests).await;
             let backend = self.store.capability().backend;
 
-            let decide = |response| {
+            let into_decision = |response| {
                 self.decisions.count_result(backend, &self.limit, &response);
                 Ok(self.apply_shadow(response?.decision))
             };
-            responses.into_iter().map(decide).collect()
+            responses.into_iter().map(into_decision).collect()
         }
     }
 }

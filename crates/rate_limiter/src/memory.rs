@@ -1,8 +1,8 @@
 //! The store in the memory of this process.
 //!
-//! Keys are spread over shards by their hash, which is called their *tag*. A state that fits in a 64-bit word
-//! lives in the shard's *ring*, a hash table without locks (`slots`). Everything else is done under the lock
-//! of the shard (`shard`). Each operation is a `Change`, which is tried without the lock first.
+//! Keys are spread over shards by their hash. A state that fits in a 64-bit word lives in the shard's *ring*,
+//! a hash table without locks (`slots.rs`). Everything else is done under the lock of the shard (`shard.rs`).
+//! Each operation, such as `Take` or `Refund`, is a `Change`, which is tried without the lock first.
 //!
 //! A key *expires* when its quota is full again, and may then be evicted. A full shard is *rebuilt* without
 //! its expired keys.
@@ -23,7 +23,7 @@ use clock::{Clock, PreciseClock};
 use self::{
     change::{Allow, Change, Peek, Refund, Take, TakeUpTo, Timed},
     shard::{Context, Shard, ShardFull},
-    slots::{Slots, Tag},
+    slots::{ClockReading, KeyHash, Slots},
 };
 use crate::{
     BatchStore, Capability, Decision, Limit, Request, Response, Rule, Store,
@@ -76,11 +76,11 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 /// ```
 pub struct Memory<K = Vec<u8>, R: Rule = Limit, C = PreciseClock> {
     slots: Slots,
-    shards: Box<[LockedShard<R>]>,
+    shards: Box<[ShardCell<R::State>]>,
     /// Maximum number of keys in a shard.
     shard_capacity: usize,
     /// Buffer for the keys of a shard that is being rebuilt.
-    rebuild_buffer: Mutex<Vec<(Tag, u64)>>,
+    rebuild_buffer: Mutex<Vec<(KeyHash, u64)>>,
     /// The quota that new keys share while their shard is full.
     overflow: Option<Mutex<R::State>>,
     hasher: HashBuilder,
@@ -95,19 +95,16 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 #[cfg(patterns_loom)]
 type HashBuilder = std::hash::BuildHasherDefault<std::hash::DefaultHasher>;
 
-type LockedShard<R> = CachePadded<ShardCell<<R as Rule>::State>>;
-
-/// Keeps the locks of two shards in different pairs of cache lines, which are prefetched together.
-#[repr(align(128))]
-struct CachePadded<T>(T);
-
 /// The shard and the hash of a key.
 #[derive(Clone, Copy)]
 struct KeyLocation {
-    tag: Tag,
+    hash: KeyHash,
     shard: usize,
 }
 
+/// A shard with its lock. The alignment keeps the locks of two shards in different pairs of cache lines,
+/// which are prefetched together.
+#[repr(align(128))]
 struct ShardCell<S> {
     locked: Mutex<Shard<S>>,
     /// Until this time in microseconds, rebuilding the shard would free nothing.
@@ -205,17 +202,17 @@ impl<C: Clock> MemoryBuilder<C> {
 
     /// Builds the store for a valid `max_keys`. Returns `None` if the slots cannot be allocated.
     fn build_checked<K, R: Rule>(self) -> Option<Memory<K, R, C>> {
-        let count = shard::count_for(self.max_keys);
+        let count = shard::shard_count(self.max_keys);
         let shard_capacity = self.max_keys / count;
 
-        let shard = || ShardCell {
+        let new_shard = || ShardCell {
             locked: Mutex::new(Shard::new()),
             next_expiry: AtomicU64::new(0),
         };
 
         Some(Memory {
             slots: Slots::new(count, shard_capacity)?,
-            shards: (0..count).map(|_| CachePadded(shard())).collect(),
+            shards: (0..count).map(|_| new_shard()).collect(),
             shard_capacity,
             rebuild_buffer: Mutex::new(Vec::with_capacity(shard_capacity)),
             overflow: (self.on_full == OnFull::SharedBucket).then(Mutex::default),
@@ -230,7 +227,7 @@ impl<C: Clock> MemoryBuilder<C> {
 impl<K, R: Rule> Default for Memory<K, R> {
     fn default() -> Self {
         let memory = Memory::builder().build_checked();
-        memory.unwrap_or_else(|| unreachable!("32 MiB of addresses are there"))
+        memory.unwrap_or_else(|| unreachable!("the default store needs only 32 MiB of address space"))
     }
 }
 
@@ -250,12 +247,12 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         let location = self.location(key, rule);
 
         let clock = &self.clock;
-        if let Some(allowed) = self.change(location, &Allow { rule, clock }) {
+        if let Some(allowed) = self.change_lock_free(location, &Allow { rule, clock }) {
             return Ok(allowed);
         }
 
         let take = Take { rule, clock, cost: 1 };
-        Ok(self.take_locked(location, &take)?.is_allowed())
+        Ok(self.decide_locked(location, &take)?.is_allowed())
     }
 
     /// Takes `cost` tokens from `key` under `rule`, or nothing. Waits at most for the lock of a shard.
@@ -270,10 +267,10 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        self.check(cost)?;
+        self.check_request(cost)?;
 
         let clock = &self.clock;
-        self.take(key, rule, &Take { rule, clock, cost })
+        self.decide(key, rule, &Take { rule, clock, cost })
     }
 
     /// Decides on `request` for `key` under `rule`, in one atomic step.
@@ -287,10 +284,10 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        self.check(request.cost())?;
+        self.check_request(request.cost())?;
         let clock = &self.clock;
 
-        // The changes record their time and their number of tokens here.
+        // A change returns only its decision. It writes its time and its number of tokens into these cells.
         let at = &Cell::new(0);
         let requested = &Cell::new(0);
 
@@ -298,7 +295,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
             Request::Take(cost) => {
                 requested.set(cost);
                 let change = Take { rule, clock, cost };
-                self.take(key, rule, &Timed { change, at })
+                self.decide(key, rule, &Timed { change, at })
             }
             Request::TakeUpTo(max) => {
                 let change = TakeUpTo {
@@ -307,11 +304,11 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
                     max,
                     taken: requested,
                 };
-                self.take(key, rule, &Timed { change, at })
+                self.decide(key, rule, &Timed { change, at })
             }
             Request::Peek(cost) => {
                 let change = Peek { rule, clock, cost };
-                self.take(key, rule, &Timed { change, at })
+                self.decide(key, rule, &Timed { change, at })
             }
         }?;
 
@@ -334,7 +331,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         K: Borrow<Q>,
         Q: Hash + ?Sized,
     {
-        self.check(cost)?;
+        self.check_request(cost)?;
 
         let location = self.location(key, rule);
 
@@ -345,7 +342,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
             cost,
         };
 
-        if self.change(location, &refund).is_none() {
+        if self.change_lock_free(location, &refund).is_none() {
             // An evicted key has its full quota: there is nothing to give back.
             let _ = self.change_locked(location, &refund);
         }
@@ -354,26 +351,26 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
 
     /// The counters so far. Takes the lock of each shard in turn.
     pub fn stats(&self) -> Stats {
-        self.shards.iter().fold(Stats::default(), |sum, shard| {
-            let stats = shard.0.locked.lock().stats();
-            Stats {
-                crowded_out: sum.crowded_out + stats.crowded_out,
-                evicted: sum.evicted + stats.evicted,
-                keys: sum.keys + stats.keys,
-            }
-        })
+        let mut total = Stats::default();
+        for shard in &self.shards {
+            let stats = shard.locked.lock().stats();
+            total.crowded_out += stats.crowded_out;
+            total.evicted += stats.evicted;
+            total.keys += stats.keys;
+        }
+        total
     }
 
-    /// Makes a decision by the change `take`.
+    /// Applies a change whose result is a decision: without the lock if possible, and otherwise under it.
     #[inline(always)]
-    fn take<Q>(&self, key: &Q, rule: &R, take: &impl Change<R, Result = Decision>) -> Result<Decision>
+    fn decide<Q>(&self, key: &Q, rule: &R, change: &impl Change<R, Result = Decision>) -> Result<Decision>
     where
         Q: Hash + ?Sized,
     {
         let location = self.location(key, rule);
-        match self.change(location, take) {
+        match self.change_lock_free(location, change) {
             Some(decision) => Ok(decision),
-            None => self.take_locked(location, take),
+            None => self.decide_locked(location, change),
         }
     }
 
@@ -381,12 +378,12 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     /// copies its decision.
     #[cold]
     #[inline(never)]
-    fn take_locked(
+    fn decide_locked(
         &self,
         location: KeyLocation,
-        take: &impl Change<R, Result = Decision>,
+        change: &impl Change<R, Result = Decision>,
     ) -> Result<Decision> {
-        let retry_after = match self.change_locked(location, take) {
+        let retry_after = match self.change_locked(location, change) {
             Ok(decision) => return Ok(decision),
             Err(retry_after) => retry_after,
         };
@@ -397,30 +394,31 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         };
 
         let mut state = overflow.lock();
-        let now = take.read_clock();
-        Ok(take.apply(&mut state, now))
+        let now = change.read_clock();
+        Ok(change.apply(&mut state, now))
     }
 
     #[inline]
     fn location<Q: Hash + ?Sized>(&self, key: &Q, rule: &R) -> KeyLocation {
-        let tag = Tag::of(self.hasher.hash_one(key) ^ rule.name());
+        // With the name of the rule, each limit has its own state for a key.
+        let hash = KeyHash::of(self.hasher.hash_one(key) ^ rule.name());
         KeyLocation {
-            tag,
-            shard: tag.shard(self.shards.len()),
+            hash,
+            shard: hash.shard(self.shards.len()),
         }
     }
 
     /// Changes the state of a key without the lock of its shard. Returns `None` if that needs the lock: the
     /// key was not found in the ring, or `Slot::change` has failed.
     #[inline(always)]
-    fn change<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Option<T::Result> {
-        let slot = self.slots.ring(location.shard).find(location.tag)?;
+    fn change_lock_free<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Option<T::Result> {
+        let slot = self.slots.ring(location.shard).find(location.hash)?;
         // The clock is read while the slot is loaded from memory.
-        let changed = slot.change(location.tag, change, Some(change.read_clock()))?;
+        let reading = ClockReading::BeforeLoad(change.read_clock());
+        let changed = slot.change(location.hash, change, reading)?;
         if changed.expires_sooner {
-            // The earliest expiry of the shard is no longer known. With 0, the next full shard is rebuilt.
+            // The earliest expiry of the shard is no longer known. With 0, it is rebuilt when it is full.
             self.shards[location.shard]
-                .0
                 .next_expiry
                 .store(0, Ordering::Relaxed);
         }
@@ -431,8 +429,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     /// Changes the state of a key under the lock of its shard. If the shard is full, the error is the time
     /// until a key can be evicted.
     fn change_locked<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Result<T::Result, Duration> {
-        let KeyLocation { tag, shard } = location;
-        let CachePadded(ShardCell { locked, next_expiry }) = &self.shards[shard];
+        let KeyLocation { hash, shard } = location;
+        let ShardCell { locked, next_expiry } = &self.shards[shard];
 
         let context = Context {
             slots: &self.slots,
@@ -443,17 +441,19 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         };
 
         let mut locked = locked.lock();
-        match locked.change(&context, tag, change) {
+        match locked.change(&context, hash, change) {
             Ok(result) => Ok(result),
             Err(ShardFull) => {
-                let until = next_expiry.load(Ordering::Relaxed);
-                Err(Duration::from_micros(until.saturating_sub(locked.latest())))
+                let expires_at = next_expiry.load(Ordering::Relaxed);
+                Err(Duration::from_micros(
+                    expires_at.saturating_sub(locked.last_insert_at()),
+                ))
             }
         }
     }
 
     #[inline]
-    fn check(&self, cost: u32) -> Result<()> {
+    fn check_request(&self, cost: u32) -> Result<()> {
         if cost == 0 {
             return Err(no_cost(BACKEND));
         }

@@ -49,32 +49,29 @@ use crate::{DynStore, Limit, Memory};
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
-    Ok(
-        match backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])? {
-            Storage::Memory => {
-                let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-                let create =
-                    || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-                backend.in_memory(name.as_str(), health, create).await?
-            }
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => {
-                Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone()))
-            }
-            #[cfg(feature = "scylla")]
-            Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table(name)).await?),
-            #[cfg(feature = "postgres")]
-            Storage::Postgres(postgres) => {
-                Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
-            }
-            other => return Err(other.not_compiled("rate_limiter")),
-        },
-    )
+    let storage = backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])?;
+
+    Ok(match storage {
+        Storage::Memory => {
+            let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
+            let create = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
+            backend.in_memory(name.as_str(), health, create).await?
+        }
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),
+        #[cfg(feature = "scylla")]
+        Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table_name(name)).await?),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => {
+            Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
+        }
+        other => return Err(other.not_compiled("rate_limiter")),
+    })
 }
 
 /// The table for `name`, which is `name` itself if a table can have it.
 #[cfg(feature = "scylla")]
-fn table(name: Name<'_>) -> String {
+fn table_name(name: Name<'_>) -> String {
     /// The maximum length of the name of a table, which begins with a letter.
     const MAX_LEN: usize = 48;
 
@@ -105,7 +102,7 @@ fn escape(name: &str) -> String {
 #[cfg(all(test, feature = "scylla"))]
 mod tests {
     fn table(name: &str) -> String {
-        super::table(backends::conformance::done(backends::Name::new(name)))
+        super::table_name(backends::conformance::done(backends::Name::new(name)))
     }
 
     #[test]

@@ -23,7 +23,10 @@ use backends::{
     Backoff, Error, ErrorKind, Postgres, Result,
     queue::{Queue, Worker},
     text::check_name,
-    tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{
+        Value, column, migration,
+        tokio_postgres::{Row, types::Type},
+    },
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -80,18 +83,23 @@ struct Inner {
     postgres: Postgres,
     name: Box<str>,
     /// Replaces the server's time, in tests.
-    now: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+    test_clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
     queue: Queue<QueuedJob>,
     /// The states that this process has written, each with the time of the write.
     cache: Mutex<HashMap<Key, (LimitState, u64)>>,
     /// The server's time in its last reply, and when that was received.
-    time: Mutex<Option<(u64, Instant)>>,
+    server_time: Mutex<Option<(u64, Instant)>>,
     /// When the rows of keys with a full quota were last deleted, in microseconds.
-    swept: AtomicU64,
+    last_sweep: AtomicU64,
 }
 
-/// A key, and the hash of the name under which its limit is stored.
-type Key = (Vec<u8>, u64);
+/// Identifies a row.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Key {
+    bytes: Vec<u8>,
+    /// The hash of the name under which the limit is stored.
+    limit_name: u64,
+}
 
 /// A decision that waits for its turn.
 struct Job {
@@ -112,9 +120,9 @@ enum Change {
 /// The state of a key, before and after the decisions.
 struct KeyState {
     /// The stored bytes; `None` without a row. The write succeeds only if the row still has them.
-    before: Option<Vec<u8>>,
+    stored_bytes: Option<Vec<u8>>,
     /// When they were written, in microseconds.
-    before_at: i64,
+    stored_at: i64,
     state: LimitState,
     is_changed: bool,
     /// The time of the decisions, in microseconds.
@@ -136,18 +144,18 @@ impl PostgresStore {
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         postgres.migrate("rate_limiter", MIGRATIONS).await?;
-        Ok(Self::with(postgres, name, None))
+        Ok(Self::new(postgres, name, None))
     }
 
-    fn with(postgres: Postgres, name: &str, now: Option<Box<dyn Fn() -> u64 + Send + Sync>>) -> Self {
+    fn new(postgres: Postgres, name: &str, test_clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>) -> Self {
         Self(Arc::new(Inner {
             postgres,
             name: name.into(),
-            now,
+            test_clock,
             queue: Queue::default(),
             cache: Mutex::default(),
-            time: Mutex::default(),
-            swept: AtomicU64::new(0),
+            server_time: Mutex::default(),
+            last_sweep: AtomicU64::new(0),
         }))
     }
 
@@ -162,12 +170,15 @@ impl PostgresStore {
     #[doc(hidden)]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self::with(self.0.postgres.clone(), &self.0.name, Some(Box::new(now)))
+        Self::new(self.0.postgres.clone(), &self.0.name, Some(Box::new(now)))
     }
 
-    async fn change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Response> {
+    async fn submit_change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Response> {
         let job = Job {
-            key: (key.to_vec(), limit.stored_name()),
+            key: Key {
+                bytes: key.to_vec(),
+                limit_name: limit.stored_name(),
+            },
             limit: limit.clone(),
             change,
             attempts: 0,
@@ -194,14 +205,14 @@ impl Store for PostgresStore {
         if request.cost() == 0 {
             return Err(no_cost(BACKEND));
         }
-        self.change(key, limit, Change::Decide(request)).await
+        self.submit_change(key, limit, Change::Decide(request)).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         if cost == 0 {
             return Err(no_cost(BACKEND));
         }
-        self.change(key, limit, Change::Refund { cost, taken_at })
+        self.submit_change(key, limit, Change::Refund { cost, taken_at })
             .await
             .map(drop)
     }
@@ -220,11 +231,18 @@ impl Store for PostgresStore {
 impl Job {
     /// Makes the decision, if `states` has the state of the key.
     fn apply(&self, states: &mut BTreeMap<Key, KeyState>) -> Option<Response> {
-        let key = states.get_mut(&self.key)?;
-        let before = key.state.clone();
-        let change = |state: &mut LimitState| self.change.apply(&self.limit, state, key.now);
-        let response = self.limit.change_stored(&mut key.state, key.now, change);
-        key.is_changed |= key.state != before;
+        let KeyState {
+            state,
+            is_changed,
+            now,
+            ..
+        } = states.get_mut(&self.key)?;
+        let before = state.clone();
+
+        let change = |state: &mut LimitState| self.change.apply(&self.limit, state, *now);
+        let response = self.limit.change_stored(state, *now, change);
+
+        *is_changed |= *state != before;
         Some(response)
     }
 }
@@ -248,11 +266,11 @@ impl Change {
 impl Inner {
     /// The time of the server, extrapolated from its last reply; `None` if that is too old.
     fn estimated_now(&self) -> Option<u64> {
-        if let Some(now) = &self.now {
-            return Some(now());
+        if let Some(test_clock) = &self.test_clock {
+            return Some(test_clock());
         }
 
-        let (time, received) = (*self.time.lock())?;
+        let (time, received) = (*self.server_time.lock())?;
         let age = received.elapsed();
         (age < MAX_TIME_AGE).then(|| time.saturating_add(age.as_micros() as u64))
     }
@@ -268,8 +286,8 @@ impl Inner {
         for Queued { job, .. } in jobs {
             if let Some((state, written_at)) = cache.get(&job.key) {
                 let state = KeyState {
-                    before: Some(encoding::encode(state)),
-                    before_at: signed(*written_at),
+                    stored_bytes: Some(encoding::encode(state)),
+                    stored_at: signed(*written_at),
                     state: state.clone(),
                     is_changed: false,
                     now: now.max(*written_at),
@@ -283,53 +301,57 @@ impl Inner {
 
     /// Reads the states of the keys.
     async fn read(&self, keys: BTreeSet<Key>) -> Result<BTreeMap<Key, KeyState>> {
-        let mut states: BTreeMap<_, _> = keys.into_iter().map(|key| (key, None)).collect();
-        let keys: Vec<&[u8]> = states.keys().map(|(key, _)| &key[..]).collect();
-        let names: Vec<i64> = states.keys().map(|(_, name)| name.cast_signed()).collect();
-
+        let key_bytes: Vec<&[u8]> = keys.iter().map(|key| &key.bytes[..]).collect();
+        let limit_names: Vec<i64> = keys.iter().map(|key| key.limit_name.cast_signed()).collect();
         let values: [Value<'_>; 3] = [
             (&&*self.name, Type::TEXT),
-            (&keys, Type::BYTEA_ARRAY),
-            (&names, Type::INT8_ARRAY),
+            (&key_bytes, Type::BYTEA_ARRAY),
+            (&limit_names, Type::INT8_ARRAY),
         ];
 
+        // The function returns a row for each key, in their order.
         let sql = "SELECT state, at, now FROM patterns.limits_read1($1, $2, $3)";
         let rows = self
             .postgres
             .query("acquire", sql, &values)
             .await
             .map_err(Error::mark_idempotent)?;
-
-        for (state, row) in states.values_mut().zip(&rows) {
-            let before: Option<Vec<u8>> = column("acquire", row, 0)?;
-            let before_at = column::<Option<i64>>("acquire", row, 1)?.unwrap_or(0);
-
-            let now = match &self.now {
-                Some(now) => now(),
-                None => column::<i64>("acquire", row, 2)?.unsigned_abs(),
-            };
-
-            *self.time.lock() = Some((now, Instant::now()));
-
-            *state = Some(KeyState {
-                state: match &before {
-                    Some(bytes) => {
-                        encoding::decode(bytes).ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))?
-                    }
-                    None => LimitState::default(),
-                },
-                before,
-                before_at,
-                is_changed: false,
-                // The time never goes back for a key.
-                now: now.max(before_at.unsigned_abs()),
-            });
+        if rows.len() < keys.len() {
+            return Err(Error::unexpected_reply(BACKEND, "acquire"));
         }
 
-        let found = states.into_iter().map(|(key, state)| Some((key, state?)));
-        found
-            .collect::<Option<_>>()
-            .ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))
+        let mut states = BTreeMap::new();
+        for (key, row) in keys.into_iter().zip(&rows) {
+            states.insert(key, self.parse_row(row)?);
+        }
+        Ok(states)
+    }
+
+    /// Parses the columns `state`, `at` and `now`, and remembers the last as the time of the server.
+    fn parse_row(&self, row: &Row) -> Result<KeyState> {
+        let stored_bytes: Option<Vec<u8>> = column("acquire", row, 0)?;
+        let stored_at = column::<Option<i64>>("acquire", row, 1)?.unwrap_or(0);
+        let now = match &self.test_clock {
+            Some(test_clock) => test_clock(),
+            None => column::<i64>("acquire", row, 2)?.unsigned_abs(),
+        };
+        *self.server_time.lock() = Some((now, Instant::now()));
+
+        let state = match &stored_bytes {
+            Some(bytes) => {
+                encoding::decode(bytes).ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))?
+            }
+            None => LimitState::default(),
+        };
+
+        Ok(KeyState {
+            stored_bytes,
+            stored_at,
+            state,
+            is_changed: false,
+            // The time never goes back for a key.
+            now: now.max(stored_at.unsigned_abs()),
+        })
     }
 
     /// Reads the states of `keys`. A key without a row begins with the state that an earlier release has
@@ -339,30 +361,33 @@ impl Inner {
         keys: BTreeSet<Key>,
         jobs: &[QueuedJob],
     ) -> Result<BTreeMap<Key, KeyState>> {
-        let mut former: BTreeMap<&Key, Key> = BTreeMap::new();
+        let mut former_keys: BTreeMap<&Key, Key> = BTreeMap::new();
         for Queued { job, .. } in jobs {
             // This store has had names from its first release, so unnamed rows belong to other limits.
             let former_name = job.limit.former_names().find(|name| *name != UNNAMED);
             if let Some(name) = former_name
                 && keys.contains(&job.key)
             {
-                let (key, _) = &job.key;
-                former.insert(&job.key, (key.clone(), name));
+                former_keys.insert(
+                    &job.key,
+                    Key {
+                        bytes: job.key.bytes.clone(),
+                        limit_name: name,
+                    },
+                );
             }
         }
 
         let mut states = self
-            .read(keys.iter().chain(former.values()).cloned().collect())
+            .read(keys.iter().chain(former_keys.values()).cloned().collect())
             .await?;
 
-        for (key, former) in &former {
-            let state = states
-                .get(former)
-                .map(|former| former.state.clone())
-                .unwrap_or_default();
-
-            if let Some(own) = states.get_mut(*key).filter(|own| own.before.is_none()) {
-                own.state = state;
+        for (key, former_key) in &former_keys {
+            let former_state = states.get(former_key).map(|former| former.state.clone());
+            if let Some(current) = states.get_mut(*key)
+                && current.stored_bytes.is_none()
+            {
+                current.state = former_state.unwrap_or_default();
             }
         }
 
@@ -377,39 +402,9 @@ impl Inner {
             return Ok(Vec::new());
         };
 
-        let column_of =
-            |get: fn(&KeyState) -> i64| changed.iter().map(|(_, state)| get(state)).collect::<Vec<_>>();
+        let written = self.write_if_unchanged(&changed).await?;
+        self.sweep_if_due(now);
 
-        let keys: Vec<&[u8]> = changed.iter().map(|((key, _), _)| &key[..]).collect();
-        let names: Vec<i64> = changed.iter().map(|((_, name), _)| name.cast_signed()).collect();
-        let after: Vec<Vec<u8>> = changed
-            .iter()
-            .map(|(_, state)| encoding::encode(&state.state))
-            .collect();
-        let before: Vec<Option<&[u8]>> = changed.iter().map(|(_, state)| state.before.as_deref()).collect();
-
-        let values: [Value<'_>; 8] = [
-            (&&*self.name, Type::TEXT),
-            (&keys, Type::BYTEA_ARRAY),
-            (&names, Type::INT8_ARRAY),
-            (&after, Type::BYTEA_ARRAY),
-            (&column_of(|state| signed(state.now)), Type::INT8_ARRAY),
-            (
-                &column_of(|state| signed(state.state.fresh_at())),
-                Type::INT8_ARRAY,
-            ),
-            (&before, Type::BYTEA_ARRAY),
-            (&column_of(|state| state.before_at), Type::INT8_ARRAY),
-        ];
-
-        let sql = "SELECT patterns.limits_write1($1, $2, $3, $4, $5, $6, $7, $8)";
-        let rows = self.postgres.query("acquire", sql, &values).await?;
-        let written = rows
-            .iter()
-            .map(|row| column::<i32>("acquire", row, 0))
-            .collect::<Result<Vec<_>>>()?;
-
-        self.sweep(now);
         let mut cache = self.cache.lock();
         let mut conflicts = Vec::new();
 
@@ -417,10 +412,9 @@ impl Inner {
             cache.clear();
         }
 
-        // The function returns the positions of the written keys in its arrays, counted from 1.
         for (position, (key, state)) in (1..).zip(changed) {
             if written.binary_search(&position).is_ok() {
-                if key.0.len() <= MAX_CACHED_KEY_LEN {
+                if key.bytes.len() <= MAX_CACHED_KEY_LEN {
                     cache.insert(key, (state.state, state.now));
                 }
             } else {
@@ -432,16 +426,48 @@ impl Inner {
         Ok(conflicts)
     }
 
-    /// Removes keys with a full quota in the background, now and then.
-    fn sweep(&self, now: u64) {
-        let swept = self.swept.load(Ordering::Relaxed);
-        let is_due = now >= swept.saturating_add(SWEEP_INTERVAL);
-        if !is_due
-            || self
-                .swept
-                .compare_exchange(swept, now, Ordering::Relaxed, Ordering::Relaxed)
-                .is_err()
-        {
+    /// Writes each state whose row is still the one that was decided on. Returns the positions of these in
+    /// `changed`, counted from 1, in ascending order.
+    async fn write_if_unchanged(&self, changed: &[(Key, KeyState)]) -> Result<Vec<i32>> {
+        let keys = || changed.iter().map(|(key, _)| key);
+        let states = || changed.iter().map(|(_, state)| state);
+
+        // The function takes an array for each column.
+        let key_bytes: Vec<&[u8]> = keys().map(|key| &key.bytes[..]).collect();
+        let limit_names: Vec<i64> = keys().map(|key| key.limit_name.cast_signed()).collect();
+        let new_bytes: Vec<Vec<u8>> = states().map(|new| encoding::encode(&new.state)).collect();
+        let new_times: Vec<i64> = states().map(|new| signed(new.now)).collect();
+        let expiries: Vec<i64> = states().map(|new| signed(new.state.fresh_at())).collect();
+        let old_bytes: Vec<Option<&[u8]>> = states().map(|old| old.stored_bytes.as_deref()).collect();
+        let old_times: Vec<i64> = states().map(|old| old.stored_at).collect();
+
+        let values: [Value<'_>; 8] = [
+            (&&*self.name, Type::TEXT),
+            (&key_bytes, Type::BYTEA_ARRAY),
+            (&limit_names, Type::INT8_ARRAY),
+            (&new_bytes, Type::BYTEA_ARRAY),
+            (&new_times, Type::INT8_ARRAY),
+            (&expiries, Type::INT8_ARRAY),
+            (&old_bytes, Type::BYTEA_ARRAY),
+            (&old_times, Type::INT8_ARRAY),
+        ];
+
+        let sql = "SELECT patterns.limits_write1($1, $2, $3, $4, $5, $6, $7, $8)";
+        let rows = self.postgres.query("acquire", sql, &values).await?;
+        rows.iter().map(|row| column("acquire", row, 0)).collect()
+    }
+
+    /// Removes keys with a full quota in the background, once in each [`SWEEP_INTERVAL`].
+    fn sweep_if_due(&self, now: u64) {
+        let last_sweep = self.last_sweep.load(Ordering::Relaxed);
+        if now < last_sweep.saturating_add(SWEEP_INTERVAL) {
+            return;
+        }
+
+        let claim = self
+            .last_sweep
+            .compare_exchange(last_sweep, now, Ordering::Relaxed, Ordering::Relaxed);
+        if claim.is_err() {
             return;
         }
 
@@ -449,21 +475,16 @@ impl Inner {
         let name = self.name.clone();
 
         tokio::spawn(async move {
-            let delete = "DELETE FROM patterns.limits1 WHERE name = $1 AND fresh < $2";
-            let swept = postgres
-                .query(
-                    "sweep",
-                    delete,
-                    &[(&&*name, Type::TEXT), (&signed(now), Type::INT8)],
-                )
-                .await;
+            let sql = "DELETE FROM patterns.limits1 WHERE name = $1 AND fresh < $2";
+            let values: [Value<'_>; 2] = [(&&*name, Type::TEXT), (&signed(now), Type::INT8)];
+            let deleted = postgres.query("sweep", sql, &values).await;
 
-            // The next sweep removes them, unless the cause lasts, such as a missing right.
+            // The next sweep removes them, unless the cause lasts, such as a missing privilege.
             #[cfg(feature = "tracing")]
-            if let Err(error) = &swept {
+            if let Err(error) = &deleted {
                 tracing::warn!(store = &*name, %error, "the rows of idle keys were not deleted");
             }
-            drop(swept);
+            drop(deleted);
         });
     }
 
@@ -496,7 +517,8 @@ impl Inner {
 
         let mut retries = Vec::new();
         for (mut queued, response) in jobs.into_iter().zip(responses) {
-            let result = if conflicts.binary_search(&queued.job.key).is_err() {
+            let has_conflict = conflicts.binary_search(&queued.job.key).is_ok();
+            let result = if !has_conflict {
                 response.ok_or_else(|| Error::unexpected_reply(BACKEND, "acquire"))
             } else if queued.job.attempts < MAX_ATTEMPTS {
                 queued.job.attempts += 1;

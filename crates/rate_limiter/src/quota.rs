@@ -170,47 +170,53 @@ impl FromStr for Quota {
     /// `100/second`, `10 per minute`, `10 requests / 2 seconds`, `100/s, burst 20`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let malformed = || ParseQuotaError::Malformed(text.into());
+        let lowercase = text.to_ascii_lowercase();
 
-        let lower = text.to_ascii_lowercase();
+        // The text is `<rate> [burst <tokens>]`.
+        let mut rate = lowercase.as_str();
+        let mut burst = None;
+        if let Some((before, after)) = lowercase.split_once("burst") {
+            if !before.ends_with([' ', ',']) {
+                return Err(malformed());
+            }
+            rate = before.trim_end().trim_end_matches(',');
+            burst = Some(parse_tokens(after)?.ok_or_else(malformed)?);
+        }
 
-        // `<rate> burst <tokens>`
-        let (rate, burst) = match lower.split_once("burst") {
-            Some((rate, burst)) if rate.ends_with([' ', ',']) => (
-                rate.trim_end().trim_end_matches(','),
-                Some(parse_tokens(burst)?.ok_or_else(malformed)?),
-            ),
-            Some(_) => return Err(malformed()),
-            None => (lower.as_str(), None),
-        };
-
-        // The rate is `<tokens> [noun]/[count]<unit>`.
-        let (tokens, period) = rate
+        // The rate is `<tokens> [noun]/<period>`.
+        let (amount, period) = rate
             .split_once('/')
             .or_else(|| rate.split_once(" per "))
             .ok_or_else(malformed)?;
-
-        let (tokens, noun) = tokens.trim().split_once(' ').unwrap_or((tokens, ""));
+        let (tokens, noun) = amount.trim().split_once(' ').unwrap_or((amount, ""));
         if !noun.is_empty() && !NOUNS.contains(&noun.trim()) {
             return Err(malformed());
         }
-
         let tokens = parse_tokens(tokens)?.ok_or_else(malformed)?;
-        let period = period.trim();
-        let digits = period.find(|c: char| !c.is_ascii_digit()).ok_or_else(malformed)?;
 
-        let (count, unit) = period.split_at(digits);
-        let count: u64 = if count.is_empty() {
-            1
-        } else {
-            count.parse().map_err(|_| malformed())?
-        };
+        let (count, unit_micros) = parse_period(period.trim()).ok_or_else(malformed)?;
+        let period_micros = count.checked_mul(unit_micros).ok_or(QuotaError::Period)?;
 
-        let unit = unit_seconds(unit).ok_or_else(malformed)?;
-        // A unit of nanoseconds gives 0 microseconds here, which is refused.
-        let micros = count.checked_mul((unit * 1e6) as u64).ok_or(QuotaError::Period)?;
-        let quota = Self::new(tokens, Duration::from_micros(micros))?;
-        Ok(burst.map_or(Ok(quota), |burst| quota.with_burst(burst))?)
+        let quota = Self::new(tokens, Duration::from_micros(period_micros))?;
+        match burst {
+            Some(burst) => Ok(quota.with_burst(burst)?),
+            None => Ok(quota),
+        }
     }
+}
+
+/// Parses `[count]<unit>`, such as `30s` or `min`, into the count and the microseconds of the unit. A unit of
+/// nanoseconds gives 0 microseconds, which [`Quota::new`] refuses.
+fn parse_period(text: &str) -> Option<(u64, u64)> {
+    let unit_start = text.find(|c: char| !c.is_ascii_digit())?;
+    let (digits, unit) = text.split_at(unit_start);
+
+    let count = if digits.is_empty() {
+        1
+    } else {
+        digits.parse().ok()?
+    };
+    Some((count, (unit_seconds(unit)? * 1e6) as u64))
 }
 
 /// Parses a number of tokens, such as `100` or `10k`. Returns `Ok(None)` if it is not a number. Numbers that
@@ -221,10 +227,16 @@ fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
         return Err(ParseQuotaError::Ambiguous(readings.into()));
     }
 
-    let is_plain = text.starts_with(|c: char| c.is_ascii_digit());
-    Ok(parse_count(text)
-        .ok()
-        .or_else(|| text.parse().ok().filter(|_| is_plain)))
+    if let Ok(tokens) = parse_count(text) {
+        return Ok(Some(tokens));
+    }
+
+    // `parse` would also accept a leading plus sign.
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        Ok(text.parse().ok())
+    } else {
+        Ok(None)
+    }
 }
 
 /// Why a quota cannot be built.

@@ -38,6 +38,8 @@ use crate::{
 const BACKEND: &str = "scylla";
 /// How often a decision is retried because a concurrent one came first.
 const MAX_ATTEMPTS: usize = 64;
+/// A primary key has at most 65,535 bytes, of which the name of the limit takes 8.
+const MAX_KEY_LEN: usize = 65_527;
 /// The number of locks that the keys are spread over.
 const LOCKS: usize = 4096;
 /// How long a decision waits for earlier ones of this process.
@@ -64,7 +66,7 @@ pub struct CqlStore {
     statements: OnceCell<Statements>,
     locks: KeyLocks,
     /// Replaces the time of the coordinator in tests.
-    time: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+    test_clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 /// A lock for each key. Keys with the same hash share one.
@@ -124,7 +126,7 @@ impl CqlStore {
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
-            time: Some(Box::new(now)),
+            test_clock: Some(Box::new(now)),
             ..self
         }
     }
@@ -171,7 +173,7 @@ impl CqlBuilder {
             is_local,
             statements: OnceCell::new(),
             locks: KeyLocks::new(),
-            time: None,
+            test_clock: None,
         }
     }
 }
@@ -261,12 +263,12 @@ impl CqlStore {
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
-        let Some((bytes, at, time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
+        let Some((bytes, at, coordinator_time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
             return Ok(RowState {
                 bytes: None,
                 written_at: 0,
                 state: LimitState::default(),
-                now: self.now(session).await?,
+                now: self.coordinator_time(session).await?,
             });
         };
 
@@ -277,7 +279,10 @@ impl CqlStore {
 
         // The time never goes back for a key.
         let written_at = at.unwrap_or_default();
-        let now = self.time.as_ref().map_or(micros(time), |now| now());
+        let now = match &self.test_clock {
+            Some(test_clock) => test_clock(),
+            None => micros(coordinator_time),
+        };
         let now = now.max(u64::try_from(written_at).unwrap_or_default());
 
         Ok(RowState {
@@ -312,9 +317,9 @@ impl CqlStore {
     }
 
     /// The time of a coordinator, for keys without a row.
-    async fn now(&self, session: &Session) -> Result<u64> {
-        if let Some(now) = &self.time {
-            return Ok(now());
+    async fn coordinator_time(&self, session: &Session) -> Result<u64> {
+        if let Some(test_clock) = &self.test_clock {
+            return Ok(test_clock());
         }
 
         let rows = session
@@ -322,11 +327,12 @@ impl CqlStore {
             .await;
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
-        Ok(micros(rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?.0))
+        let (time,) = rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?;
+        Ok(micros(time))
     }
 
     /// Writes `next` if the stored row still equals `row`. Returns whether it did.
-    async fn replace(
+    async fn compare_and_set(
         &self,
         session: &Session,
         statements: &Statements,
@@ -364,11 +370,11 @@ impl CqlStore {
     ) -> Result<T> {
         let statements = self.statements("acquire").await?;
         let session = self.cql.session()?;
-        let own_key = row_key(key, limit.stored_name());
+        let primary_key = row_key(key, limit.stored_name());
 
-        let _turn = self.locks.lock(&own_key).await?;
+        let _turn = self.locks.lock(&primary_key).await?;
         for _ in 0..MAX_ATTEMPTS {
-            let mut row = self.read_row(&session, statements, &own_key).await?;
+            let mut row = self.read_row(&session, statements, &primary_key).await?;
             if row.bytes.is_none() {
                 self.take_over(&session, statements, key, limit, &mut row).await?;
             }
@@ -376,7 +382,14 @@ impl CqlStore {
             let mut next = row.state.clone();
             let result = limit.change_stored(&mut next, row.now, |state| change(state, row.now));
 
-            if next == row.state || self.replace(&session, statements, &own_key, &row, &next).await? {
+            if next == row.state {
+                return Ok(result);
+            }
+
+            let is_written = self
+                .compare_and_set(&session, statements, &primary_key, &row, &next)
+                .await?;
+            if is_written {
                 return Ok(result);
             }
         }
@@ -396,13 +409,13 @@ impl Store for CqlStore {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        check(key, request.cost())?;
+        check_request(key, request.cost())?;
         self.change(key, limit, |state, at| request.apply(limit, state, at))
             .await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
-        check(key, cost)?;
+        check_request(key, cost)?;
         self.change(key, limit, |state, now| limit.refund(state, now, taken_at, cost))
             .await
     }
@@ -428,13 +441,16 @@ fn row_key(key: &[u8], name: u64) -> Vec<u8> {
 }
 
 /// Refuses a cost of zero, and keys that cannot be a primary key together with the 8 bytes of a name.
-fn check(key: &[u8], cost: u32) -> Result<()> {
+fn check_request(key: &[u8], cost: u32) -> Result<()> {
     let invalid = |message| Err(Error::new(ErrorKind::Invalid, BACKEND, "acquire", message));
-    match (key.len(), cost) {
-        (_, 0) => Err(no_cost(BACKEND)),
-        (0, _) => invalid("a key cannot be empty"),
-        (65_528.., _) => invalid("a key cannot have more than 65,527 bytes"),
-        _ => Ok(()),
+    if cost == 0 {
+        Err(no_cost(BACKEND))
+    } else if key.is_empty() {
+        invalid("a key cannot be empty")
+    } else if key.len() > MAX_KEY_LEN {
+        invalid("a key cannot have more than 65,527 bytes")
+    } else {
+        Ok(())
     }
 }
 
@@ -450,7 +466,8 @@ fn ttl(now: u64, fresh_at: u64) -> i32 {
     // A minute allows for clocks that differ.
     let seconds = fresh_at.saturating_sub(now) / 1_000_000 + 60;
     let now = now / 1_000_000;
-    let is_refused = seconds > MAX_TTL || (now..now + seconds).contains(&MAX_EXPIRY);
+    let crosses_max_expiry = (now..now + seconds).contains(&MAX_EXPIRY);
+    let is_refused = seconds > MAX_TTL || crosses_max_expiry;
     if is_refused { 0 } else { seconds as i32 }
 }
 

@@ -7,6 +7,8 @@
 //! **Bound.** Up to `2 * tokens` in a trailing window of one period, if all requests of the previous window
 //! came at its very end; at most `tokens` in each window of the clock. Greedy demand from an empty start gets
 //! all `tokens` in its first window.
+//!
+//! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 
 use std::time::Duration;
 
@@ -20,11 +22,11 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlidingWindowCounter {
     tokens: u64,
-    /// The length of a window, in ticks.
-    period: u64,
-    /// Microseconds per tick, chosen so that `tokens * period` is below 2^53.
-    tick: u64,
-    /// The same length in microseconds, for finding the window of a time.
+    /// The length of a window.
+    period_ticks: u64,
+    /// The step in which time is counted: 1, or more so that `tokens * period_ticks` is below 2^53.
+    tick_micros: u64,
+    /// The length of a window in microseconds, for finding the window of a time.
     window: Period,
 }
 
@@ -43,7 +45,7 @@ pub struct CounterState {
 }
 
 /// Whole numbers up to here are exact in a Lua number.
-const EXACT: u64 = 1 << 53;
+const MAX_EXACT: u64 = 1 << 53;
 
 impl SlidingWindowCounter {
     /// Prepares `quota` for counting.
@@ -56,32 +58,32 @@ impl SlidingWindowCounter {
     /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period, and
     /// [`QuotaError::Uncountable`] if no tick counts the quota within 1 ppm.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
-        let (tokens, micros) = quota.window()?;
-        let max_period = EXACT / tokens;
-        let tick = if max_period == 0 {
-            u64::MAX
-        } else {
-            micros.div_ceil(max_period)
-        };
+        let (tokens, period_micros) = quota.window()?;
+        if u32::try_from(tokens).is_err() {
+            return Err(QuotaError::Uncountable);
+        }
 
-        let period = micros / tick;
-        let is_accurate = u128::from(micros - period * tick) * 1_000_000 <= u128::from(micros);
-        if period == 0 || !is_accurate || u32::try_from(tokens).is_err() {
+        let tick_micros = period_micros.div_ceil(MAX_EXACT / tokens);
+        let period_ticks = period_micros / tick_micros;
+
+        let rounding_error = u128::from(period_micros % tick_micros);
+        let is_within_1_ppm = rounding_error * 1_000_000 <= u128::from(period_micros);
+        if !is_within_1_ppm {
             return Err(QuotaError::Uncountable);
         }
 
         Ok(Self {
             tokens,
-            period,
-            tick,
-            window: Period::new(period * tick),
+            period_ticks,
+            tick_micros,
+            window: Period::new(period_ticks * tick_micros),
         })
     }
 
     /// The numbers that the Lua script needs.
     #[cfg(feature = "redis")]
     pub(crate) const fn numbers(&self) -> [u64; 3] {
-        [self.tokens, self.period, self.tick]
+        [self.tokens, self.period_ticks, self.tick_micros]
     }
 
     const fn period_micros(&self) -> u64 {
@@ -94,6 +96,7 @@ impl SlidingWindowCounter {
         debug_assert!(now <= MAX_TIME, "callers check the range");
         let period = self.period_micros();
         let end = self.window.end(now);
+        // The binary logarithm, rounded up.
         let period_log2 = (u64::BITS - (period - 1).leading_zeros()) as u8;
 
         let state = CounterState { period_log2, ..state };
@@ -119,53 +122,55 @@ impl SlidingWindowCounter {
     /// Ticks until the end of the window, at most a period.
     #[inline]
     fn ticks_left(&self, current: CounterState, now: u64) -> u64 {
-        let ticks_left = current.end - now;
-        if self.tick == 1 {
-            ticks_left
+        let micros_left = current.end - now;
+        let ticks_left = if self.tick_micros == 1 {
+            micros_left
         } else {
-            ticks_left.div_ceil(self.tick)
-        }
-        .min(self.period)
+            micros_left.div_ceil(self.tick_micros)
+        };
+        ticks_left.min(self.period_ticks)
     }
 
-    /// The tokens in the trailing window, times `period` to avoid a division. The current window counts in
-    /// full, and the previous one by the ticks of it that are still covered.
+    /// The tokens in the trailing window, times `period_ticks` to avoid a division. The current window counts
+    /// in full, and the previous one by the ticks of it that are still covered.
     #[inline]
     fn weighted(&self, current: CounterState, now: u64) -> u64 {
-        // Another quota may have allowed more tokens than this one can multiply.
+        // The products saturate, because a state from a larger quota may have many more tokens.
         let before = match current.before {
             0 => 0,
             before => u64::from(before).saturating_mul(self.ticks_left(current, now)),
         };
 
         u64::from(current.taken)
-            .saturating_mul(self.period)
+            .saturating_mul(self.period_ticks)
             .saturating_add(before)
     }
 
     /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
     /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
-        // How many ticks of a window with `taken` tokens may still be covered, if `spare` tokens of it may
-        // count.
-        let covered = |spare: u64, taken: u32| {
-            if taken == 0 {
-                self.period
-            } else {
-                spare * self.period / u64::from(taken)
-            }
-        };
-
         // The cost fits within this window unless the tokens of this window alone leave too few.
-        let at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
-            Some(spare) => current.end - covered(spare, current.before).min(self.period) * self.tick,
+        let fits_at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
+            Some(max_counted) => current.end - self.max_overlap_micros(current.before, max_counted),
             None => {
                 let next_end = current.end + self.period_micros();
-                next_end - covered(self.tokens - cost, current.taken).min(self.period) * self.tick
+                next_end - self.max_overlap_micros(current.taken, self.tokens - cost)
             }
         };
 
-        Duration::from_micros(at.saturating_sub(now))
+        Duration::from_micros(fits_at.saturating_sub(now))
+    }
+
+    /// How far the trailing window may reach into a window with `taken` tokens, so that at most `max_counted`
+    /// of them count.
+    #[inline]
+    fn max_overlap_micros(&self, taken: u32, max_counted: u64) -> u64 {
+        let ticks = if taken == 0 {
+            self.period_ticks
+        } else {
+            max_counted * self.period_ticks / u64::from(taken)
+        };
+        ticks.min(self.period_ticks) * self.tick_micros
     }
 }
 
@@ -175,20 +180,20 @@ impl Rule for SlidingWindowCounter {
     #[inline]
     fn take(&self, state: &mut CounterState, now: u64, cost: u32) -> Decision {
         let now = now.min(MAX_TIME);
-        let wanted = u64::from(cost);
-        if wanted > self.tokens {
+        let requested = u64::from(cost);
+        if requested > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
 
         let current = self.current(*state, now);
         let weighted = self.weighted(current, now);
-        if weighted.saturating_add(wanted * self.period) > self.tokens * self.period {
-            // The clock was set back. Store the corrected window, although nothing is taken.
+        if weighted.saturating_add(requested * self.period_ticks) > self.tokens * self.period_ticks {
+            // If the clock was set back, store the corrected window, although nothing is taken.
             if current.end < state.end {
                 *state = current;
             }
             return Decision::Denied {
-                retry_after: self.until_fits(current, now, wanted),
+                retry_after: self.until_fits(current, now, requested),
             };
         }
 
@@ -197,7 +202,7 @@ impl Rule for SlidingWindowCounter {
             ..current
         };
 
-        let remaining = (self.tokens * self.period - weighted) / self.period - wanted;
+        let remaining = (self.tokens * self.period_ticks - weighted) / self.period_ticks - requested;
         let reset_after = Duration::from_micros(current.end + self.period_micros() - now);
         Decision::allowed(remaining, reset_after)
     }
@@ -213,11 +218,11 @@ impl Rule for SlidingWindowCounter {
                 ..state
             };
 
-            if self.weighted(next, now) > self.tokens * self.period {
+            if self.weighted(next, now) > self.tokens * self.period_ticks {
                 return Some((word, false));
             }
 
-            if next.taken < 1 << COUNT_BITS {
+            if next.taken <= MAX_PACKED_COUNT {
                 return Some((word + 1, true));
             }
         }
@@ -228,7 +233,7 @@ impl Rule for SlidingWindowCounter {
     fn available(&self, state: &CounterState, now: u64) -> u64 {
         let now = now.min(MAX_TIME);
         let weighted = self.weighted(self.current(*state, now), now);
-        (self.tokens * self.period).saturating_sub(weighted) / self.period
+        (self.tokens * self.period_ticks).saturating_sub(weighted) / self.period_ticks
     }
 
     fn refund(&self, state: &mut CounterState, now: u64, taken_at: u64, cost: u32) {
@@ -261,6 +266,8 @@ impl Rule for SlidingWindowCounter {
 const COUNT_BITS: u32 = 11;
 const PERIOD_BITS: u32 = 5;
 const END_BITS: u32 = 33;
+const MAX_PACKED_COUNT: u32 = (1 << COUNT_BITS) - 1;
+const MAX_PACKED_PERIOD: u8 = (1 << PERIOD_BITS) - 1;
 /// A second, as [`CounterState::period_log2`].
 const SECOND_LOG2: u8 = 20;
 
@@ -282,28 +289,26 @@ impl State for CounterState {
         let seconds = self.end / 1_000_000;
         let period = self.period_log2.wrapping_sub(SECOND_LOG2);
 
-        let fits = self.end.is_multiple_of(1_000_000)
-            && seconds < (1 << END_BITS) - 1
-            && period < 1 << PERIOD_BITS
-            && self.before < 1 << COUNT_BITS
-            && self.taken < 1 << COUNT_BITS;
+        let end_fits = self.end.is_multiple_of(1_000_000) && seconds < (1 << END_BITS) - 1;
+        let counts_fit = self.before <= MAX_PACKED_COUNT && self.taken <= MAX_PACKED_COUNT;
+        if !end_fits || !counts_fit || period > MAX_PACKED_PERIOD {
+            return None;
+        }
 
-        fits.then(|| {
-            let counts = u64::from(self.before << COUNT_BITS | self.taken);
-            (seconds << PERIOD_BITS | u64::from(period)) << (2 * COUNT_BITS) | counts
-        })
+        let times = seconds << PERIOD_BITS | u64::from(period);
+        let counts = u64::from(self.before << COUNT_BITS | self.taken);
+        Some(times << (2 * COUNT_BITS) | counts)
     }
 
     #[inline]
     fn unpack(word: u64) -> Self {
-        let count = |index: u32| (word >> (index * COUNT_BITS)) as u32 & ((1 << COUNT_BITS) - 1);
         let times = word >> (2 * COUNT_BITS);
 
         Self {
             end: (times >> PERIOD_BITS) * 1_000_000,
-            before: count(1),
-            taken: count(0),
-            period_log2: (times as u8 & ((1 << PERIOD_BITS) - 1)) + SECOND_LOG2,
+            before: (word >> COUNT_BITS) as u32 & MAX_PACKED_COUNT,
+            taken: word as u32 & MAX_PACKED_COUNT,
+            period_log2: (times as u8 & MAX_PACKED_PERIOD) + SECOND_LOG2,
         }
     }
 }

@@ -93,7 +93,8 @@ impl SlidingWindowLog {
         }
     }
 
-    /// Whether the last entry is more than a period ahead of `now`, which means that the clock was set back.
+    /// Whether the last entry is more than a period ahead of `now`, which means that the clock was set
+    /// back.
     fn is_set_back(&self, state: &LogState, now: u64) -> bool {
         state
             .entries
@@ -112,17 +113,18 @@ impl SlidingWindowLog {
     }
 
     /// The tokens in the window that ends at `now`.
-    fn covered(&self, state: &LogState, now: u64) -> u64 {
-        let old = state
+    fn tokens_in_window(&self, state: &LogState, now: u64) -> u64 {
+        let expired = state
             .entries
             .iter()
             .take_while(|entry| !self.covers(entry.at(), now));
-        state.taken - old.map(|entry| u64::from(entry.cost())).sum::<u64>()
+        let expired_tokens: u64 = expired.map(|entry| u64::from(entry.cost())).sum();
+        state.taken - expired_tokens
     }
 
-    /// A denial that lasts until enough of the `covered` tokens have left the window for `cost` to fit.
-    fn deny(&self, state: &LogState, covered: u64, now: u64, cost: u64) -> Decision {
-        let mut excess = (covered + cost).saturating_sub(self.tokens);
+    /// A denial that lasts until enough of the `in_window` tokens have left the window for `cost` to fit.
+    fn deny(&self, state: &LogState, in_window: u64, now: u64, cost: u64) -> Decision {
+        let mut excess = (in_window + cost).saturating_sub(self.tokens);
         let mut fits_at = now;
         for entry in state.entries.iter().filter(|entry| self.covers(entry.at(), now)) {
             if excess == 0 {
@@ -172,12 +174,21 @@ impl LogState {
         self.entries.iter().map(|entry| (entry.at(), entry.cost()))
     }
 
+    /// The time of an entry that is added at `now`. A concurrent thread that read the clock earlier but came
+    /// later is counted with the last entry, so that the log stays in order.
+    #[inline]
+    fn next_entry_time(&self, now: u64) -> u64 {
+        self.entries.back().map_or(now, |last| now.max(last.at()))
+    }
+
     /// Adds tokens to the last entry if it has the same time and is not full, and new entries for the rest.
     fn push(&mut self, at: u64, mut cost: u32) {
-        if let Some(last) = self.entries.back_mut().filter(|last| last.at() == at) {
-            let more = cost.min(Entry::MAX_COST - last.cost());
-            *last = Entry::new(at, last.cost() + more);
-            cost -= more;
+        if let Some(last) = self.entries.back_mut()
+            && last.at() == at
+        {
+            let merged = cost.min(Entry::MAX_COST - last.cost());
+            *last = Entry::new(at, last.cost() + merged);
+            cost -= merged;
         }
 
         while cost > 0 {
@@ -193,22 +204,20 @@ impl Rule for SlidingWindowLog {
 
     fn take(&self, state: &mut LogState, now: u64, cost: u32) -> Decision {
         let now = now.min(MAX_TIME);
-        let wanted = u64::from(cost);
-        if wanted > self.tokens {
+        let requested = u64::from(cost);
+        if requested > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
 
         self.repair(state, now);
         self.remove_expired(state, now);
 
-        if state.taken + wanted > self.tokens {
-            return self.deny(state, state.taken, now, wanted);
+        if state.taken + requested > self.tokens {
+            return self.deny(state, state.taken, now, requested);
         }
 
-        state.taken += wanted;
-        // A concurrent thread that read the clock earlier but came later is counted with the last entry, so
-        // that the log stays in order.
-        let at = state.entries.back().map_or(now, |last| now.max(last.at()));
+        state.taken += requested;
+        let at = state.next_entry_time(now);
         state.push(at, cost);
         state.fresh_at = at + self.period;
         Decision::allowed(
@@ -219,8 +228,8 @@ impl Rule for SlidingWindowLog {
 
     fn peek(&self, state: &LogState, now: u64, cost: u32) -> Decision {
         let now = now.min(MAX_TIME);
-        let wanted = u64::from(cost);
-        if wanted > self.tokens {
+        let requested = u64::from(cost);
+        if requested > self.tokens {
             return Decision::NeverFits { burst: self.tokens };
         }
 
@@ -228,20 +237,21 @@ impl Rule for SlidingWindowLog {
             return self.take(&mut state.clone(), now, cost);
         }
 
-        let covered = self.covered(state, now);
-        if covered + wanted > self.tokens {
-            return self.deny(state, covered, now, wanted);
+        let in_window = self.tokens_in_window(state, now);
+        if in_window + requested > self.tokens {
+            return self.deny(state, in_window, now, requested);
         }
 
-        let at = state.entries.back().map_or(now, |last| now.max(last.at()));
+        let at = state.next_entry_time(now);
         Decision::allowed(
-            self.tokens - covered - wanted,
+            self.tokens - in_window - requested,
             Duration::from_micros(at + self.period - now),
         )
     }
 
     fn available(&self, state: &LogState, now: u64) -> u64 {
-        self.tokens.saturating_sub(self.covered(state, now.min(MAX_TIME)))
+        self.tokens
+            .saturating_sub(self.tokens_in_window(state, now.min(MAX_TIME)))
     }
 
     fn refund(&self, state: &mut LogState, now: u64, taken_at: u64, cost: u32) {
@@ -251,15 +261,17 @@ impl Rule for SlidingWindowLog {
         }
 
         // The tokens are in an entry of that time, or in later ones that they were counted with.
-        let mut left = cost;
+        let mut to_refund = cost;
         let index = state.entries.partition_point(|entry| entry.at() < taken_at);
-        while let Some(entry) = state.entries.get_mut(index).filter(|_| left > 0) {
-            let given = left.min(entry.cost());
-            left -= given;
-            state.taken -= u64::from(given);
+        while to_refund > 0
+            && let Some(entry) = state.entries.get_mut(index)
+        {
+            let refunded = to_refund.min(entry.cost());
+            to_refund -= refunded;
+            state.taken -= u64::from(refunded);
 
-            if given < entry.cost() {
-                *entry = Entry::new(entry.at(), entry.cost() - given);
+            if refunded < entry.cost() {
+                *entry = Entry::new(entry.at(), entry.cost() - refunded);
             } else {
                 state.entries.remove(index);
             }

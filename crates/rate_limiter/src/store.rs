@@ -1,4 +1,7 @@
 //! The contract between the rate limiter and its backends.
+//!
+//! A *key* stands for whoever is limited, such as a user. A [`Limit`] says how many *tokens* each key may
+//! take in a period, and by which algorithm. The *cost* of a request is the number of tokens that it takes.
 
 use std::{fmt, pin::Pin, sync::Arc};
 
@@ -9,82 +12,158 @@ use crate::{Decision, Limit};
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-backends::contract! {
-    /// The contract of a backend of the rate limiter: each request is one atomic decision.
+/// The contract of a backend of the rate limiter: each request is one atomic decision.
+///
+/// # Contract
+///
+/// A key without requests has its full quota. A decision is atomic: concurrent requests on one key get
+/// the results of some serial order. A denied request takes nothing. A key may be evicted once its quota
+/// is full again, never earlier. The quota of a limit may change from call to call: the state of the key
+/// is kept, and no more than the new quota is admitted at once. Implementors run the cases of
+/// `rate_limiter::conformance` (feature `conformance`).
+pub trait Store: fmt::Debug + Send + Sync + 'static {
+    /// Properties that differ between backends.
+    fn capability(&self) -> Capability;
+
+    /// Decides on `request` for `key` under `limit`, in one atomic step.
     ///
-    /// # Contract
+    /// # Errors
     ///
-    /// A key without requests has its full quota. A decision is atomic: concurrent requests on one key get
-    /// the results of some serial order. A denied request takes nothing. A key may be evicted once its quota
-    /// is full again, never earlier. The quota of a limit may change from call to call: the state of the key
-    /// is kept, and no more than the new quota is admitted at once. Implementors run the cases of
-    /// `rate_limiter::conformance` (feature `conformance`).
-    pub trait Store: fmt::Debug + Send + Sync + 'static {
-        /// Properties that differ between backends.
-        fn capability(&self) -> Capability;
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed)
+    /// after [`close`](Store::close), otherwise the errors of the connection.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may or may not have taken its cost, never a part of it.
+    #[doc(alias = "decide")]
+    fn ask(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+    ) -> impl Future<Output = Result<Response>> + Send;
 
-        /// Decides on `request` for `key` under `limit`, in one atomic step.
-        ///
-        /// # Errors
-        ///
-        /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed)
-        /// after [`close`](Store::close), otherwise the errors of the connection.
-        ///
-        /// # Cancel safety
-        ///
-        /// A dropped call may or may not have taken its cost, never a part of it.
-        #[doc(alias = "decide")]
-        fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> impl Future<Output = Result<Response>> + Send;
+    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
+    ///
+    /// Tokens that have flowed back meanwhile are not counted twice: a key never has more than its quota.
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed)
+    /// after the store was closed, and the errors of the connection.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has given back all or nothing.
+    fn refund(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        cost: u32,
+        taken_at: u64,
+    ) -> impl Future<Output = Result<()>> + Send;
 
-        /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
-        ///
-        /// Tokens that have flowed back meanwhile are not counted twice: a key never has more than its quota.
-        ///
-        /// # Errors
-        ///
-        /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed)
-        /// after the store was closed, and the errors of the connection.
-        ///
-        /// # Cancel safety
-        ///
-        /// A dropped call has given back all or nothing.
-        fn refund(
-            &self,
-            key: &[u8],
-            limit: &Limit,
-            cost: u32,
-            taken_at: u64,
-        ) -> impl Future<Output = Result<()>> + Send;
+    /// Checks whether the backend can serve requests. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot serve requests now.
+    fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Checks whether the backend can serve requests. Cancel safe.
-        ///
-        /// # Errors
-        ///
-        /// If it cannot serve requests now.
-        fn health(&self) -> impl Future<Output = Result<()>> + Send;
-
-        /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
-        /// error. Cancel safe.
-        ///
-        /// # Errors
-        ///
-        /// If requests in progress could not be completed within the drain deadline.
-        fn close(&self) -> impl Future<Output = Result<()>> + Send;
-    }
+    /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
+    /// error. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// If requests in progress could not be completed within the drain deadline.
+    fn close(&self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it,
-/// and an `Arc<dyn DynStore>` is a `Store` again.
+/// [`Store`] with boxed futures, which makes it usable as `dyn`, for a backend that is chosen at run time.
+/// Every `Store` implements it, and an `Arc<dyn DynStore>` is a `Store` again.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
-    Store!(declared);
+    /// Calls [`Store::capability`].
+    fn capability(&self) -> Capability;
+
+    /// Calls [`Store::ask`], whose errors and cancel safety apply.
+    #[doc(alias = "decide")]
+    fn ask<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response>>;
+
+    /// Calls [`Store::refund`], whose errors and cancel safety apply.
+    fn refund<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        cost: u32,
+        taken_at: u64,
+    ) -> BoxFuture<'a, Result<()>>;
+
+    /// Calls [`Store::health`]. Cancel safe.
+    fn health(&self) -> BoxFuture<'_, Result<()>>;
+
+    /// Calls [`Store::close`]. Cancel safe.
+    fn close(&self) -> BoxFuture<'_, Result<()>>;
 }
 
 impl<S: Store> DynStore for S {
-    Store!(boxed);
+    fn capability(&self) -> Capability {
+        Store::capability(self)
+    }
+
+    fn ask<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Response>> {
+        Box::pin(Store::ask(self, key, limit, request))
+    }
+
+    fn refund<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        cost: u32,
+        taken_at: u64,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(Store::refund(self, key, limit, cost, taken_at))
+    }
+
+    fn health(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Store::health(self))
+    }
+
+    fn close(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Store::close(self))
+    }
 }
 
+// `**self` is the `dyn DynStore` in the `Arc`.
 impl Store for Arc<dyn DynStore> {
-    Store!(forwarded);
+    fn capability(&self) -> Capability {
+        (**self).capability()
+    }
+
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        (**self).ask(key, limit, request).await
+    }
+
+    async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
+        (**self).refund(key, limit, cost, taken_at).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        (**self).health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        (**self).close().await
+    }
 }
 
 /// A store that decides on many requests in one round trip.
@@ -125,7 +204,7 @@ impl Request {
         cost
     }
 
-    /// Decides on the request by the rule, for stores that only keep the state.
+    /// Runs the algorithm of `limit` on `state` in this process, for servers that only store the state.
     #[cfg(any(feature = "scylla", feature = "postgres"))]
     pub(crate) fn apply(self, limit: &Limit, state: &mut crate::LimitState, at: u64) -> Response {
         use crate::{Rule as _, rule::take_up_to};
@@ -167,6 +246,7 @@ impl Response {
     }
 }
 
+// The macro declares the struct with the defaults after `=`, its `new`, and the setters of the example.
 backends::capability! {
     /// Properties that differ between backends.
     ///

@@ -23,20 +23,20 @@ impl Decisions {
         {
             use backends::telemetry::kit::Counter;
 
-            let counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
-            let counters = self
+            let new_counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
+            let [allowed, denied, never_fits] = self
                 .counters
-                .get_or_init(|| ["allowed", "denied", "never_fits"].map(counter));
+                .get_or_init(|| ["allowed", "denied", "never_fits"].map(new_counter));
 
-            let index = match decision {
-                Decision::Allowed { .. } => 0,
-                Decision::Denied { .. } => 1,
-                Decision::NeverFits { .. } => 2,
+            let counter = match decision {
+                Decision::Allowed { .. } => allowed,
+                Decision::Denied { .. } => denied,
+                Decision::NeverFits { .. } => never_fits,
             };
-
-            counters[index].add(1);
+            counter.add(1);
         }
 
+        // Unused without the feature.
         let _ = (backend, limit, decision);
     }
 
@@ -71,7 +71,7 @@ fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'stati
 
 /// Counts a request that was decided by `policy`, because the store on `backend` has failed.
 #[cfg(any(feature = "fallback", feature = "tower"))]
-pub(crate) fn decided_here(backend: &'static str, policy: &'static str) {
+pub(crate) fn count_local_decision(backend: &'static str, policy: &'static str) {
     #[cfg(feature = "metrics")]
     {
         use backends::telemetry::{BACKEND, OP, metrics};
@@ -83,7 +83,7 @@ pub(crate) fn decided_here(backend: &'static str, policy: &'static str) {
 }
 
 /// Covers a call of `acquire` on `backend` by a span.
-pub(crate) async fn observe(
+pub(crate) async fn in_span(
     backend: &'static str,
     acquire: impl Future<Output = Result<Response>>,
 ) -> Result<Response> {

@@ -6,6 +6,8 @@
 //! **Bound.** While the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
 //! window of length t, so up to `2 * burst` in a trailing window of `burst / rate`. Starting with a full
 //! bucket, greedy demand gets at least `burst + rate * t - 1`.
+//!
+//! The arithmetic is in `bucket.rs`. Times are microseconds. A `word` is a state that is packed into 64 bits.
 
 use std::time::Duration;
 
@@ -100,22 +102,15 @@ impl Rule for TokenBucket {
     }
 }
 
-/// Implements [`Rule`](crate::Rule) for a wrapper of [`TokenBucket`]. The optional second argument, written
-/// like a closure, replaces the body of `take`.
-macro_rules! as_token_bucket {
+/// Implements [`Rule`](crate::Rule) for a newtype around [`TokenBucket`], by forwarding every method to it.
+macro_rules! forward_rule_to_token_bucket {
     ($rule:ty) => {
-        crate::token_bucket::as_token_bucket!($rule, |rule, state, now, cost| {
-            rule.0.take(state, now, cost)
-        });
-    };
-    ($rule:ty, |$this:ident, $state:ident, $now:ident, $cost:ident| $take:expr) => {
         impl crate::Rule for $rule {
             type State = crate::BucketState;
 
             #[inline]
-            fn take(&self, $state: &mut crate::BucketState, $now: u64, $cost: u32) -> crate::Decision {
-                let $this = self;
-                $take
+            fn take(&self, state: &mut crate::BucketState, now: u64, cost: u32) -> crate::Decision {
+                self.0.take(state, now, cost)
             }
 
             fn available(&self, state: &crate::BucketState, now: u64) -> u64 {
@@ -138,4 +133,4 @@ macro_rules! as_token_bucket {
     };
 }
 
-pub(crate) use as_token_bucket;
+pub(crate) use forward_rule_to_token_bucket;

@@ -167,6 +167,8 @@ pub enum SendFields {
 }
 
 /// Wraps services in a [`RateLimit`]. Clones share all state.
+///
+/// `L` is the limiter, `F` finds the key of a request, and `R` makes the response to a refused one.
 pub struct RateLimitLayer<L, F, R = ProblemJson> {
     shared: Arc<Inner<L, F, R>>,
 }
@@ -175,7 +177,7 @@ pub struct RateLimitLayer<L, F, R = ProblemJson> {
 pub(crate) struct Inner<L, F, R> {
     /// Never empty. The first tier is for requests without one.
     tiers: Box<[Tier<L>]>,
-    key: F,
+    key_fn: F,
     on_denied: R,
     unit: QuotaUnit,
     on_no_key: OnNoKey,
@@ -220,7 +222,7 @@ impl<L, F, R> RateLimitLayer<L, F, R> {
 impl<L, F, R> Inner<L, F, R> {
     /// The index of the tier `name`, or of the first one.
     #[inline]
-    fn tier(&self, name: Option<&str>) -> usize {
+    fn tier_index(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return 0 };
         self.tiers
             .iter()

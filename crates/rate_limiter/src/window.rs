@@ -15,11 +15,12 @@ pub(crate) struct Period {
 
 impl Period {
     /// The number of bits of a time.
-    const BITS: u32 = u64::BITS - MAX_TIME.leading_zeros();
+    const TIME_BITS: u32 = u64::BITS - MAX_TIME.leading_zeros();
 
     /// `micros` must be from 1 to `MAX_TIME`.
     pub(crate) const fn new(micros: u64) -> Self {
-        let shift = Self::BITS + (u64::BITS - (micros - 1).leading_zeros());
+        let log2_rounded_up = u64::BITS - (micros - 1).leading_zeros();
+        let shift = Self::TIME_BITS + log2_rounded_up;
         let factor = (1_u128 << shift).div_ceil(micros as u128) as u64;
 
         Self {
@@ -38,6 +39,7 @@ impl Period {
     /// The end of the window that contains `now`, which is at most `MAX_TIME`.
     #[inline]
     pub(crate) const fn end(self, now: u64) -> u64 {
+        // Equal to `now / micros`.
         let windows = (now as u128 * self.factor as u128) >> self.shift;
         (windows as u64 + 1) * self.micros
     }

@@ -1,11 +1,12 @@
 //! The guarantees of every algorithm.
 //!
 //! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
-//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
+//! until it is denied, and returns their number. `full_or_brief` chooses its second figure for a slow store.
+//! `done` unwraps a result.
 
 use std::time::Duration;
 
-use super::{Case, Fixture, done, retry_after};
+use super::{Case, Fixture, done, next_random, retry_after};
 use crate::{Algorithm, Decision, Request, Response};
 
 /// Makes a case of each function for each algorithm.
@@ -26,7 +27,7 @@ macro_rules! for_every_algorithm {
 macro_rules! case {
     ($name:ident, $prefix:literal, $algorithm:ident) => {
         Case::new(concat!($prefix, "::", stringify!($name)), |f| {
-            Box::pin($name(f.with(Algorithm::$algorithm)))
+            Box::pin($name(f.with_algorithm(Algorithm::$algorithm)))
         })
     };
 }
@@ -61,7 +62,7 @@ async fn a_new_key_has_its_whole_quota(f: Fixture) {
 async fn a_denial_takes_nothing(f: Fixture) {
     let limit = f.limit("5/s");
     assert!(f.allows("k", &limit, 4).await);
-    for _ in 0..f.size(100, 10) {
+    for _ in 0..f.full_or_brief(100, 10) {
         assert!(!f.allows("k", &limit, 2).await);
     }
     assert!(f.allows("k", &limit, 1).await);
@@ -100,9 +101,9 @@ async fn remaining_counts_down_to_zero(f: Fixture) {
 }
 
 async fn retry_after_is_exact(f: Fixture) {
-    for quota in ["3/s", "7/13ms", "1/min", f.size("1000/h", "11/h")] {
+    for quota in ["3/s", "7/13ms", "1/min", f.full_or_brief("1000/h", "11/h")] {
         let limit = f.limit(quota);
-        for _ in 0..f.size(5, 2) {
+        for _ in 0..f.full_or_brief(5, 2) {
             f.drain(quota, &limit).await;
             let wait = retry_after(f.take(quota, &limit, 1).await);
             f.advance(wait - Duration::from_micros(1)).await;
@@ -219,7 +220,7 @@ async fn a_refund_is_no_more_than_the_quota(f: Fixture) {
 }
 
 async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
-    let burst = f.size(100, 20);
+    let burst = f.full_or_brief(100, 20);
     let small = f.limit("10/s");
     let large = f.limit(&format!("{burst}/s"));
     assert_eq!(f.drain("up", &small).await, 10);
@@ -241,18 +242,18 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
     const TOKENS: u64 = 12;
 
     let limit = f.limit("12/100ms");
+    // Times are microseconds. `admitted` has the time and the cost of each grant.
     let period = 100_000;
     let mut admitted: Vec<(u64, u64)> = Vec::new();
     let mut now = 0_u64;
 
     let mut random = 7_u64;
-    for _ in 0..f.size(1_500, 100) {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+    for _ in 0..f.full_or_brief(1_500, 100) {
+        random = next_random(random);
 
         // The last choice moves to the start of the next period.
-        let step = [1, 500, 3_000, 20_000, 49_999, 100_000 - now % 100_000][(random >> 33) as usize % 6];
+        let steps = [1, 500, 3_000, 20_000, 49_999, period - now % period];
+        let step = steps[(random >> 33) as usize % steps.len()];
         let cost = 1 + (random >> 40) as u32 % 12;
         f.advance(Duration::from_micros(step)).await;
         now += step;
@@ -262,7 +263,7 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
         }
     }
 
-    let within = |end: u64| -> u64 {
+    let in_window_until = |end: u64| -> u64 {
         admitted
             .iter()
             .filter(|(at, _)| *at <= end && at + period > end)
@@ -270,7 +271,11 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
             .sum()
     };
 
-    let max_admitted = admitted.iter().map(|(at, _)| within(*at)).max().unwrap_or(0);
+    let max_admitted = admitted
+        .iter()
+        .map(|(at, _)| in_window_until(*at))
+        .max()
+        .unwrap_or(0);
     let bound = if f.algorithm == Algorithm::SlidingWindowLog {
         TOKENS
     } else {
@@ -291,7 +296,7 @@ async fn greedy_demand_gets_its_due(f: Fixture) {
     let limit = f.limit("10/100ms");
     let mut admitted = 0;
 
-    let steps = f.size(1_000, 100);
+    let steps = f.full_or_brief(1_000, 100);
     for _ in 0..steps {
         admitted += f.drain("k", &limit).await;
         f.advance(Duration::from_secs(1) / steps).await;
@@ -309,16 +314,16 @@ async fn greedy_demand_gets_its_due(f: Fixture) {
 }
 
 async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
-    let quota = f.size(1_000, 20);
+    let quota = f.full_or_brief(1_000, 20);
     let limit = f.limit(&format!("{quota}/day"));
 
-    let callers = (0..f.size(64, 4)).map(|_| {
+    let callers = (0..f.full_or_brief(64, 4)).map(|_| {
         let f = f.clone();
         let limit = limit.clone();
 
         tokio::spawn(async move {
             let mut granted = 0;
-            for _ in 0..f.size(50, 10) {
+            for _ in 0..f.full_or_brief(50, 10) {
                 granted += u64::from(f.allows("k", &limit, 1).await);
                 tokio::task::yield_now().await;
             }

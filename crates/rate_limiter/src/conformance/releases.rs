@@ -2,11 +2,11 @@
 //! *part* of a limit is one quota with its algorithm.
 //!
 //! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
-//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
+//! until it is denied, and returns their number. `done` unwraps a result.
 
 use std::time::Duration;
 
-use super::{Case, Fixture, done};
+use super::{Case, Fixture, done, next_random};
 use crate::{Capability, Limit, RateLimiter, Request};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -172,9 +172,7 @@ async fn compare(f: &Fixture, text: &str, steps: u32) {
     let mut random = 7_u64;
     let mut taken_at = 0;
     for step in 0..steps {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        random = next_random(random);
         f.advance(Duration::from_micros((random >> 40) % 12_000)).await;
 
         let request = match (random >> 32) % 32 {

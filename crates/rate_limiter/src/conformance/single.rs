@@ -1,7 +1,8 @@
 //! The guarantees of one algorithm, or of the store regardless of the algorithm.
 //!
 //! Each case gets a `Fixture`: a store with unused keys and a manual clock. `drain` takes tokens one by one
-//! until it is denied, and returns their number. `size` chooses a smaller figure for a slow store.
+//! until it is denied, and returns their number. `full_or_brief` chooses its second figure for a slow store.
+//! `done` unwraps a result.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::{Algorithm, Decision, ErrorKind, Limit, Request};
 /// Makes a case of each function.
 macro_rules! cases {
     ($($algorithm:ident: $name:ident),+ $(,)?) => {
-        vec![$(Case::new(stringify!($name), |f| Box::pin($name(f.with(Algorithm::$algorithm))))),+]
+        vec![$(Case::new(stringify!($name), |f| Box::pin($name(f.with_algorithm(Algorithm::$algorithm))))),+]
     };
 }
 
@@ -64,7 +65,7 @@ async fn fractions_of_a_token_are_not_lost(f: Fixture) {
     let mut granted = 0;
 
     // Frequent requests for 20 hours. A limiter that rounds at each call grants far fewer than 20.
-    let seconds = f.size(7, 700);
+    let seconds = f.full_or_brief(7, 700);
     for _ in 0..(20 * 3_600_u64).div_ceil(seconds) {
         f.advance(Duration::from_secs(seconds)).await;
         granted += u64::from(f.allows("k", &limit, 1).await);
@@ -174,13 +175,13 @@ async fn each_entry_leaves_a_period_after_it_came(f: Fixture) {
     assert_eq!(f.drain("k", &limit).await, 3);
 }
 
-fn several(f: &Fixture) -> Limit {
+fn per_second_and_per_hour(f: &Fixture) -> Limit {
     let log = done(Limit::new(Algorithm::SlidingWindowLog, done("7/h".parse())));
     done(Limit::all_of([f.limit("3/s"), log]))
 }
 
 async fn several_quotas_take_from_all_or_none(f: Fixture) {
-    let limit = several(&f);
+    let limit = per_second_and_per_hour(&f);
     assert_eq!(f.drain("k", &limit).await, 3);
 
     for _ in 0..50 {
@@ -207,7 +208,7 @@ async fn several_quotas_take_from_all_or_none(f: Fixture) {
 }
 
 async fn several_quotas_refund_to_all(f: Fixture) {
-    let limit = several(&f);
+    let limit = per_second_and_per_hour(&f);
     let response = f.decide("k", &limit, Request::Take(3)).await;
     f.refund("k", &limit, 3, response.at).await;
 

@@ -1,5 +1,8 @@
 //! The state of a key under a limit, whose algorithm is known only at run time.
 //!
+//! A limit has one or more *parts*, each a quota with its algorithm. A limit with a name keeps its state when
+//! a new *release* of the user's service changes it; on a server, two releases may use one key side by side.
+//!
 //! The state of one bucket, window or counter can be packed into a 64-bit word, whose highest bits say which
 //! of them it is.
 
@@ -38,8 +41,8 @@ pub(crate) enum AnyState {
 pub(crate) struct PartId {
     /// The period of the quota, in microseconds.
     pub(crate) period: u64,
-    /// `periods << 16 | index`. `periods` is the number of periods in which a burst refills, rounded up.
-    /// `index` counts the earlier parts of the limit with the same period, `periods` and kind of state.
+    /// Separates parts of the same period. The bits above the lowest 16 are the number of periods in which a
+    /// burst refills, rounded up. The lowest 16 number the parts of a limit that are otherwise alike.
     pub(crate) variant: u64,
 }
 
@@ -67,13 +70,13 @@ macro_rules! accessor {
 }
 
 impl AnyState {
-    accessor!(bucket, Bucket, BucketState);
-    accessor!(window, Window, WindowState);
-    accessor!(counter, Counter, CounterState);
-    accessor!(log, Log, LogState);
+    accessor!(bucket_or_reset, Bucket, BucketState);
+    accessor!(window_or_reset, Window, WindowState);
+    accessor!(counter_or_reset, Counter, CounterState);
+    accessor!(log_or_reset, Log, LogState);
 
     /// The states of `count` parts. Any other state is reset.
-    pub(super) fn all(&mut self, count: usize) -> &mut [Self] {
+    pub(super) fn all_or_reset(&mut self, count: usize) -> &mut [Self] {
         if !matches!(self, Self::All(states) if states.len() == count) {
             *self = Self::All(vec![Self::Fresh; count].into());
         }
@@ -84,6 +87,7 @@ impl AnyState {
         }
     }
 
+    /// The time in microseconds from which the key has its full quota again.
     pub(super) fn fresh_at(&self) -> u64 {
         match self {
             Self::Fresh => 0,
@@ -118,18 +122,18 @@ impl State for LimitState {
     fn pack(&self) -> Option<u64> {
         match &self.0 {
             AnyState::Bucket(state) => state.pack(),
-            AnyState::Window(state) => Some(state.pack()? | WINDOW.0),
-            AnyState::Counter(state) => Some(state.pack()? | COUNTER.0),
+            AnyState::Window(state) => Some(state.pack()? | WINDOW_TAG.0),
+            AnyState::Counter(state) => Some(state.pack()? | COUNTER_TAG.0),
             _ => None,
         }
     }
 
     #[inline]
     fn unpack(word: u64) -> Self {
-        Self(if WINDOW.has(word) {
-            AnyState::Window(WindowState::unpack(word & PackedKind::STATE))
-        } else if COUNTER.has(word) {
-            AnyState::Counter(CounterState::unpack(word & PackedKind::STATE))
+        Self(if WINDOW_TAG.is_tag_of(word) {
+            AnyState::Window(WindowState::unpack(PackedKind::untagged(word)))
+        } else if COUNTER_TAG.is_tag_of(word) {
+            AnyState::Counter(CounterState::unpack(PackedKind::untagged(word)))
         } else {
             AnyState::Bucket(BucketState::unpack(word))
         })
@@ -146,32 +150,37 @@ impl State for LimitState {
 }
 
 /// The tag in the top four bits of a packed state, which marks a window or a counter. A bucket has no tag:
-/// all of its words are below `WINDOW`.
+/// all of its words are below `WINDOW_TAG`.
 #[derive(Clone, Copy)]
 pub(super) struct PackedKind(u64);
 
-pub(super) const WINDOW: PackedKind = PackedKind(0b110 << 60);
-pub(super) const COUNTER: PackedKind = PackedKind(0b111 << 60);
+pub(super) const WINDOW_TAG: PackedKind = PackedKind(0b0110 << 60);
+pub(super) const COUNTER_TAG: PackedKind = PackedKind(0b0111 << 60);
 
 impl PackedKind {
     /// The bits of the state itself.
-    pub(super) const STATE: u64 = (1 << 60) - 1;
+    const STATE_MASK: u64 = (1 << 60) - 1;
 
     #[inline(always)]
-    pub(super) const fn has(self, word: u64) -> bool {
-        word & !Self::STATE == self.0
+    pub(super) const fn untagged(word: u64) -> u64 {
+        word & Self::STATE_MASK
     }
 
-    /// Changes the state in a word of this kind.
     #[inline(always)]
-    pub(super) fn apply<T>(
+    pub(super) const fn is_tag_of(self, word: u64) -> bool {
+        word & !Self::STATE_MASK == self.0
+    }
+
+    /// Removes the tag from `word`, applies `change`, and tags the new word again.
+    #[inline(always)]
+    pub(super) fn change_untagged<T>(
         self,
         word: u64,
         change: impl FnOnce(u64) -> Option<(u64, T)>,
     ) -> Option<(u64, T)> {
-        let (next, result) = change(word & Self::STATE)?;
+        let (next, result) = change(Self::untagged(word))?;
         Some((next | self.0, result))
     }
 }
 
-const _: () = assert!(bucket::PACKED_END <= WINDOW.0);
+const _: () = assert!(bucket::PACKED_END <= WINDOW_TAG.0);

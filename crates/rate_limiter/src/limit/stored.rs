@@ -1,4 +1,5 @@
-//! The state of a named limit on a server, where releases with different limits meet.
+//! The state of a named limit on a server, which several *releases* of the user's service may use side by
+//! side, each with another limit under that name.
 //! `redis/lua/get_named.lua` and `set_named.lua` mirror this.
 //!
 //! A *part* is one quota of a limit, with its algorithm. The stored state is a list of *slots*, each the
@@ -6,7 +7,7 @@
 //! as they are until they expire. So no release resets what another one has counted, and equal parts count
 //! together.
 //!
-//! Release 0.1.0 of this crate had no slots. It stored one state, or a list of states in the order of the
+//! Version 0.1.0 of this crate had no slots. It stored one state, or a list of states in the order of the
 //! parts.
 
 #![cfg_attr(
@@ -23,13 +24,16 @@ use crate::Rule as _;
 pub(crate) const UNNAMED: u64 = 0;
 
 /// The maximum number of slots that a limit keeps for other releases.
-const MAX_OTHERS: usize = 32;
+const MAX_FOREIGN_SLOTS: usize = 32;
+
+/// The low bits of [`PartId::variant`], which number the parts of a limit that are otherwise alike.
+const INDEX_BITS: u32 = 16;
 
 impl PartId {
-    /// The id of `part`, with an index of 0 in the low 16 bits of `variant`. `part_ids` sets that index.
+    /// The id of `part`, with an index of 0. `part_ids` sets that index.
     fn of(part: &Part) -> Self {
         // The burst as a multiple of the tokens of a period.
-        let periods = part
+        let refill_periods = part
             .quota
             .burst()
             .div_ceil(part.quota.tokens())
@@ -37,16 +41,19 @@ impl PartId {
 
         Self {
             period: part.quota.period().as_micros() as u64,
-            variant: periods << 16,
+            variant: refill_periods << INDEX_BITS,
         }
     }
 
     /// Whether a part with this id could have written `state`: it does not reach further into the future than
     /// its own would.
-    fn could_have_left(self, state: &AnyState, now: u64) -> bool {
-        // `variant >> 16` is the number of periods in which a burst refills. Allow one period more.
-        let horizon = now.saturating_add(self.period.saturating_mul((self.variant >> 16) + 1));
-        matches!(state, AnyState::Log(_)) || usage(state) <= horizon
+    fn could_have_written(self, state: &AnyState, now: u64) -> bool {
+        // The periods in which a burst refills, and one more.
+        let max_periods = (self.variant >> INDEX_BITS) + 1;
+        let horizon = now.saturating_add(self.period.saturating_mul(max_periods));
+
+        // A log holds the times of past requests, which any period can use.
+        matches!(state, AnyState::Log(_)) || restrictiveness(state) <= horizon
     }
 }
 
@@ -62,7 +69,7 @@ impl Limit {
         )
     }
 
-    /// The name under which the state is stored. Slots have a name of their own, because release 0.1.0 cannot
+    /// The name under which the state is stored. Slots have a name of their own, because version 0.1.0 cannot
     /// read them.
     pub(crate) fn stored_name(&self) -> u64 {
         if self.has_slots() {
@@ -72,7 +79,7 @@ impl Limit {
         }
     }
 
-    /// The names under which earlier releases stored the state of this limit, newest first: that of release
+    /// The names under which earlier releases stored the state of this limit, newest first: that of version
     /// 0.1.0, and then [`UNNAMED`]. A key without a state under [`stored_name`](Self::stored_name) takes over
     /// the first one that exists. That one stays as it is, because the earlier release may still use it.
     pub(crate) fn former_names(&self) -> impl Iterator<Item = u64> + use<> {
@@ -83,32 +90,19 @@ impl Limit {
 
     /// The ids of the parts, in their order.
     pub(crate) fn part_ids(&self) -> impl Iterator<Item = PartId> {
-        // All buckets have the same kind of state, and so count as one algorithm, `None`.
-        let kind = |part: &Part| {
-            (
-                PartId::of(part),
-                Some(part.algorithm()).filter(|other| other.is_windowed()),
-            )
-        };
+        self.parts().enumerate().map(|(position, part)| {
+            let earlier_parts = self.parts().take(position);
+            let index = earlier_parts.filter(|earlier| are_alike(earlier, part)).count();
 
-        self.parts().enumerate().map(move |(index, part)| {
-            let equal_before = self
-                .parts()
-                .take(index)
-                .filter(|other| kind(other) == kind(part))
-                .count();
-
-            let id = PartId::of(part);
-            PartId {
-                variant: id.variant + equal_before.min(u16::MAX.into()) as u64,
-                ..id
-            }
+            let mut id = PartId::of(part);
+            id.variant += index.min(u16::MAX.into()) as u64;
+            id
         })
     }
 
     /// Corrects the state of this limit in `stored` for the time `now`, and applies `change` to it.
     ///
-    /// If the limit has slots, `stored` may also be a state of release 0.1.0, which has none.
+    /// If the limit has slots, `stored` may also be a state of version 0.1.0, which has none.
     pub(crate) fn change_stored<T>(
         &self,
         stored: &mut LimitState,
@@ -144,44 +138,53 @@ impl Limit {
     /// The state of each part. A part without a slot inherits from the states that no part owns: of those
     /// that it could have written itself, it copies the most restrictive one.
     fn states_in(&self, stored: &AnyState, now: u64) -> Vec<AnyState> {
-        // `unowned` are the states that belong to no part of this limit: those of other releases.
-        let (slots, unowned): (&[Slot], Vec<&AnyState>) = match stored {
-            AnyState::Slots(slots) => (
-                slots,
-                slots
-                    .iter()
-                    .filter(|slot| !self.uses_slot(slot))
-                    .map(|slot| &slot.state)
-                    .collect(),
-            ),
-            AnyState::All(states) if self.has_layout_of(states, now) => return states.to_vec(),
-            AnyState::All(states) => (&[], states.iter().collect()),
-            state => (&[], vec![state]),
+        if let AnyState::All(states) = stored
+            && self.has_layout_of(states, now)
+        {
+            return states.to_vec();
+        }
+
+        let slots: &[Slot] = match stored {
+            AnyState::Slots(slots) => slots,
+            _ => &[],
         };
+        let foreign_states = self.foreign_states(stored);
 
         let mut states = Vec::with_capacity(self.parts().len());
         for (part, id) in self.parts().zip(self.part_ids()) {
-            let own = slots
-                .iter()
-                .find(|slot| slot.id == id && slot.state.is_of(&part.rule));
-            let similar = unowned
-                .iter()
-                .filter(|state| state.is_of(&part.rule) && id.could_have_left(state, now));
-            let state = own
-                .map(|slot| &slot.state)
-                .or_else(|| similar.copied().max_by_key(|other| usage(other)));
-
+            let state = match slots.iter().find(|slot| is_slot_of(slot, part, id)) {
+                Some(slot) => Some(&slot.state),
+                None => foreign_states
+                    .iter()
+                    .copied()
+                    .filter(|state| state.belongs_to(&part.rule) && id.could_have_written(state, now))
+                    .max_by_key(|state| restrictiveness(state)),
+            };
             states.push(state.cloned().unwrap_or_default());
         }
 
         states
     }
 
-    /// Whether each of these states of release 0.1.0 fits the part at its index.
+    /// The states in `stored` that belong to no part of this limit: those of other releases.
+    fn foreign_states<'a>(&self, stored: &'a AnyState) -> Vec<&'a AnyState> {
+        match stored {
+            AnyState::Slots(slots) => {
+                let foreign_slots = slots.iter().filter(|slot| !self.uses_slot(slot));
+                foreign_slots.map(|slot| &slot.state).collect()
+            }
+            AnyState::All(states) => states.iter().collect(),
+            state => vec![state],
+        }
+    }
+
+    /// Whether each of these states of version 0.1.0 fits the part at its index.
     fn has_layout_of(&self, states: &[AnyState], now: u64) -> bool {
         let fits = |(part, state): (&Part, &AnyState)| {
-            *state == AnyState::Fresh
-                || state.is_of(&part.rule) && PartId::of(part).could_have_left(state, now)
+            if *state == AnyState::Fresh {
+                return true;
+            }
+            state.belongs_to(&part.rule) && PartId::of(part).could_have_written(state, now)
         };
         states.len() == self.parts().len() && self.parts().zip(states).all(fits)
     }
@@ -190,28 +193,41 @@ impl Limit {
     fn uses_slot(&self, slot: &Slot) -> bool {
         self.parts()
             .zip(self.part_ids())
-            .any(|(part, id)| slot.id == id && slot.state.is_of(&part.rule))
+            .any(|(part, id)| is_slot_of(slot, part, id))
     }
 
     /// The slots for `states`, followed by those in `stored` that other releases still need.
     fn merge_slots(&self, states: Vec<AnyState>, stored: AnyState, now: u64) -> AnyState {
-        let own = self.part_ids().zip(states).map(|(id, state)| Slot { id, state });
-        let mut slots: Vec<Slot> = own.filter(|slot| slot.state != AnyState::Fresh).collect();
+        let own_slots = self.part_ids().zip(states).map(|(id, state)| Slot { id, state });
+        let mut slots: Vec<Slot> = own_slots.filter(|slot| slot.state != AnyState::Fresh).collect();
 
         if let AnyState::Slots(stored) = stored {
             let others = stored
                 .into_iter()
                 .filter(|slot| !self.uses_slot(slot) && slot.state.fresh_at() > now);
-            slots.extend(others.take(MAX_OTHERS));
+            slots.extend(others.take(MAX_FOREIGN_SLOTS));
         }
 
         AnyState::Slots(slots.into())
     }
 }
 
+/// Whether `slot` holds the state of `part`, whose id is `id`.
+fn is_slot_of(slot: &Slot, part: &Part, id: PartId) -> bool {
+    slot.id == id && slot.state.belongs_to(&part.rule)
+}
+
+/// Whether two parts would use the same slot, if no index separated them.
+fn are_alike(a: &Part, b: &Part) -> bool {
+    // All buckets have the same kind of state.
+    let are_buckets = !a.algorithm().is_windowed() && !b.algorithm().is_windowed();
+    let has_same_kind_of_state = are_buckets || a.algorithm() == b.algorithm();
+    has_same_kind_of_state && PartId::of(a) == PartId::of(b)
+}
+
 /// Orders states of one kind by how much they restrict a key: the tokens of a log, and the time up to which
 /// any other state reaches.
-fn usage(state: &AnyState) -> u64 {
+fn restrictiveness(state: &AnyState) -> u64 {
     match state {
         AnyState::Bucket(state) => state.whole_at,
         AnyState::Window(state) => state.end,

@@ -1,6 +1,9 @@
 //! The operations on a key's state in the store in memory. A thread repeats its operation if another thread
 //! changes the state first.
 //!
+//! A `Rule` is the algorithm, a pure function of a state and the time. Each operation below binds a rule to a
+//! clock and to its arguments.
+//!
 //! A *packed* state is one 64-bit word, which is changed by compare-and-swap. A state is *ahead* if it looks
 //! as if it had been written after the time of the request.
 

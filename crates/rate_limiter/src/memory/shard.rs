@@ -1,6 +1,6 @@
 //! A shard of the in-memory store: adding keys, evicting them, and states that need a lock.
 //!
-//! A key is identified by its tag, which is its hash. If its state can be packed into a 64-bit word, it is in
+//! A key is identified by its hash. If its state can be packed into a 64-bit word, it is in
 //! the shard's ring, an open-addressing table that other threads use without the lock. Otherwise it is in an
 //! ordinary table. A key expires at `fresh_at`, when its quota is full again; only then may it be evicted.
 
@@ -8,7 +8,7 @@ use hashbrown::HashTable;
 
 use super::{
     change::Change,
-    slots::{FreeSlot, Ring, Slots, Tag},
+    slots::{ClockReading, FreeSlot, KeyHash, Ring, Slots},
 };
 use crate::{
     Rule, State, Stats,
@@ -21,27 +21,28 @@ const MAX_KEYS_PER_SHARD: usize = 1_792;
 const MIN_KEYS_PER_SHARD: usize = 1_024;
 /// More shards do not reduce contention any further.
 const ENOUGH_SHARDS: usize = 256;
+/// The smallest table of unpacked states.
+const MIN_TABLE_CAPACITY: usize = 4;
 
 /// The number of shards for `max_keys`, which is a power of two.
-pub(super) fn count_for(max_keys: usize) -> usize {
+pub(super) fn shard_count(max_keys: usize) -> usize {
     // Many shards reduce contention between cores, and small shards keep the pauses of rebuilds short.
     let for_cores = (max_keys / MIN_KEYS_PER_SHARD).clamp(1, ENOUGH_SHARDS);
     let for_pauses = max_keys.div_ceil(MAX_KEYS_PER_SHARD).next_power_of_two();
-    // `for_cores` is rounded down to a power of two.
-    for_pauses.max((for_cores + 1).next_power_of_two() / 2)
+    let for_cores_rounded_down = 1 << for_cores.ilog2();
+    for_pauses.max(for_cores_rounded_down)
 }
 
 /// The part of a shard that needs its lock: new keys, and states that do not fit in a word.
 ///
 /// A key is either in the ring of the shard or in `unpacked`.
 pub(super) struct Shard<S> {
-    unpacked: HashTable<(Tag, S)>,
-    /// Keys in the ring.
-    in_ring: usize,
+    unpacked: HashTable<(KeyHash, S)>,
+    keys_in_ring: usize,
     /// Slots of the ring that are not empty: keys, and the tombstones of removed ones.
-    filled: usize,
+    used_slots: usize,
     /// The time of the last attempt to add a key, in microseconds.
-    latest: u64,
+    last_insert_at: u64,
     crowded_out: u64,
     evicted: u64,
 }
@@ -74,7 +75,7 @@ pub(super) struct Context<'a> {
     /// Until this time in microseconds, a rebuild would free nothing.
     pub(super) next_expiry: &'a AtomicU64,
     /// Buffer for keys that are moved.
-    pub(super) rebuild_buffer: &'a Mutex<Vec<(Tag, u64)>>,
+    pub(super) rebuild_buffer: &'a Mutex<Vec<(KeyHash, u64)>>,
 }
 
 impl Context<'_> {
@@ -95,9 +96,9 @@ impl<S: State> Shard<S> {
     pub(super) const fn new() -> Self {
         Self {
             unpacked: HashTable::new(),
-            in_ring: 0,
-            filled: 0,
-            latest: 0,
+            keys_in_ring: 0,
+            used_slots: 0,
+            last_insert_at: 0,
             crowded_out: 0,
             evicted: 0,
         }
@@ -107,29 +108,29 @@ impl<S: State> Shard<S> {
         Stats {
             crowded_out: self.crowded_out,
             evicted: self.evicted,
-            keys: self.keys(),
+            keys: self.key_count(),
         }
     }
 
     /// The time of the last attempt to add a key, in microseconds.
-    pub(super) const fn latest(&self) -> u64 {
-        self.latest
+    pub(super) const fn last_insert_at(&self) -> u64 {
+        self.last_insert_at
     }
 
-    fn keys(&self) -> usize {
-        self.in_ring + self.unpacked.len()
+    fn key_count(&self) -> usize {
+        self.keys_in_ring + self.unpacked.len()
     }
 
-    /// Changes the state of `tag`, wherever it is. A new key is added unless its quota is full afterwards.
+    /// Changes the state of `hash`, wherever it is.
     pub(super) fn change<R: Rule<State = S>, T: Change<R>>(
         &mut self,
         context: &Context<'_>,
-        tag: Tag,
+        hash: KeyHash,
         change: &T,
     ) -> Result<T::Result, ShardFull> {
         let ring = context.ring();
-        if let Some(slot) = ring.find(tag) {
-            if let Some(changed) = slot.change(tag, change, None) {
+        if let Some(slot) = ring.find(hash) {
+            if let Some(changed) = slot.change(hash, change, ClockReading::AfterLoad) {
                 if changed.expires_sooner {
                     // The new expiry is not known here, so use the earliest possible one.
                     context.lower_next_expiry(0);
@@ -139,22 +140,34 @@ impl<S: State> Shard<S> {
 
             // The state no longer fits in a word.
             let mut state = S::unpack(ring.remove(slot));
-            self.in_ring -= 1;
+            self.keys_in_ring -= 1;
 
             // Until now, the state could be changed without the lock.
             let result = change.apply(&mut state, change.read_clock());
-            self.put_unpacked(context, tag, state);
+            self.put_unpacked(context, hash, state);
             return Ok(result);
         }
 
         // From here on, all changes need the lock, so none can come first with a later reading.
         let now = change.read_clock();
-        if let Some((_, state)) = self.unpacked.find_mut(tag.hash(), |(other, _)| *other == tag) {
+        if let Some((_, state)) = self.unpacked.find_mut(hash.get(), |(other, _)| *other == hash) {
             let result = change.apply(state, now);
             context.lower_next_expiry(state.fresh_at());
             return Ok(result);
         }
 
+        self.change_new_key(context, hash, change, now)
+    }
+
+    /// Applies `change` to a full quota, and adds the key unless its quota is still full.
+    #[inline]
+    fn change_new_key<R: Rule<State = S>, T: Change<R>>(
+        &mut self,
+        context: &Context<'_>,
+        hash: KeyHash,
+        change: &T,
+        now: u64,
+    ) -> Result<T::Result, ShardFull> {
         let mut state = S::default();
         let result = change.apply(&mut state, now);
 
@@ -162,17 +175,17 @@ impl<S: State> Shard<S> {
             return Ok(result);
         }
 
-        let at = RuleAt {
+        let request = RuleAt {
             rule: change.rule(),
             now,
         };
 
         let is_inserted = match state.pack() {
-            Some(word) => self.insert(context, &at, tag, word),
-            None => self.insert_unpacked(context, &at, tag, state),
+            Some(word) => self.insert_packed(context, &request, hash, word),
+            None => self.insert_unpacked(context, &request, hash, state),
         };
 
-        self.latest = now;
+        self.last_insert_at = now;
 
         if is_inserted {
             Ok(result)
@@ -183,49 +196,52 @@ impl<S: State> Shard<S> {
     }
 
     /// Adds a key that is not there, and returns whether that was possible.
-    fn insert<R: Rule<State = S>>(
+    fn insert_packed<R: Rule<State = S>>(
         &mut self,
         context: &Context<'_>,
-        at: &RuleAt<'_, R>,
-        tag: Tag,
+        request: &RuleAt<'_, R>,
+        hash: KeyHash,
         word: u64,
     ) -> bool {
         // The shard may have more keys, but its ring is too full. A rebuild drops the tombstones, and grows
         // it.
-        if self.keys() < context.shard_capacity && !context.ring().has_capacity(self.filled) {
+        if self.key_count() < context.shard_capacity && !context.ring().has_capacity(self.used_slots) {
             self.rebuild(context, &Keep::All::<R>);
         }
 
-        if !self.put(context, at.now, tag, word) {
-            self.evict_expired(context, at);
-            return self.put(context, at.now, tag, word);
+        if self.try_put_in_ring(context, request.now, hash, word) {
+            return true;
         }
-        true
+
+        self.evict_expired(context, request);
+        self.try_put_in_ring(context, request.now, hash, word)
     }
 
     /// Puts a key into the ring, and returns whether that was possible. In a full shard, it can only replace
     /// an expired key on its probe sequence.
-    fn put(&mut self, context: &Context<'_>, now: u64, tag: Tag, word: u64) -> bool {
+    fn try_put_in_ring(&mut self, context: &Context<'_>, now: u64, hash: KeyHash, word: u64) -> bool {
         let ring = context.ring();
-        let has_capacity = self.keys() < context.shard_capacity;
-        let slot = match ring.find_free::<S>(tag, if has_capacity { None } else { Some(now) }) {
+        let has_capacity = self.key_count() < context.shard_capacity;
+        let evict_at = if has_capacity { None } else { Some(now) };
+
+        let slot = match ring.find_free::<S>(hash, evict_at) {
             FreeSlot::Evicted(slot) => {
                 self.evicted += 1;
                 slot
             }
             FreeSlot::Tombstone(slot) if has_capacity => {
-                self.in_ring += 1;
+                self.keys_in_ring += 1;
                 slot
             }
             FreeSlot::Empty(slot) if has_capacity => {
-                self.in_ring += 1;
-                self.filled += 1;
+                self.keys_in_ring += 1;
+                self.used_slots += 1;
                 slot
             }
             _ => return false,
         };
 
-        ring.put(slot, tag, word);
+        ring.put(slot, hash, word);
         context.lower_next_expiry(S::unpack(word).fresh_at());
         true
     }
@@ -234,90 +250,91 @@ impl<S: State> Shard<S> {
     fn insert_unpacked<R: Rule<State = S>>(
         &mut self,
         context: &Context<'_>,
-        at: &RuleAt<'_, R>,
-        tag: Tag,
+        request: &RuleAt<'_, R>,
+        hash: KeyHash,
         state: S,
     ) -> bool {
-        if self.keys() >= context.shard_capacity {
-            self.evict_expired(context, at);
+        if self.key_count() >= context.shard_capacity {
+            self.evict_expired(context, request);
         }
 
-        let has_capacity = self.keys() < context.shard_capacity;
+        let has_capacity = self.key_count() < context.shard_capacity;
         if has_capacity {
-            self.put_unpacked(context, tag, state);
+            self.put_unpacked(context, hash, state);
         }
         has_capacity
     }
 
-    fn put_unpacked(&mut self, context: &Context<'_>, tag: Tag, state: S) {
+    fn put_unpacked(&mut self, context: &Context<'_>, hash: KeyHash, state: S) {
         context.lower_next_expiry(state.fresh_at());
 
         if self.unpacked.len() == self.unpacked.capacity() {
-            // By itself, a table full of removed entries would double beyond its limit.
-            let mut larger =
-                HashTable::with_capacity((2 * self.unpacked.len()).clamp(4, context.shard_capacity.max(4)));
-            for entry in self.unpacked.drain() {
-                larger.insert_unique(entry.0.hash(), entry, |(tag, _)| tag.hash());
+            // Grow it here: by itself, a table full of removed entries would double beyond `shard_capacity`.
+            let capacity = (2 * self.unpacked.len())
+                .min(context.shard_capacity)
+                .max(MIN_TABLE_CAPACITY);
+
+            let mut larger = HashTable::with_capacity(capacity);
+            for (hash, state) in self.unpacked.drain() {
+                larger.insert_unique(hash.get(), (hash, state), |(hash, _)| hash.get());
             }
             self.unpacked = larger;
         }
 
         self.unpacked
-            .insert_unique(tag.hash(), (tag, state), |(tag, _)| tag.hash());
+            .insert_unique(hash.get(), (hash, state), |(hash, _)| hash.get());
     }
 
     /// Evicts keys whose quota is full again.
-    fn evict_expired<R: Rule<State = S>>(&mut self, context: &Context<'_>, at: &RuleAt<'_, R>) {
-        if at.now >= context.next_expiry.load(Ordering::Relaxed) || self.was_set_back(at.now) {
-            self.rebuild(context, &Keep::InUse(at));
+    fn evict_expired<R: Rule<State = S>>(&mut self, context: &Context<'_>, request: &RuleAt<'_, R>) {
+        if request.now >= context.next_expiry.load(Ordering::Relaxed) || self.was_set_back(request.now) {
+            self.rebuild(context, &Keep::InUse(request));
         }
     }
 
     /// Whether the clock was set back since the last new key.
     const fn was_set_back(&self, now: u64) -> bool {
         /// One second. The readings of concurrent threads differ by less.
-        const SET_BACK: u64 = 1_000_000;
-        self.latest > now.saturating_add(SET_BACK)
+        const MAX_READING_SKEW: u64 = 1_000_000;
+        self.last_insert_at > now.saturating_add(MAX_READING_SKEW)
     }
 
     /// Moves the keys that are kept to a ring of sufficient size.
     fn rebuild<R: Rule<State = S>>(&mut self, context: &Context<'_>, keep: &Keep<'_, R>) {
-        let before = self.keys();
-        let is_set_back = matches!(keep, Keep::InUse(at) if self.was_set_back(at.now));
+        let keys_before = self.key_count();
+        let is_set_back = matches!(keep, Keep::InUse(request) if self.was_set_back(request.now));
 
         let mut earliest_expiry = u64::MAX;
 
-        // Decides whether a key is kept, and finds the earliest expiry among those that are.
-        let mut stays = |state: &mut S| {
-            let stays = match keep {
-                Keep::All => true,
-                &Keep::InUse(&RuleAt { rule, now }) => {
-                    if is_set_back {
-                        rule.mend(state, now);
-                    }
-                    state.fresh_at() > now
+        // Returns whether a key is kept. It also corrects the state after the clock was set back, and finds
+        // the earliest expiry among the keys that are kept.
+        let mut check_key = |state: &mut S| {
+            if let Keep::InUse(request) = keep {
+                if is_set_back {
+                    request.rule.mend(state, request.now);
                 }
-            };
-
-            if stays {
-                earliest_expiry = earliest_expiry.min(state.fresh_at());
+                if state.fresh_at() <= request.now {
+                    return false;
+                }
             }
-            stays
+
+            earliest_expiry = earliest_expiry.min(state.fresh_at());
+            true
         };
 
-        self.unpacked.retain(|(_, state)| stays(state));
+        self.unpacked.retain(|(_, state)| check_key(state));
         let mut rebuild_buffer = context.rebuild_buffer.lock();
         rebuild_buffer.clear();
 
-        context.slots.clear(context.shard, &mut rebuild_buffer, |word| {
+        context.slots.drain(context.shard, &mut rebuild_buffer, |word| {
             let mut state = S::unpack(word);
             // A corrected state needs no more bits than before.
-            stays(&mut state).then(|| state.pack().unwrap_or(word))
+            check_key(&mut state).then(|| state.pack().unwrap_or(word))
         });
 
-        self.in_ring = rebuild_buffer.len();
-        self.filled = rebuild_buffer.len();
-        self.evicted += (before - self.keys()) as u64;
+        self.keys_in_ring = rebuild_buffer.len();
+        self.used_slots = rebuild_buffer.len();
+        self.evicted += (keys_before - self.key_count()) as u64;
 
         // Store this before the keys are visible again. From then on, other threads may lower it.
         context.next_expiry.store(earliest_expiry, Ordering::Relaxed);

@@ -1,18 +1,17 @@
 //! The keys whose state fits in a word: a hash table that is read and updated without a lock.
 //!
-//! Each shard has a ring of slots, whose size grows with the number of keys. Rings of the same size are
-//! adjacent in memory, so that few keys use few pages. A key is found by linear probing. The key of a slot
-//! changes only under the lock of its shard, and the word is `BUSY` during the change. The word itself is
-//! changed by compare-and-swap from any thread.
+//! The store in memory is divided into shards. Each has a *ring* of slots, searched by linear probing, which
+//! grows with the number of keys. A slot holds the hash of a key, and a *word*: its state, packed into 63
+//! bits. Any thread may change the word by compare-and-swap. The key of a slot changes only under the lock of
+//! its shard, and the word is `BUSY` meanwhile.
 //!
 //! A thread without the lock may search a ring that is being rebuilt and miss a key. It then repeats the
-//! search under the lock. A match is always correct: a slot with the tag of the key and a word that is not
+//! search under the lock. A match is always correct: a slot with the hash of the key and a word that is not
 //! `BUSY` is the only one of that key.
 //!
-//! A tag is the hash of a key. A word is its state, packed into 63 bits.
-//!
 //! One allocation has room for a ring of every size (8, 16, 32 slots and so on) for every shard. A shard uses
-//! one of its rings at a time. With two shards, A and B:
+//! one of its rings at a time. Rings of the same size are adjacent, so that few keys use few pages. With two
+//! shards, A and B:
 //!
 //! ```text
 //! | A: 8 | B: 8 | A: 16 | B: 16 | A: 32 | B: 32 | ...
@@ -24,9 +23,9 @@ use crate::{
     sync::{AtomicU64, Ordering},
 };
 
-/// The tag of a slot that was not used since the ring was built. A search ends here.
+/// In place of a hash, marks a slot that was not used since the ring was built. A search ends here.
 const EMPTY: u64 = 0;
-/// The tag of a slot whose key was removed. A search continues.
+/// In place of a hash, marks a slot whose key was removed. A search continues.
 const TOMBSTONE: u64 = 1;
 /// This bit of the word flips each time the slot gets another key, so that a compare-and-swap with the old
 /// key's word fails even if the words are otherwise equal.
@@ -34,17 +33,17 @@ const GENERATION: u64 = 1 << 63;
 /// The word of a slot whose key is being changed, without the generation bit.
 const BUSY: u64 = !GENERATION;
 
-/// The part of a key's hash that identifies the key.
+/// The hash that identifies a key. It is never `EMPTY` or `TOMBSTONE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tag(u64);
+pub(super) struct KeyHash(u64);
 
-impl Tag {
+impl KeyHash {
     #[inline]
     pub(super) fn of(hash: u64) -> Self {
         Self(hash.max(TOMBSTONE + 1))
     }
 
-    pub(super) const fn hash(self) -> u64 {
+    pub(super) const fn get(self) -> u64 {
         self.0
     }
 
@@ -67,8 +66,21 @@ impl Tag {
 #[cfg_attr(not(patterns_loom), derive(bytemuck::Zeroable))]
 #[repr(C)]
 pub(super) struct Slot {
-    tag: AtomicU64,
+    hash: AtomicU64,
     word: AtomicU64,
+}
+
+/// When the clock is read for a change, relative to loading the word.
+///
+/// A state is *ahead* if it looks as if it had been written after the time of the change.
+#[derive(Clone, Copy)]
+pub(super) enum ClockReading {
+    /// It was read before, and showed this time. A state that is ahead may come from a concurrent thread, so
+    /// the change fails.
+    BeforeLoad(u64),
+    /// It is read afterwards. A state that is still ahead shows that the clock was set back, and the rule
+    /// corrects it.
+    AfterLoad,
 }
 
 /// The result of a change.
@@ -79,33 +91,29 @@ pub(super) struct Changed<T> {
 }
 
 impl Slot {
-    /// Changes the state. Returns `None` if the slot no longer belongs to `tag`, or the new state does not
-    /// fit in a word.
-    ///
-    /// With `Some(now)`, it also returns `None` if the state is *ahead*: it looks as if it had been written
-    /// after `now`. With `None`, the clock is read after the state. A state that is still ahead then shows
-    /// that the clock was set back, and the rule corrects it.
+    /// Changes the state. Returns `None` if the slot no longer belongs to `hash`, the new state does not fit
+    /// in a word, or the old one is ahead of an earlier `reading`.
     #[inline(always)]
     pub(super) fn change<R: Rule, T: Change<R>>(
         &self,
-        tag: Tag,
+        hash: KeyHash,
         change: &T,
-        now: Option<u64>,
+        reading: ClockReading,
     ) -> Option<Changed<T::Result>> {
-        let mut seen = self.word.load(Ordering::Acquire);
+        let mut current = self.word.load(Ordering::Acquire);
         loop {
-            let word = seen & !GENERATION;
-            let generation = seen & GENERATION;
+            let word = current & !GENERATION;
+            let generation = current & GENERATION;
 
-            // Check the tag after loading the word: if the slot has changed its key since, the word has
+            // Check the hash after loading the word: if the slot has changed its key since, the word has
             // another generation.
-            if word == BUSY || self.tag.load(Ordering::Acquire) != tag.0 {
+            if word == BUSY || self.hash.load(Ordering::Acquire) != hash.0 {
                 return None;
             }
 
-            let (next, result) = match now {
-                Some(now) => change.apply_packed(word, now)?,
-                None => change.apply_unpacked(word, change.read_clock())?,
+            let (next, result) = match reading {
+                ClockReading::BeforeLoad(now) => change.apply_packed(word, now)?,
+                ClockReading::AfterLoad => change.apply_unpacked(word, change.read_clock())?,
             };
 
             if next == word {
@@ -118,29 +126,32 @@ impl Slot {
             let next = next | generation;
             match self
                 .word
-                .compare_exchange_weak(seen, next, Ordering::AcqRel, Ordering::Acquire)
+                .compare_exchange_weak(current, next, Ordering::AcqRel, Ordering::Acquire)
             {
                 Ok(_) => {
                     let fresh_at = |word| R::State::packed_fresh_at(word & !GENERATION);
                     return Some(Changed {
                         result,
-                        expires_sooner: fresh_at(next) < fresh_at(seen),
+                        expires_sooner: fresh_at(next) < fresh_at(current),
                     });
                 }
-                Err(other) => seen = other,
+                Err(other) => current = other,
             }
         }
     }
 
     /// Marks the word as `BUSY` if the key's quota is full at `now`, and returns whether it did. Needs the
     /// lock.
-    fn evict<S: State>(&self, now: u64) -> bool {
+    fn try_evict<S: State>(&self, now: u64) -> bool {
         let word = self.word.load(Ordering::Acquire);
-        S::packed_fresh_at(word & !GENERATION) <= now
-            && self
-                .word
-                .compare_exchange(word, word | BUSY, Ordering::AcqRel, Ordering::Relaxed)
-                .is_ok()
+        if S::packed_fresh_at(word & !GENERATION) > now {
+            return false;
+        }
+
+        // This fails if another thread has used the key meanwhile.
+        self.word
+            .compare_exchange(word, word | BUSY, Ordering::AcqRel, Ordering::Relaxed)
+            .is_ok()
     }
 
     /// Marks the word as `BUSY`, so that no other thread changes it, and returns its last value. Needs the
@@ -155,8 +166,9 @@ impl Slot {
 pub(super) struct Slots {
     all: Box<[Slot]>,
     /// The size of the largest ring.
-    per_shard: usize,
-    /// The current ring of each shard, as `start << 6 | log2(len)`, so that one load reads both.
+    max_ring_len: usize,
+    /// The current ring of each shard, in one number so that one load reads it: its start, and in the lowest
+    /// `LEN_BITS` the binary logarithm of its length.
     rings: Box<[AtomicU64]>,
 }
 
@@ -182,10 +194,13 @@ pub(super) enum FreeSlot<'a> {
 }
 
 const SMALLEST_RING: usize = 8;
+/// See `Slots::rings`.
+const LEN_BITS: u32 = 6;
+const LEN_MASK: u64 = (1 << LEN_BITS) - 1;
 
 /// A ring may be filled to two thirds. An unsuccessful search then reads five slots, of which a cache line
 /// holds four.
-const fn fits(keys: usize, slots: usize) -> bool {
+const fn is_within_load_factor(keys: usize, slots: usize) -> bool {
     keys * 3 <= slots * 2
 }
 
@@ -200,22 +215,22 @@ impl Slots {
     /// Slots for `shards` with up to `shard_capacity` keys each. `None` if there is not enough memory. The
     /// system allocates the pages as they are used.
     pub(super) fn new(shards: usize, shard_capacity: usize) -> Option<Self> {
-        let mut per_shard = SMALLEST_RING;
-        while !fits(shard_capacity, per_shard) {
-            per_shard *= 2;
+        let mut max_ring_len = SMALLEST_RING;
+        while !is_within_load_factor(shard_capacity, max_ring_len) {
+            max_ring_len *= 2;
         }
 
         // The largest rings end where those of twice their size would begin.
         #[cfg(not(patterns_loom))]
-        let all = bytemuck::allocation::try_zeroed_slice_box(start_of(shards, 2 * per_shard)).ok()?;
+        let all = bytemuck::allocation::try_zeroed_slice_box(start_of(shards, 2 * max_ring_len)).ok()?;
         #[cfg(patterns_loom)]
-        let all = (0..start_of(shards, 2 * per_shard))
+        let all = (0..start_of(shards, 2 * max_ring_len))
             .map(|_| Slot::default())
             .collect();
 
         let slots = Self {
             all,
-            per_shard,
+            max_ring_len,
             rings: (0..shards).map(|_| AtomicU64::new(0)).collect(),
         };
 
@@ -227,55 +242,57 @@ impl Slots {
 
     #[inline]
     pub(super) fn ring(&self, shard: usize) -> Ring<'_> {
-        let ring = self.rings[shard].load(Ordering::Relaxed);
+        let packed = self.rings[shard].load(Ordering::Relaxed);
+        let len_log2 = packed & LEN_MASK;
+
         Ring {
             all: &self.all,
-            start: (ring >> 6) as usize,
-            mask: (1 << (ring & 63)) - 1,
+            start: (packed >> LEN_BITS) as usize,
+            mask: (1 << len_log2) - 1,
         }
     }
 
     fn set_ring(&self, shard: usize, len: usize) {
         let start = start_of(self.rings.len(), len) + shard * len;
-        self.rings[shard].store(
-            (start as u64) << 6 | u64::from(len.trailing_zeros()),
-            Ordering::Relaxed,
-        );
+        let len_log2 = u64::from(len.trailing_zeros());
+        self.rings[shard].store((start as u64) << LEN_BITS | len_log2, Ordering::Relaxed);
     }
 
     /// Removes all keys from the ring of `shard`. `keep` gets the word of each, and returns the word to add
-    /// to `kept`, if any. Needs the lock.
-    pub(super) fn clear(
+    /// to `drained`, if any. Needs the lock.
+    pub(super) fn drain(
         &self,
         shard: usize,
-        kept: &mut Vec<(Tag, u64)>,
+        drained: &mut Vec<(KeyHash, u64)>,
         mut keep: impl FnMut(u64) -> Option<u64>,
     ) {
         let ring = self.ring(shard);
         for slot in &self.all[ring.start..=ring.start + ring.mask] {
-            let tag = slot.tag.load(Ordering::Relaxed);
-            if tag > TOMBSTONE {
+            let hash = slot.hash.load(Ordering::Relaxed);
+            if hash > TOMBSTONE {
                 let word = slot.take_word();
-                kept.extend(keep(word).map(|word| (Tag(tag), word)));
+                if let Some(word) = keep(word) {
+                    drained.push((KeyHash(hash), word));
+                }
             }
-            slot.tag.store(EMPTY, Ordering::Release);
+            slot.hash.store(EMPTY, Ordering::Release);
         }
     }
 
     /// Fills the empty ring of `shard` with `keys`. It first moves to a larger ring if that is needed, and
     /// possible, to leave space for half as many keys again. Needs the lock.
-    pub(super) fn fill(&self, shard: usize, keys: &[(Tag, u64)]) {
+    pub(super) fn fill(&self, shard: usize, keys: &[(KeyHash, u64)]) {
         let mut len = self.ring(shard).len();
-        while len < self.per_shard && !fits(keys.len() * 3 / 2, len) {
+        while len < self.max_ring_len && !is_within_load_factor(keys.len() * 3 / 2, len) {
             len *= 2;
         }
 
         self.set_ring(shard, len);
         let ring = self.ring(shard);
 
-        for &(tag, word) in keys {
-            if let FreeSlot::Empty(slot) = ring.first_free(tag) {
-                ring.put(slot, tag, word);
+        for &(hash, word) in keys {
+            if let Some(slot) = ring.first_empty(hash) {
+                ring.put(slot, hash, word);
             }
         }
     }
@@ -288,21 +305,24 @@ impl<'a> Ring<'a> {
 
     /// Whether another slot may be filled.
     pub(super) const fn has_capacity(self, filled: usize) -> bool {
-        fits(filled + 1, self.len())
+        is_within_load_factor(filled + 1, self.len())
     }
 
-    /// The slots in the order in which `tag` is searched.
+    /// The slots in the order in which `hash` is searched.
     #[inline]
-    fn probe_sequence(self, tag: Tag) -> impl Iterator<Item = &'a Slot> {
-        (0..self.len()).map(move |step| &self.all[self.start + ((tag.first_index() + step) & self.mask)])
+    fn probe_sequence(self, hash: KeyHash) -> impl Iterator<Item = &'a Slot> {
+        (0..self.len()).map(move |step| {
+            let index = (hash.first_index() + step) & self.mask;
+            &self.all[self.start + index]
+        })
     }
 
-    /// The slot of `tag`. Without the lock, the search may miss it.
+    /// The slot of `hash`. Without the lock, the search may miss it.
     #[inline]
-    pub(super) fn find(self, tag: Tag) -> Option<&'a Slot> {
-        for slot in self.probe_sequence(tag) {
-            match slot.tag.load(Ordering::Acquire) {
-                found if found == tag.0 => return Some(slot),
+    pub(super) fn find(self, hash: KeyHash) -> Option<&'a Slot> {
+        for slot in self.probe_sequence(hash) {
+            match slot.hash.load(Ordering::Acquire) {
+                found if found == hash.0 => return Some(slot),
                 EMPTY => return None,
                 _ => {}
             }
@@ -311,39 +331,43 @@ impl<'a> Ring<'a> {
         None
     }
 
-    /// A slot for `tag`, which must not be in the ring. With `evict_at`, a key on the way whose quota is full
-    /// at that time is evicted. Needs the lock.
-    pub(super) fn find_free<S: State>(self, tag: Tag, evict_at: Option<u64>) -> FreeSlot<'a> {
-        for slot in self.probe_sequence(tag) {
-            match slot.tag.load(Ordering::Relaxed) {
+    /// A slot for `hash`, which must not be in the ring. With `evict_at`, a key on the way whose quota is
+    /// full at that time is evicted. Needs the lock.
+    pub(super) fn find_free<S: State>(self, hash: KeyHash, evict_at: Option<u64>) -> FreeSlot<'a> {
+        for slot in self.probe_sequence(hash) {
+            match slot.hash.load(Ordering::Relaxed) {
                 EMPTY => return FreeSlot::Empty(slot),
                 TOMBSTONE => return FreeSlot::Tombstone(slot),
-                _ if evict_at.is_some_and(|now| slot.evict::<S>(now)) => return FreeSlot::Evicted(slot),
                 _ => {}
+            }
+
+            if let Some(now) = evict_at
+                && slot.try_evict::<S>(now)
+            {
+                return FreeSlot::Evicted(slot);
             }
         }
 
         FreeSlot::None
     }
 
-    fn first_free(self, tag: Tag) -> FreeSlot<'a> {
-        let empty = self
-            .probe_sequence(tag)
-            .find(|slot| slot.tag.load(Ordering::Relaxed) == EMPTY);
-        empty.map_or(FreeSlot::None, FreeSlot::Empty)
+    fn first_empty(self, hash: KeyHash) -> Option<&'a Slot> {
+        self.probe_sequence(hash)
+            .find(|slot| slot.hash.load(Ordering::Relaxed) == EMPTY)
     }
 
-    /// Gives `slot` to `tag`. No other thread may be able to exchange its word. Needs the lock.
-    pub(super) fn put(self, slot: &Slot, tag: Tag, word: u64) {
-        // Flip the generation of the slot.
-        let word = word | !slot.word.load(Ordering::Relaxed) & GENERATION;
-        if slot.tag.load(Ordering::Relaxed) == EMPTY {
-            // Other threads read the word only after the tag is set.
+    /// Gives `slot` to `hash`. No other thread may be able to exchange its word. Needs the lock.
+    pub(super) fn put(self, slot: &Slot, hash: KeyHash, word: u64) {
+        let next_generation = !slot.word.load(Ordering::Relaxed) & GENERATION;
+        let word = word | next_generation;
+
+        if slot.hash.load(Ordering::Relaxed) == EMPTY {
+            // Other threads read the word only after the hash is set.
             slot.word.store(word, Ordering::Release);
-            slot.tag.store(tag.0, Ordering::Release);
+            slot.hash.store(hash.0, Ordering::Release);
         } else {
             // The word is `BUSY`, so other threads ignore the slot until the word is set.
-            slot.tag.store(tag.0, Ordering::Release);
+            slot.hash.store(hash.0, Ordering::Release);
             slot.word.store(word, Ordering::Release);
         }
     }
@@ -351,7 +375,7 @@ impl<'a> Ring<'a> {
     /// Removes the key from `slot`, and returns its word. Needs the lock.
     pub(super) fn remove(self, slot: &Slot) -> u64 {
         let word = slot.take_word();
-        slot.tag.store(TOMBSTONE, Ordering::Release);
+        slot.hash.store(TOMBSTONE, Ordering::Release);
         word
     }
 }

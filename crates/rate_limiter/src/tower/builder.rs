@@ -1,4 +1,7 @@
 //! The settings of the HTTP layer.
+//!
+//! A *tier* is a class of requests with a limiter of its own, such as the free or the paid ones. A *policy*
+//! is a quota as responses announce it. The *fields* are the headers `RateLimit-Policy` and `RateLimit`.
 
 use std::{fmt, sync::Arc};
 
@@ -14,6 +17,8 @@ use super::{
 };
 
 /// Settings of a [`RateLimitLayer`].
+///
+/// `L` is the limiter, `F` finds the key of a request, and `R` makes the response to a refused one.
 #[must_use]
 pub struct RateLimitBuilder<L, F, R = ProblemJson> {
     /// Limiters by the name of their policy. The first one is for requests without a tier.
@@ -65,7 +70,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     where
         G: Fn(&Request<B>) -> Option<&'static str>,
     {
-        self.with_key(|key| WithTier { key, tier })
+        self.with_key(|inner| WithTier { inner, tier })
     }
 
     /// Sets how the [`Plan`] of a request is found, for limits that are known only at run time, such as one
@@ -78,7 +83,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     where
         G: Fn(&Request<B>) -> Option<Plan>,
     {
-        self.with_key(|key| WithPlan { key, plan })
+        self.with_key(|inner| WithPlan { inner, plan })
     }
 
     /// Sets the cost of a request, which is 1 by default. Requests of cost 0 go ahead without a decision.
@@ -86,7 +91,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     where
         G: Fn(&Request<B>) -> u32,
     {
-        self.with_key(|key| WithCost { key, cost })
+        self.with_key(|inner| WithCost { inner, cost })
     }
 
     /// Sets what the quota counts, as sent in `RateLimit-Policy`.
@@ -151,7 +156,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         }
 
         let unit = self.unit;
-        let tier = |(name, limiter): (String, Arc<L>)| Tier {
+        let new_tier = |(name, limiter): (String, Arc<L>)| Tier {
             policies: Policies::new(&name, unit, limiter.limit()),
             name: name.into(),
             limiter,
@@ -159,8 +164,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
 
         Ok(RateLimitLayer {
             shared: Arc::new(Inner {
-                tiers: self.tiers.into_iter().map(tier).collect(),
-                key: self.key,
+                tiers: self.tiers.into_iter().map(new_tier).collect(),
+                key_fn: self.key,
                 on_denied: self.on_denied,
                 unit,
                 on_no_key: self.on_no_key,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cidr {
     base: IpAddr,
+    /// How many leading bits all addresses of the block share.
     prefix: u8,
 }
 
@@ -26,10 +27,10 @@ impl Cidr {
                 digits.parse().map_err(|_| malformed())?
             }
             Some(_) => return Err(malformed()),
-            None => width(base),
+            None => bit_len(base),
         };
 
-        if prefix > width(base) {
+        if prefix > bit_len(base) {
             return Err(malformed());
         }
 
@@ -55,7 +56,7 @@ impl Cidr {
     }
 }
 
-const fn width(address: IpAddr) -> u8 {
+const fn bit_len(address: IpAddr) -> u8 {
     match address {
         IpAddr::V4(_) => 32,
         IpAddr::V6(_) => 128,

@@ -130,6 +130,7 @@ impl ClientIp {
     pub fn of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         let mut client = (self.peer)(request.extensions())?.to_canonical();
         if self.trusts(client) {
+            // From the nearest proxy backwards; `None` is an entry that cannot be parsed.
             for hop in hops(request.headers(), self.field) {
                 let Some(address) = hop else { break };
                 client = address;
@@ -165,7 +166,7 @@ impl ClientIp {
         (!self.trusts(peer)).then_some(peer)
     }
 
-    /// The key of a request, for a layer.
+    /// The key of a request, for a layer. Warns of the first [unlisted](Self::unlisted) proxy.
     fn key_of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         #[cfg(feature = "tracing")]
         {

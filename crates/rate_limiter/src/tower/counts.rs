@@ -37,7 +37,7 @@ pub(super) struct Counters {
 
 impl Counters {
     /// Counts a refusal, and returns how many there were before.
-    pub(super) fn refused(&self, denial: &Denial<'_>) -> u64 {
+    pub(super) fn count_refusal(&self, denial: &Denial<'_>) -> u64 {
         let counter = match denial {
             Denial::Denied { .. } => &self.denied,
             Denial::NeverFits { .. } => &self.never_fits,
@@ -48,34 +48,35 @@ impl Counters {
         counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn store_failed(&self) {
+    pub(super) fn count_store_failure(&self) {
         self.store_failed.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Logs a failure of the store, unless one was logged recently, and adds it to the metric.
-    pub(super) fn report(&self, error: &Error, on_error: OnStoreError) {
+    pub(super) fn report_store_error(&self, error: &Error, on_error: OnStoreError) {
         let (policy, effect) = match on_error {
             OnStoreError::Allow => ("allow", "go ahead without a limit"),
             OnStoreError::Deny => ("deny", "are refused"),
         };
 
-        telemetry::decided_here(error.backend(), policy);
+        telemetry::count_local_decision(error.backend(), policy);
 
-        // Only the request that advances `warned_at` logs.
-        let now = WallClock.now().as_micros();
-        let advance_if_due = |at: u64| (now.abs_diff(at) >= WARNING_INTERVAL).then_some(now);
-
-        if self
-            .warned_at
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due)
-            .is_err()
-        {
+        if !self.try_claim_warning() {
             return;
         }
 
         // The caller counts the current request only after this call.
         let requests = self.read().store_failed + 1;
         tracing::warn!(%error, requests, "the store of a rate limit fails: requests {effect}");
+    }
+
+    /// Returns whether it is time for another warning. Of concurrent callers, only one gets `true`.
+    fn try_claim_warning(&self) -> bool {
+        let now = WallClock.now().as_micros();
+        let advance_if_due = |warned_at: u64| (now.abs_diff(warned_at) >= WARNING_INTERVAL).then_some(now);
+        self.warned_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due)
+            .is_ok()
     }
 
     pub(super) fn read(&self) -> Counts {

@@ -79,10 +79,10 @@ impl Policies {
                 format!("{name}-{}", rate(quota))
             };
 
-            let prefix = format!("\"{}\"", escape(&name));
+            let quoted_name = format!("\"{}\"", escape(&name));
             let (tokens_per_window, window_seconds) = per_window(quota);
             let separator = if header.is_empty() { "" } else { ", " };
-            header += &format!("{separator}{prefix};q={tokens_per_window};w={window_seconds}");
+            header += &format!("{separator}{quoted_name};q={tokens_per_window};w={window_seconds}");
 
             if unit == QuotaUnit::ContentBytes {
                 header += ";qu=\"content-bytes\"";
@@ -90,7 +90,7 @@ impl Policies {
 
             policies.push(Policy {
                 name: name.into(),
-                prefix: format!("{prefix};r=").into_bytes().into(),
+                prefix: format!("{quoted_name};r=").into_bytes().into(),
                 tokens: quota.tokens(),
                 period_micros: micros(quota.period()),
                 burst: quota.burst(),
@@ -117,21 +117,16 @@ impl Policies {
             [policy] => policy,
             policies => strictest(policies, remaining, micros(reset_after)),
         };
-        policy.field(remaining, policy.window(remaining, micros(reset_after)))
+        policy.field(
+            remaining,
+            policy.seconds_to_report(remaining, micros(reset_after)),
+        )
     }
 
     /// The field `RateLimit` after a denied request of this cost.
     pub(super) fn denied(&self, cost: u32, retry_after: Duration) -> Exceeded<'_> {
         let wait_micros = micros(retry_after);
-        // The part with the shortest maximum wait that can explain `retry_after`.
-        let by_wait = |policy: &&Policy| policy.max_wait(cost);
-        let candidates = self
-            .policies
-            .iter()
-            .filter(|policy| policy.max_wait(cost) >= wait_micros);
-        let policy = candidates
-            .min_by_key(by_wait)
-            .or_else(|| self.policies.iter().max_by_key(by_wait));
+        let policy = self.denying_policy(cost, wait_micros);
         let seconds = whole_seconds(retry_after).max(1);
 
         match policy {
@@ -146,6 +141,19 @@ impl Policies {
                 field: header_value(b""),
             },
         }
+    }
+
+    /// Guesses which policy has denied a request, because a store reports only the time to wait. It chooses
+    /// the one with the shortest maximum wait that is at least that long, or else the one with the longest.
+    fn denying_policy(&self, cost: u32, wait_micros: u64) -> Option<&Policy> {
+        let max_wait = |policy: &&Policy| policy.max_wait(cost);
+        let candidates = self
+            .policies
+            .iter()
+            .filter(|policy| max_wait(policy) >= wait_micros);
+        candidates
+            .min_by_key(max_wait)
+            .or_else(|| self.policies.iter().max_by_key(max_wait))
     }
 
     /// The name of the policy with this burst.
@@ -163,13 +171,14 @@ impl Policies {
 /// figures of all parts. It chooses the slowest policy that is consistent with them.
 fn strictest(policies: &[Policy], remaining: u64, reset_micros: u64) -> &Policy {
     let is_candidate = |policy: &&Policy| {
-        // A bucket lacks more than this many tokens, which must be able to flow in before the reset.
+        // `remaining` is rounded down, so a bucket lacks more than this many tokens. They must be able to
+        // flow in before the reset.
         let missing = policy.burst.saturating_sub(remaining).saturating_sub(1);
-        let fits = policy.is_windowed || policy.time_for(missing) <= reset_micros;
-        policy.burst >= remaining && fits
+        let refills_in_time = policy.is_windowed || policy.refill_micros(missing) <= reset_micros;
+        policy.burst >= remaining && refills_in_time
     };
 
-    let micros_per_token = |policy: &&Policy| policy.time_for(1);
+    let micros_per_token = |policy: &&Policy| policy.refill_micros(1);
     let found = policies.iter().filter(is_candidate).max_by_key(micros_per_token);
     found
         .or_else(|| policies.iter().max_by_key(micros_per_token))
@@ -181,12 +190,12 @@ impl Policy {
     /// requests over this time keeps to the rate. For a windowed algorithm, it lasts at least until the
     /// reset.
     #[inline]
-    fn window(&self, remaining: u64, reset_micros: u64) -> u64 {
-        let paced = self.time_for(remaining.max(1));
+    fn seconds_to_report(&self, remaining: u64, reset_micros: u64) -> u64 {
+        let refill = self.refill_micros(remaining.max(1));
         let micros = if self.is_windowed {
-            paced.max(reset_micros)
+            refill.max(reset_micros)
         } else {
-            paced
+            refill
         };
 
         micros.div_ceil(1_000_000).min(MAX_INTEGER)
@@ -194,7 +203,7 @@ impl Policy {
 
     /// Microseconds in which this many tokens flow in.
     #[inline]
-    fn time_for(&self, tokens: u64) -> u64 {
+    fn refill_micros(&self, tokens: u64) -> u64 {
         match tokens.checked_mul(self.period_micros) {
             Some(product) => product.div_ceil(self.tokens),
             None => {
@@ -209,7 +218,7 @@ impl Policy {
         if self.is_windowed {
             self.period_micros
         } else {
-            self.time_for(u64::from(cost))
+            self.refill_micros(u64::from(cost))
         }
     }
 
@@ -245,11 +254,11 @@ impl FieldBuffer {
     #[inline]
     fn push_integer(&mut self, mut integer: u64) {
         let mut digits = [0; 20];
-        let mut at = digits.len();
+        let mut start = digits.len();
         loop {
-            at -= 1;
+            start -= 1;
             // A digit fits into a byte.
-            digits[at] = b'0' + (integer % 10) as u8;
+            digits[start] = b'0' + (integer % 10) as u8;
             integer /= 10;
 
             if integer == 0 {
@@ -257,7 +266,7 @@ impl FieldBuffer {
             }
         }
 
-        self.push(&digits[at..]);
+        self.push(&digits[start..]);
     }
 }
 

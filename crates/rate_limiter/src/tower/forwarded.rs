@@ -4,11 +4,14 @@
 //! client has sent are not parsed.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     str,
 };
 
 use http::{HeaderMap, HeaderName, header::FORWARDED};
+
+/// What HTTP allows around the elements of a list.
+const WHITESPACE: [char; 2] = [' ', '\t'];
 
 /// The header field in which proxies record the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,69 +24,81 @@ pub(super) enum Field {
 /// The addresses in the header `field`, from the nearest proxy backwards. An item is `None` if it cannot be
 /// parsed.
 pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Option<IpAddr>> {
-    let (name, parse): (_, fn(&str) -> Option<IpAddr>) = match field {
-        Field::XForwardedFor => (HeaderName::from_static("x-forwarded-for"), node),
-        Field::Forwarded => (FORWARDED, forwarded_for),
+    let name = match field {
+        Field::XForwardedFor => HeaderName::from_static("x-forwarded-for"),
+        Field::Forwarded => FORWARDED,
     };
 
     let lines = headers.get_all(name).into_iter().rev();
     let elements = lines.flat_map(|line| ElementsFromRight {
-        rest: Some(line.as_bytes()),
+        unread: Some(line.as_bytes()),
     });
-    elements.map(move |element| parse(str::from_utf8(element?).ok()?.trim_matches([' ', '\t'])))
+    elements.map(move |element| parse_element(element?, field))
+}
+
+/// The address in one element of the list in `field`.
+fn parse_element(element: &[u8], field: Field) -> Option<IpAddr> {
+    let text = str::from_utf8(element).ok()?.trim_matches(WHITESPACE);
+    match field {
+        Field::XForwardedFor => parse_address(text),
+        Field::Forwarded => parse_for_parameter(text),
+    }
 }
 
 /// Splits a list at its commas, except for those in quoted strings, and yields the elements from right to
 /// left. Unbalanced quotes yield `None`, and end the iteration.
 struct ElementsFromRight<'a> {
-    rest: Option<&'a [u8]>,
+    unread: Option<&'a [u8]>,
 }
 
 impl<'a> Iterator for ElementsFromRight<'a> {
     type Item = Option<&'a [u8]>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let rest = self.rest.take()?;
+        let unread = self.unread.take()?;
         let mut is_quoted = false;
-        for (at, byte) in rest.iter().enumerate().rev() {
+        for (at, byte) in unread.iter().enumerate().rev() {
             match byte {
                 b'"' => is_quoted = !is_quoted,
                 b',' if !is_quoted => {
-                    self.rest = Some(&rest[..at]);
-                    return Some(Some(&rest[at + 1..]));
+                    self.unread = Some(&unread[..at]);
+                    return Some(Some(&unread[at + 1..]));
                 }
                 _ => {}
             }
         }
 
-        Some((!is_quoted).then_some(rest))
+        let first_element = if is_quoted { None } else { Some(unread) };
+        Some(first_element)
     }
 }
 
 /// Parses `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` and `[2001:db8::1]:80`.
-fn node(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(address.to_canonical());
     }
 
     if let Some(inner) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
-        return inner
-            .parse()
-            .ok()
-            .map(|address: std::net::Ipv6Addr| IpAddr::V6(address).to_canonical());
+        let address: Ipv6Addr = inner.parse().ok()?;
+        return Some(address.to_canonical());
     }
 
     // An address with a scope is meaningful only on the machine that wrote it.
-    let address = text.parse::<SocketAddr>().ok().filter(|_| !text.contains('%'))?;
+    if text.contains('%') {
+        return None;
+    }
+
+    let address: SocketAddr = text.parse().ok()?;
     Some(address.ip().to_canonical())
 }
 
 /// The parameter `for` of an element of `Forwarded` (RFC 7239). `None` for obfuscated names.
-fn forwarded_for(element: &str) -> Option<IpAddr> {
+fn parse_for_parameter(element: &str) -> Option<IpAddr> {
     let mut found = None;
     for pair in element.split(';') {
         let (name, value) = pair.split_once('=')?;
-        if !name.trim_matches([' ', '\t']).eq_ignore_ascii_case("for") {
+        if !name.trim_matches(WHITESPACE).eq_ignore_ascii_case("for") {
             continue;
         }
 
@@ -92,13 +107,13 @@ fn forwarded_for(element: &str) -> Option<IpAddr> {
             return None;
         }
 
-        let value = value.trim_matches([' ', '\t']);
+        let value = value.trim_matches(WHITESPACE);
         let value = value
             .strip_prefix('"')
             .and_then(|value| value.strip_suffix('"'))
             .unwrap_or(value);
 
-        found = Some(node(value)?);
+        found = Some(parse_address(value)?);
     }
 
     found

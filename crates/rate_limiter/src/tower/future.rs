@@ -18,11 +18,21 @@ const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy"
 /// The fields to add to a response.
 #[derive(Debug, Default)]
 pub(super) struct Fields {
+    /// `RateLimit-Policy`: the quota.
     pub(super) policy: Option<HeaderValue>,
+    /// `RateLimit`: what remains of it.
     pub(super) limit: Option<HeaderValue>,
 }
 
 impl Fields {
+    #[inline]
+    pub(super) const fn policy_only(policy: HeaderValue) -> Self {
+        Self {
+            policy: Some(policy),
+            limit: None,
+        }
+    }
+
     /// Appends the fields to those of an inner layer: both are lists, which may be split over several fields.
     #[inline]
     pub(super) fn add_to<B>(self, response: &mut Response<B>) {

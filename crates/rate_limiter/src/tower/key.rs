@@ -1,4 +1,6 @@
 //! How the key, the cost, the tier and the plan are taken from an HTTP request.
+//!
+//! A *tier* is a class of requests with a limiter of its own. A *plan* is a limit that is chosen at run time.
 
 use http::Request;
 
@@ -55,48 +57,31 @@ where
     }
 }
 
-/// Implements methods of [`KeyFn`] by those of the field `key`.
-macro_rules! forward {
-    (key) => {
-        type Key = F::Key;
-
-        fn key(&self, request: &Request<B>) -> Option<F::Key> {
-            self.key.key(request)
-        }
-
-        fn missing(&self) -> Option<&'static str> {
-            self.key.missing()
-        }
-    };
-    (cost) => {
-        fn cost(&self, request: &Request<B>) -> u32 {
-            self.key.cost(request)
-        }
-    };
-    (tier) => {
-        fn tier(&self, request: &Request<B>) -> Option<&str> {
-            self.key.tier(request)
-        }
-    };
-    (plan) => {
-        fn plan(&self, request: &Request<B>) -> Option<Plan> {
-            self.key.plan(request)
-        }
-    };
-    ($($method:tt),+) => {
-        $(forward!($method);)+
-    };
-}
-
 /// A [`KeyFn`] with a different cost.
 #[derive(Clone)]
 pub struct WithCost<F, G> {
-    pub(super) key: F,
+    pub(super) inner: F,
     pub(super) cost: G,
 }
 
 impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> u32> KeyFn<B> for WithCost<F, G> {
-    forward!(key, tier, plan);
+    type Key = F::Key;
+
+    fn key(&self, request: &Request<B>) -> Option<F::Key> {
+        self.inner.key(request)
+    }
+
+    fn missing(&self) -> Option<&'static str> {
+        self.inner.missing()
+    }
+
+    fn tier(&self, request: &Request<B>) -> Option<&str> {
+        self.inner.tier(request)
+    }
+
+    fn plan(&self, request: &Request<B>) -> Option<Plan> {
+        self.inner.plan(request)
+    }
 
     fn cost(&self, request: &Request<B>) -> u32 {
         (self.cost)(request)
@@ -106,12 +91,28 @@ impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> u32> KeyFn<B> for WithCost<F, G> {
 /// A [`KeyFn`] with a different choice of the tier.
 #[derive(Clone)]
 pub struct WithTier<F, G> {
-    pub(super) key: F,
+    pub(super) inner: F,
     pub(super) tier: G,
 }
 
 impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<&'static str>> KeyFn<B> for WithTier<F, G> {
-    forward!(key, cost, plan);
+    type Key = F::Key;
+
+    fn key(&self, request: &Request<B>) -> Option<F::Key> {
+        self.inner.key(request)
+    }
+
+    fn missing(&self) -> Option<&'static str> {
+        self.inner.missing()
+    }
+
+    fn cost(&self, request: &Request<B>) -> u32 {
+        self.inner.cost(request)
+    }
+
+    fn plan(&self, request: &Request<B>) -> Option<Plan> {
+        self.inner.plan(request)
+    }
 
     fn tier(&self, request: &Request<B>) -> Option<&str> {
         (self.tier)(request)
@@ -121,12 +122,28 @@ impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<&'static str>> KeyFn<B> for Wi
 /// A [`KeyFn`] with a different choice of the plan.
 #[derive(Clone)]
 pub struct WithPlan<F, G> {
-    pub(super) key: F,
+    pub(super) inner: F,
     pub(super) plan: G,
 }
 
 impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<Plan>> KeyFn<B> for WithPlan<F, G> {
-    forward!(key, cost, tier);
+    type Key = F::Key;
+
+    fn key(&self, request: &Request<B>) -> Option<F::Key> {
+        self.inner.key(request)
+    }
+
+    fn missing(&self) -> Option<&'static str> {
+        self.inner.missing()
+    }
+
+    fn cost(&self, request: &Request<B>) -> u32 {
+        self.inner.cost(request)
+    }
+
+    fn tier(&self, request: &Request<B>) -> Option<&str> {
+        self.inner.tier(request)
+    }
 
     fn plan(&self, request: &Request<B>) -> Option<Plan> {
         (self.plan)(request)

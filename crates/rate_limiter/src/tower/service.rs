@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use backends::Result;
-use http::{HeaderValue, Request, Response, header::RETRY_AFTER};
+use backends::{Error, Result};
+use http::{Request, Response, header::RETRY_AFTER};
 use tower_service::Service;
 
 use super::{
@@ -26,7 +26,8 @@ use crate::Decision;
 
 /// A service that limits its requests, created by [`RateLimitLayer`](super::RateLimitLayer).
 ///
-/// Clones share the limiter.
+/// Clones share the limiter. `S` is the inner service, `L` the limiter, `F` finds the key of a request, and
+/// `R` makes the response to a refused one.
 pub struct RateLimit<S, L, F, R = ProblemJson> {
     pub(super) inner: S,
     pub(super) shared: Arc<Inner<L, F, R>>,
@@ -42,75 +43,77 @@ impl<S: Clone, L, F, R> Clone for RateLimit<S, L, F, R> {
 }
 
 /// How a request is handled.
-enum Verdict<B> {
+enum Verdict<ResBody> {
     Pass { delay: Duration, fields: Fields },
-    Refuse(Response<B>),
+    Refuse(Response<ResBody>),
 }
 
-impl<S, L, F, R, B, C> Service<Request<B>> for RateLimit<S, L, F, R>
+impl<S, L, F, R, ReqBody, ResBody> Service<Request<ReqBody>> for RateLimit<S, L, F, R>
 where
-    S: Service<Request<B>, Response = Response<C>> + Clone + Send + 'static,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>> + Clone + Send + 'static,
     S::Future: Send,
-    F: KeyFn<B> + Send + Sync + 'static,
+    F: KeyFn<ReqBody> + Send + Sync + 'static,
     F::Key: Send + 'static,
     L: Decide<F::Key>,
-    R: OnDenied<C> + Send + Sync + 'static,
-    B: Send + 'static,
+    R: OnDenied<ResBody> + Send + Sync + 'static,
+    ReqBody: Send + 'static,
 {
-    type Response = Response<C>;
+    type Response = Response<ResBody>;
     type Error = S::Error;
-    type Future = ResponseFuture<S::Future, C, S::Error>;
+    type Future = ResponseFuture<S::Future, ResBody, S::Error>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
     }
 
     #[inline]
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
         let shared = &*self.shared;
-        let Some(key) = shared.key.key(&request) else {
+        let Some(key) = shared.key_fn.key(&request) else {
             return match shared.on_no_key {
-                OnNoKey::Pass => self.pass(request, Fields::default()),
-                OnNoKey::Refuse => ResponseFuture::refused(shared.refuse_without_key(shared.key.missing())),
+                OnNoKey::Pass => self.call_now(request, Fields::default()),
+                OnNoKey::Refuse => {
+                    ResponseFuture::refused(shared.refuse_without_key(shared.key_fn.missing()))
+                }
             };
         };
 
-        let tier = shared.tier(shared.key.tier(&request));
-        let plan = shared.key.plan(&request);
+        let tier = shared.tier_index(shared.key_fn.tier(&request));
+        let plan = shared.key_fn.plan(&request);
         let policies = shared.policies(tier, plan.as_ref());
 
-        let cost = shared.key.cost(&request);
+        let cost = shared.key_fn.cost(&request);
         if cost == 0 {
-            let fields = shared.fields_of_pass(policies, |_| None);
-            return self.pass(request, fields);
+            let fields = shared.policy_field(policies);
+            return self.call_now(request, fields);
         }
 
         let limiter = &shared.tiers[tier].limiter;
-        let decided = match &plan {
+        let decision = match &plan {
             None => limiter.decide_now(&key, cost),
             Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
         };
 
         // The store is not in memory, so the decision has to be awaited.
-        let Some(decided) = decided else {
+        let Some(decision) = decision else {
             let shared = Arc::clone(&self.shared);
-            return self.later(request, async move {
+            return self.call_later(request, async move {
                 let limiter = &shared.tiers[tier].limiter;
-                let decided = match &plan {
+                let decision = match &plan {
                     None => limiter.decide(key, cost).await,
                     Some(plan) => limiter.decide_under(key, plan.limit(), cost).await,
                 };
-                shared.verdict(shared.policies(tier, plan.as_ref()), cost, decided)
+                shared.verdict(shared.policies(tier, plan.as_ref()), cost, decision)
             });
         };
 
-        match shared.verdict(policies, cost, decided) {
+        match shared.verdict(policies, cost, decision) {
             Verdict::Pass {
                 delay: Duration::ZERO,
                 fields,
-            } => self.pass(request, fields),
+            } => self.call_now(request, fields),
             Verdict::Pass { delay, fields } => {
-                self.later(request, async move { Verdict::Pass { delay, fields } })
+                self.call_later(request, async move { Verdict::Pass { delay, fields } })
             }
             Verdict::Refuse(response) => ResponseFuture::refused(response),
         }
@@ -119,29 +122,33 @@ where
 
 impl<S, L, F, R> RateLimit<S, L, F, R> {
     #[inline]
-    fn pass<B, C>(&mut self, request: Request<B>, fields: Fields) -> ResponseFuture<S::Future, C, S::Error>
+    fn call_now<ReqBody, ResBody>(
+        &mut self,
+        request: Request<ReqBody>,
+        fields: Fields,
+    ) -> ResponseFuture<S::Future, ResBody, S::Error>
     where
-        S: Service<Request<B>, Response = Response<C>>,
+        S: Service<Request<ReqBody>, Response = Response<ResBody>>,
     {
         ResponseFuture::inner(self.inner.call(request), fields)
     }
 
     /// Combines the decision, the delay and the call in one boxed future.
-    fn later<B, C>(
+    fn call_later<ReqBody, ResBody>(
         &mut self,
-        request: Request<B>,
-        decided: impl Future<Output = Verdict<C>> + Send + 'static,
-    ) -> ResponseFuture<S::Future, C, S::Error>
+        request: Request<ReqBody>,
+        verdict: impl Future<Output = Verdict<ResBody>> + Send + 'static,
+    ) -> ResponseFuture<S::Future, ResBody, S::Error>
     where
-        S: Service<Request<B>, Response = Response<C>> + Clone + Send + 'static,
+        S: Service<Request<ReqBody>, Response = Response<ResBody>> + Clone + Send + 'static,
         S::Future: Send,
-        B: Send + 'static,
+        ReqBody: Send + 'static,
     {
         // Call the instance that reported readiness. The clone has to be polled again.
         let clone = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, clone);
         ResponseFuture::later(Box::pin(async move {
-            let (delay, fields) = match decided.await {
+            let (delay, fields) = match verdict.await {
                 Verdict::Pass { delay, fields } => (delay, fields),
                 Verdict::Refuse(response) => return Ok(response),
             };
@@ -160,78 +167,56 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
 impl<L, F, R> Inner<L, F, R> {
     /// Turns a decision into the handling of the request. Only the usual case is inlined.
     #[inline]
-    fn verdict<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn verdict<ResBody>(&self, policies: &Policies, cost: u32, decision: Result<Decision>) -> Verdict<ResBody>
     where
-        R: OnDenied<C>,
+        R: OnDenied<ResBody>,
     {
-        match decided {
+        match decision {
             Ok(Decision::Allowed {
                 delay,
                 remaining,
                 reset_after,
             }) => {
-                let limit_field = |policies: &Policies| Some(policies.allowed(remaining, reset_after));
-                Verdict::Pass {
-                    delay,
-                    fields: self.fields_of_pass(policies, limit_field),
-                }
+                let fields = match self.send_fields {
+                    SendFields::Always => Fields {
+                        policy: Some(policies.header()),
+                        limit: Some(policies.allowed(remaining, reset_after)),
+                    },
+                    SendFields::WhenRefused => Fields::default(),
+                };
+                Verdict::Pass { delay, fields }
             }
             other => self.verdict_slow(policies, cost, other),
         }
     }
 
-    /// The fields for a request that goes ahead. `limit` makes the field `RateLimit`, if it is sent.
+    /// The fields for a request that goes ahead without a decision, so that its remaining tokens are unknown.
     #[inline]
-    fn fields_of_pass(
-        &self,
-        policies: &Policies,
-        limit: impl FnOnce(&Policies) -> Option<HeaderValue>,
-    ) -> Fields {
+    fn policy_field(&self, policies: &Policies) -> Fields {
         match self.send_fields {
-            SendFields::Always => Fields {
-                policy: Some(policies.header()),
-                limit: limit(policies),
-            },
+            SendFields::Always => Fields::policy_only(policies.header()),
             SendFields::WhenRefused => Fields::default(),
         }
     }
 
     #[cold]
-    fn verdict_slow<C>(&self, policies: &Policies, cost: u32, decided: Result<Decision>) -> Verdict<C>
+    fn verdict_slow<ResBody>(
+        &self,
+        policies: &Policies,
+        cost: u32,
+        decision: Result<Decision>,
+    ) -> Verdict<ResBody>
     where
-        R: OnDenied<C>,
+        R: OnDenied<ResBody>,
     {
-        if let Err(error) = &decided {
-            self.counts.report(error, self.on_store_error);
-        }
-
-        let fields = |limit| Fields {
-            policy: Some(policies.header()),
-            limit,
-        };
-
-        Verdict::Refuse(match decided {
+        match decision {
             // Not reached: `verdict` handles grants itself.
-            Ok(Decision::Allowed { delay, .. }) => {
-                return Verdict::Pass {
-                    delay,
-                    fields: Fields::default(),
-                };
-            }
+            Ok(Decision::Allowed { delay, .. }) => Verdict::Pass {
+                delay,
+                fields: Fields::default(),
+            },
             Ok(Decision::Denied { retry_after }) => {
-                let exceeded = policies.denied(cost, retry_after);
-                let denial = Denial::Denied {
-                    policy: exceeded.policy,
-                    retry_after,
-                };
-                let mut response = self.refuse(&denial, fields(Some(exceeded.field)));
-
-                // `Retry-After` equals the parameter `t` of `RateLimit`, unless `on_denied` has set it.
-                response
-                    .headers_mut()
-                    .entry(RETRY_AFTER)
-                    .or_insert_with(|| exceeded.seconds.into());
-                response
+                Verdict::Refuse(self.too_many_requests(policies, cost, retry_after))
             }
             Ok(Decision::NeverFits { burst }) => {
                 let denial = Denial::NeverFits {
@@ -239,35 +224,73 @@ impl<L, F, R> Inner<L, F, R> {
                     cost,
                     burst,
                 };
-
-                // The remaining tokens are unknown here, and irrelevant.
-                self.refuse(&denial, fields(None))
+                Verdict::Refuse(self.refuse(&denial, Fields::policy_only(policies.header())))
             }
-            Err(error) => match self.on_store_error {
-                OnStoreError::Allow => {
-                    self.counts.store_failed();
-                    let fields = self.fields_of_pass(policies, |_| None);
-                    return Verdict::Pass {
-                        delay: Duration::ZERO,
-                        fields,
-                    };
-                }
-                OnStoreError::Deny => self.refuse(&Denial::StoreFailed(&error), fields(None)),
-            },
-        })
+            Err(error) => self.verdict_after_store_error(policies, &error),
+        }
     }
 
-    /// Refuses a request without a key. `reason` is the reason, if known.
-    #[cold]
-    fn refuse_without_key<C>(&self, reason: Option<&'static str>) -> Response<C>
+    fn verdict_after_store_error<ResBody>(&self, policies: &Policies, error: &Error) -> Verdict<ResBody>
     where
-        R: OnDenied<C>,
+        R: OnDenied<ResBody>,
+    {
+        self.counts.report_store_error(error, self.on_store_error);
+
+        match self.on_store_error {
+            OnStoreError::Allow => {
+                self.counts.count_store_failure();
+                Verdict::Pass {
+                    delay: Duration::ZERO,
+                    fields: self.policy_field(policies),
+                }
+            }
+            OnStoreError::Deny => {
+                let fields = Fields::policy_only(policies.header());
+                Verdict::Refuse(self.refuse(&Denial::StoreFailed(error), fields))
+            }
+        }
+    }
+
+    /// Refuses a request whose quota is used up.
+    fn too_many_requests<ResBody>(
+        &self,
+        policies: &Policies,
+        cost: u32,
+        retry_after: Duration,
+    ) -> Response<ResBody>
+    where
+        R: OnDenied<ResBody>,
+    {
+        let exceeded = policies.denied(cost, retry_after);
+        let denial = Denial::Denied {
+            policy: exceeded.policy,
+            retry_after,
+        };
+        let fields = Fields {
+            policy: Some(policies.header()),
+            limit: Some(exceeded.field),
+        };
+        let mut response = self.refuse(&denial, fields);
+
+        // `Retry-After` equals the parameter `t` of `RateLimit`, unless `on_denied` has set it.
+        response
+            .headers_mut()
+            .entry(RETRY_AFTER)
+            .or_insert_with(|| exceeded.seconds.into());
+        response
+    }
+
+    /// Refuses a request without a key. `reason` names a mistake in the setup that may be the cause.
+    #[cold]
+    fn refuse_without_key<ResBody>(&self, reason: Option<&'static str>) -> Response<ResBody>
+    where
+        R: OnDenied<ResBody>,
     {
         let Some(reason) = reason else {
             return self.refuse(&Denial::NoKey, Fields::default());
         };
 
-        let earlier_refusals = self.counts.refused(&Denial::NoKey);
+        let earlier_refusals = self.counts.count_refusal(&Denial::NoKey);
         #[cfg(feature = "tracing")]
         if earlier_refusals == 0 {
             tracing::warn!("a request without a key is refused: {reason}");
@@ -278,11 +301,11 @@ impl<L, F, R> Inner<L, F, R> {
         self.on_denied.respond_without_key(reason)
     }
 
-    fn refuse<C>(&self, denial: &Denial<'_>, fields: Fields) -> Response<C>
+    fn refuse<ResBody>(&self, denial: &Denial<'_>, fields: Fields) -> Response<ResBody>
     where
-        R: OnDenied<C>,
+        R: OnDenied<ResBody>,
     {
-        self.counts.refused(denial);
+        self.counts.count_refusal(denial);
         let mut response = self.on_denied.respond(denial);
         fields.add_to(&mut response);
         response
