@@ -1,8 +1,8 @@
 //! Sends a batch of independent commands, and returns one result for each.
 //!
 //! On a cluster, the commands are grouped by node and sent in rounds. A node does not execute a command whose
-//! slot has moved, but redirects it; such commands form the next round. `asking` marks one that has to be
-//! preceded by `ASKING`, because its slot is still moving to that node.
+//! slot has moved, but redirects it; such commands form the next round. If the slot is still moving, the
+//! other node needs the command `ASKING` before each of them.
 
 use std::{ops::Range, sync::Arc};
 
@@ -10,11 +10,11 @@ use redis::{RedisError, Value};
 use tokio::time::Instant;
 
 use super::{
-    cluster::{Cluster, CommandGroups, NodeCommands, Redirects, RoutedCommand, refusal},
+    cluster::{Cluster, CommandGroups, NodeCommands, Redirects, Refusal, RoutedCommand, Target},
     connection::Server,
     error::{Failure, redis_error},
     multiplexed::{MultiplexedConnection, PendingReply},
-    node::ASKING,
+    node::{ASKING, Node},
     packed::Batch,
     resp::Reply,
     route::{Route, route_of},
@@ -40,29 +40,21 @@ async fn send_in_chunks(
     op: &'static str,
     batch: &Batch,
 ) -> Vec<Result<Reply, Error>> {
-    let to_result = |reply| match reply {
-        Reply::Value(Value::ServerError(error)) => Err(redis_error(backend, op, RedisError::from(error))),
-        reply => Ok(reply),
-    };
-
     let mut results = Vec::with_capacity(batch.len());
-    while results.len() < batch.len() {
-        let range = results.len()..batch.len().min(results.len() + MAX_IN_FLIGHT);
+
+    for start in (0..batch.len()).step_by(MAX_IN_FLIGHT) {
+        let chunk = start..batch.len().min(start + MAX_IN_FLIGHT);
         match server {
-            Server::Single(node) => {
-                let bytes = batch.encoded(range.clone());
-                let encode = |out: &mut Vec<u8>| out.extend_from_slice(bytes);
-                match node.request(range.len(), node.deadline(), encode).await {
-                    Ok(replies) => results.extend(replies.into_iter().map(to_result)),
-                    Err(failure) => {
-                        results.extend(range.map(|_| Err(failure.clone().into_error(backend, op))));
-                    }
+            Server::Single(node) => match send_to_node(node, batch, chunk.clone()).await {
+                Ok(replies) => {
+                    results.extend(replies.into_iter().map(|reply| into_result(reply, backend, op)));
                 }
-            }
+                Err(failure) => results.extend(chunk.map(|_| Err(failure.clone().into_error(backend, op)))),
+            },
             Server::Cluster(cluster) => {
-                let replies = on_cluster(cluster, batch, range).await;
+                let replies = send_to_cluster(cluster, batch, chunk).await;
                 results.extend(replies.into_iter().map(|reply| match reply {
-                    Ok(reply) => to_result(reply),
+                    Ok(reply) => into_result(reply, backend, op),
                     Err(failure) => Err(failure.into_error(backend, op)),
                 }));
             }
@@ -72,27 +64,42 @@ async fn send_in_chunks(
     results
 }
 
+/// Turns an error reply of the server into `Err`.
+fn into_result(reply: Reply, backend: &'static str, op: &'static str) -> Result<Reply, Error> {
+    match reply {
+        Reply::Value(Value::ServerError(error)) => Err(redis_error(backend, op, RedisError::from(error))),
+        reply => Ok(reply),
+    }
+}
+
+async fn send_to_node(node: &Arc<Node>, batch: &Batch, chunk: Range<usize>) -> Result<Vec<Reply>, Failure> {
+    let reply_count = chunk.len();
+    let bytes = batch.encoded(chunk);
+    node.request(reply_count, node.deadline(), |out| out.extend_from_slice(bytes))
+        .await
+}
+
 /// One entry for each command of a chunk. An error reply of the server is `Ok`; `Err` means that no reply
 /// came.
 type Replies = Vec<Result<Reply, Failure>>;
 
-/// Sends the commands of `batch` in `range`, round after round, until none is redirected.
-async fn on_cluster(cluster: &Arc<Cluster>, batch: &Batch, range: Range<usize>) -> Replies {
+/// Sends the commands of `batch` in `chunk`, round after round, until none is redirected.
+async fn send_to_cluster(cluster: &Arc<Cluster>, batch: &Batch, chunk: Range<usize>) -> Replies {
     let deadline = Instant::now() + cluster.settings.request_timeout;
-    let offset = range.start;
+    let offset = chunk.start;
 
     if let Err(failure) = cluster.ensure_slot_map(deadline).await {
-        return range.map(|_| Err(failure.clone())).collect();
+        return chunk.map(|_| Err(failure.clone())).collect();
     }
 
-    let routes: Vec<_> = range.clone().map(|index| route_of(batch.words(index))).collect();
+    let routes: Vec<_> = chunk.clone().map(|index| route_of(batch.words(index))).collect();
     // Placeholders, each of which is overwritten.
-    let mut replies: Replies = range.map(|_| Ok(Reply::Value(Value::Nil))).collect();
+    let mut replies: Replies = chunk.map(|_| Ok(Reply::Value(Value::Nil))).collect();
 
     let CommandGroups {
         mut by_node,
         unserved,
-    } = cluster.group(routes.iter().copied());
+    } = cluster.group_by_node(&routes);
     for index in unserved {
         replies[index] = Err(Failure::down("no node is known to serve the slot"));
     }
@@ -115,9 +122,9 @@ async fn next_round(
     redirects: &mut Redirects,
     deadline: Instant,
 ) -> Vec<NodeCommands> {
-    let mut next: Vec<NodeCommands> = Vec::new();
+    let mut next_groups = Vec::new();
     // Decided at the first refusal, so that a round counts as one redirect and pauses at most once.
-    let mut decision = None;
+    let mut may_retry = None;
 
     for NodeCommands { node, commands } in sent {
         if commands.iter().any(|command| replies[command.index].is_err()) {
@@ -125,36 +132,48 @@ async fn next_round(
             cluster.refresh_soon();
         }
 
-        for RoutedCommand { index, asking } in commands {
+        for RoutedCommand { index, needs_asking } in commands {
             let Ok(Reply::Value(value)) = &replies[index] else {
                 continue;
             };
-            let (Some(refusal), Route::Slot(slot)) = (refusal(value), routes[index]) else {
+            let (Some(refusal), Route::Slot(slot)) = (Refusal::parse(value), routes[index]) else {
                 continue;
             };
 
-            let may_retry = match decision {
-                Some(may_retry) => may_retry,
-                None => *decision.insert(redirects.may_retry(&refusal, deadline).await),
-            };
-            // `target` is called even if there is no retry, because it updates the slot map.
-            let target = cluster.target(refusal, slot, &node, asking);
-            let Some((target, asking)) = target.filter(|_| may_retry) else {
-                continue;
-            };
+            if may_retry.is_none() {
+                may_retry = Some(redirects.prepare_retry(&refusal, deadline).await);
+            }
 
-            let command = RoutedCommand { index, asking };
-            match next.iter_mut().find(|group| group.node.address == target.address) {
-                Some(group) => group.commands.push(command),
-                None => next.push(NodeCommands {
-                    node: target,
-                    commands: vec![command],
-                }),
+            // The slot map learns from the refusal even if there is no retry.
+            let refused_by = Target {
+                node: Arc::clone(&node),
+                needs_asking,
+            };
+            let next_target = cluster.apply_refusal(refusal, slot, &refused_by);
+
+            if let Some(target) = next_target
+                && may_retry == Some(true)
+            {
+                add_to_group(&mut next_groups, target, index);
             }
         }
     }
 
-    next
+    next_groups
+}
+
+/// Adds the command at `index` to the group of `target`.
+fn add_to_group(groups: &mut Vec<NodeCommands>, target: Target, index: usize) {
+    let Target { node, needs_asking } = target;
+    let command = RoutedCommand { index, needs_asking };
+
+    match groups.iter_mut().find(|group| group.node.address == node.address) {
+        Some(group) => group.commands.push(command),
+        None => groups.push(NodeCommands {
+            node,
+            commands: vec![command],
+        }),
+    }
 }
 
 /// Sends the commands to all nodes before waiting for the first reply. Their indices count from `offset` in
@@ -166,11 +185,12 @@ async fn send_round(
     deadline: Instant,
     replies: &mut Replies,
 ) {
-    // First the nodes that are connected. For the others, `ready` starts to connect in the background.
+    // First the nodes that are connected. For the others, `try_connection` starts to connect in the
+    // background.
     let mut in_flight = Vec::with_capacity(groups.len());
     let mut connecting = Vec::new();
     for group in groups {
-        match group.node.ready() {
+        match group.node.try_connection() {
             Ok(Some(connection)) => {
                 in_flight.push((group, enqueue(connection, &group.commands, batch, offset)));
             }
@@ -201,7 +221,7 @@ fn store_replies(commands: &[RoutedCommand], received: Result<Vec<Reply>, Failur
         Ok(received) => {
             let mut received = received.into_iter();
             for command in commands {
-                if command.asking {
+                if command.needs_asking {
                     // The reply to `ASKING` itself.
                     received.next();
                 }
@@ -223,10 +243,10 @@ fn enqueue(
     batch: &Batch,
     offset: usize,
 ) -> Result<(Arc<MultiplexedConnection>, PendingReply), Failure> {
-    let reply_count = commands.len() + commands.iter().filter(|command| command.asking).count();
+    let reply_count = commands.len() + commands.iter().filter(|command| command.needs_asking).count();
     let pending = connection.send(reply_count, |out| {
         for command in commands {
-            if command.asking {
+            if command.needs_asking {
                 out.extend_from_slice(ASKING);
             }
             let index = offset + command.index;

@@ -1,4 +1,4 @@
-//! [`RedisConnection`]: sends the driver's commands and pipelines, and our batches, to a server or a cluster.
+//! [`RedisConnection`]: sends commands and pipelines of the `redis` crate (the driver), and a [`Batch`], to a server or a cluster.
 
 use std::{fmt, sync::Arc};
 
@@ -82,7 +82,7 @@ impl ConnectionLike for RedisConnection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, Value> {
         Box::pin(async move {
             let reply = match &self.server {
-                Server::Single(node) => node.command(cmd, false, node.deadline()).await,
+                Server::Single(node) => node.command(cmd, node.deadline()).await,
                 Server::Cluster(cluster) => cluster.command(cmd).await,
             };
             reply.map_err(Failure::into_driver)
@@ -119,12 +119,14 @@ impl ConnectionLike for RedisConnection {
 /// Drops the first `offset` replies, which the driver does not expect: in a transaction, those to `MULTI` and
 /// to the queued commands. If the transaction was aborted, returns the reason, which is among them.
 pub(super) fn expected_replies(mut replies: Vec<Value>, offset: usize) -> Result<Vec<Value>, Failure> {
-    if offset > 0 && matches!(replies.last(), Some(Value::ServerError(_))) {
-        let first_error = replies.into_iter().find_map(|reply| match reply {
-            Value::ServerError(error) => Some(error),
-            _ => None,
-        });
-        return Err(first_error.map_or_else(Failure::broken, |error| Failure::from_server(&error.into())));
+    let is_transaction = offset > 0;
+    if is_transaction && matches!(replies.last(), Some(Value::ServerError(_))) {
+        for reply in replies {
+            if let Value::ServerError(error) = reply {
+                return Err(Failure::from_server(&error.into()));
+            }
+        }
+        return Err(Failure::broken());
     }
 
     replies.drain(..offset.min(replies.len()));

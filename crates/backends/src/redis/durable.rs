@@ -5,13 +5,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use redis::{Cmd, RedisError, Value, cmd};
+use redis::{Cmd, RedisError, Value};
 use tokio::time::Instant;
 
 use super::{
+    cluster::{Refusal, Target},
     connection::Server,
     error::{Failure, redis_error},
-    node::{ASKING, Node},
+    node::ASKING,
     resp::Reply,
     route::{Route, route},
 };
@@ -22,9 +23,28 @@ use crate::{Ack, BoxFuture, Error, ErrorKind, Retry, config::MAX_TIMEOUT};
 pub struct Wait {
     replicas: u32,
     timeout: Duration,
-    /// `None` to wait until replicas have received the write, on disk or not. Otherwise waits for disks; the
-    /// value says whether that of the server itself is included.
-    fsync: Option<bool>,
+    kind: WaitKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitKind {
+    /// Until replicas have received the write, on disk or not.
+    Replication,
+    /// Until replicas have it on disk, and with `local` also the server itself.
+    Fsync { local: bool },
+}
+
+/// The parsed reply to `WAIT` or `WAITAOF`.
+pub(super) struct WaitReply {
+    /// Whether the write is on the server's own disk.
+    pub(super) fsynced: bool,
+    replicas: u32,
+}
+
+/// What one node has replied to a write, and to the wait after it.
+struct Replies {
+    write: Value,
+    wait: Value,
 }
 
 /// The result of a durable write.
@@ -49,7 +69,7 @@ impl Wait {
         Self {
             replicas,
             timeout,
-            fsync: None,
+            kind: WaitKind::Replication,
         }
     }
 
@@ -64,7 +84,7 @@ impl Wait {
         Self {
             replicas,
             timeout,
-            fsync: Some(local),
+            kind: WaitKind::Fsync { local },
         }
     }
 
@@ -93,7 +113,7 @@ impl Wait {
     /// Whether the write has to be on the server's own disk.
     #[must_use]
     pub const fn local(self) -> bool {
-        matches!(self.fsync, Some(true))
+        matches!(self.kind, WaitKind::Fsync { local: true })
     }
 
     /// The waiting time that is used, limited to what the server accepts.
@@ -104,47 +124,51 @@ impl Wait {
     /// `WAIT replicas timeout` or `WAITAOF local replicas timeout`, with the timeout in milliseconds.
     pub(super) fn command(self) -> Cmd {
         // The server would interpret 0 as forever.
-        let timeout = self.capped_timeout().as_nanos().div_ceil(1_000_000).max(1);
-        let mut wait = cmd(if self.fsync.is_some() { "WAITAOF" } else { "WAIT" });
-        if let Some(local) = self.fsync {
-            wait.arg(u8::from(local));
-        }
+        let timeout_ms = self.capped_timeout().as_nanos().div_ceil(1_000_000).max(1);
 
-        wait.arg(self.replicas)
-            .arg(u64::try_from(timeout).unwrap_or(u64::MAX));
-        wait
+        let mut command = Cmd::new();
+        match self.kind {
+            WaitKind::Replication => command.arg("WAIT"),
+            WaitKind::Fsync { local } => command.arg("WAITAOF").arg(u8::from(local)),
+        };
+        command
+            .arg(self.replicas)
+            .arg(u64::try_from(timeout_ms).unwrap_or(u64::MAX));
+        command
     }
 
-    /// Parses the reply: whether the write is on the server's disk, and how many replicas have it.
-    pub(super) fn parse_reply(self, reply: &Value) -> Option<(bool, u32)> {
-        let (local, replicas) = match (self.fsync, reply) {
-            (None, Value::Int(replicas)) => (0, *replicas),
-            (Some(_), Value::Array(counts)) => match counts[..] {
+    pub(super) fn parse_reply(self, reply: &Value) -> Option<WaitReply> {
+        let (local, replicas) = match (self.kind, reply) {
+            (WaitKind::Replication, Value::Int(replicas)) => (0, *replicas),
+            (WaitKind::Fsync { .. }, Value::Array(counts)) => match counts[..] {
                 [Value::Int(local), Value::Int(replicas)] => (local, replicas),
                 _ => return None,
             },
             _ => return None,
         };
 
-        Some((local > 0, u32::try_from(replicas).unwrap_or_default()))
+        Some(WaitReply {
+            fsynced: local > 0,
+            replicas: u32::try_from(replicas).unwrap_or_default(),
+        })
     }
 }
 
 /// Converts the error of a server that refuses to wait. The write before it was executed, so these errors are
 /// never safe to repeat.
 pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
-    let text = error.detail().unwrap_or_default();
-    let (kind, text) = if text.contains("appendonly is disabled") {
+    let detail = error.detail().unwrap_or_default();
+    let (kind, text) = if detail.contains("appendonly is disabled") {
         (
             ErrorKind::Config,
             "the write happened, but the server keeps no append-only file",
         )
-    } else if text.contains("unknown command") {
+    } else if detail.contains("unknown command") {
         (
             ErrorKind::Unsupported,
             "the write happened, but the server is too old to wait for a disk",
         )
-    } else if text.contains("replica instances") || error.code() == Some("UNBLOCKED") {
+    } else if detail.contains("replica instances") || error.code() == Some("UNBLOCKED") {
         (
             ErrorKind::Unavailable,
             "the write happened, but the server became a replica",
@@ -177,64 +201,70 @@ async fn write_and_wait(
     command: &Cmd,
     wait: Wait,
 ) -> Result<Acknowledged, Error> {
-    let wait_command = wait.command();
-    // Sends both commands to one node, and returns the reply to the write and the reply to the wait.
-    let exchange = |node: Arc<Node>, asking: bool| {
-        let wait_command = &wait_command;
-        let timeout = node.settings.request_timeout + wait.capped_timeout();
-
-        async move {
-            // The write, the wait, and `ASKING` before them if the slot is moving to this node.
-            let reply_count = 2 + usize::from(asking);
-            let encode = |out: &mut Vec<u8>| {
-                if asking {
-                    out.extend_from_slice(ASKING);
-                }
-                command.write_packed_command(out);
-                // `WAIT` applies to the writes of its own connection, so it follows directly.
-                wait_command.write_packed_command(out);
-            };
-
-            let mut replies = node.request_dedicated(reply_count, timeout, encode).await?;
-            let wait_reply = replies.pop().map(Reply::into_value);
-            let value = replies.pop().map(Reply::into_value);
-            value.zip(wait_reply).ok_or_else(Failure::broken)
-        }
-    };
-
-    let replies = match server {
-        Server::Single(node) => exchange(Arc::clone(node), false).await,
-        Server::Cluster(cluster) => {
-            let deadline = Instant::now() + cluster.settings.request_timeout + wait.capped_timeout();
-            match route(command) {
-                Route::Slot(slot) => cluster.with_redirects(slot, deadline, exchange).await,
-                Route::Masters | Route::Any => Err(Failure::new(
-                    ErrorKind::Invalid,
-                    Retry::Never,
-                    "a durable command needs a key",
-                )),
-            }
-        }
-    };
-
-    let (value, wait_reply) = replies.map_err(|failure| failure.into_error(backend, op))?;
-    if let Value::ServerError(error) = value {
+    let replies = send(server, command, wait).await;
+    let replies = replies.map_err(|failure| failure.into_error(backend, op))?;
+    if let Value::ServerError(error) = replies.write {
         return Err(redis_error(backend, op, RedisError::from(error)));
     }
 
     // The write was executed, whatever the result of the wait.
-    if let Value::ServerError(error) = wait_reply {
+    if let Value::ServerError(error) = replies.wait {
         return Err(wait_error(backend, op, RedisError::from(error)));
     }
 
-    let Some((fsynced, replicas)) = wait.parse_reply(&wait_reply) else {
+    let Some(WaitReply { fsynced, replicas }) = wait.parse_reply(&replies.wait) else {
         let text = "the reply to the wait has no counts";
         return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).into_error(backend, op));
     };
 
     Ok(Acknowledged {
-        value,
+        value: replies.write,
         replicas,
         fsynced,
     })
+}
+
+/// Sends the write and the wait to the node that serves the key of `write`.
+async fn send(server: &Server, write: &Cmd, wait: Wait) -> Result<Replies, Failure> {
+    let cluster = match server {
+        Server::Single(node) => return send_to(Target::new(Arc::clone(node)), write, wait).await,
+        Server::Cluster(cluster) => cluster,
+    };
+
+    let Route::Slot(slot) = route(write) else {
+        return Err(Failure::new(
+            ErrorKind::Invalid,
+            Retry::Never,
+            "a durable command needs a key",
+        ));
+    };
+
+    let deadline = Instant::now() + cluster.settings.request_timeout + wait.capped_timeout();
+    let attempt = |target| send_to(target, write, wait);
+    let find_refusal = |replies: &Replies| Refusal::parse(&replies.write);
+    cluster
+        .with_redirects(slot, deadline, attempt, find_refusal)
+        .await
+}
+
+async fn send_to(target: Target, write: &Cmd, wait: Wait) -> Result<Replies, Failure> {
+    let Target { node, needs_asking } = target;
+    let timeout = node.settings.request_timeout + wait.capped_timeout();
+    let wait_command = wait.command();
+
+    // A node of a cluster needs `ASKING` first if the slot is still moving to it.
+    let reply_count = 2 + usize::from(needs_asking);
+    let encode = |out: &mut Vec<u8>| {
+        if needs_asking {
+            out.extend_from_slice(ASKING);
+        }
+        write.write_packed_command(out);
+        wait_command.write_packed_command(out);
+    };
+
+    let mut replies = node.request_dedicated(reply_count, timeout, encode).await?;
+    let mut pop_reply = || replies.pop().map(Reply::into_value).ok_or_else(Failure::broken);
+    let wait = pop_reply()?;
+    let write = pop_reply()?;
+    Ok(Replies { write, wait })
 }

@@ -18,8 +18,12 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{error::Failure, multiplexed::MultiplexedConnection, resp::Reply, sentinel::Sentinels, tls::Tls};
+use super::{
+    error::Failure, multiplexed::MultiplexedConnection, node::last_value, sentinel::Sentinels, tls::Tls,
+};
 use crate::{Config, ErrorKind, Result, Retry, Scheme};
+
+const NO_REPLY: &str = "no reply within the connect timeout";
 
 /// The settings shared by all connections of a client.
 pub(super) struct Settings {
@@ -50,14 +54,14 @@ pub(super) struct Address {
 pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg(unix)]
-    Socket(tokio::net::UnixStream),
+    Unix(tokio::net::UnixStream),
     #[cfg(feature = "redis-tls")]
     Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
 }
 
 /// The purpose of a command in the greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Greeting {
+pub(super) enum GreetingStep {
     Login,
     Database,
     Ping,
@@ -114,7 +118,8 @@ impl Settings {
     /// Opens a connection that is ready for requests, within the connect timeout.
     pub(super) async fn open(&self, address: &Address) -> Result<MultiplexedConnection, Failure> {
         let deadline = Instant::now() + self.connect_timeout;
-        let connection = self.connection(self.dial(address, deadline).await?);
+        let stream = self.dial(address, deadline).await?;
+        let connection = self.multiplex(stream);
         greet(&connection, self.greeting(), deadline)
             .await
             .map_err(|failure| greeting_failure(failure, address))?;
@@ -125,24 +130,23 @@ impl Settings {
                 .await
                 .map_err(|failure| greeting_failure(failure, address))?;
 
-            if matches!(&reply, Value::Array(role) if role.first() != Some(&Value::BulkString(b"master".to_vec())))
-            {
-                return Err(unreachable(address, "its sentinels name a replica"));
+            if has_other_role_than_master(&reply) {
+                return Err(not_reachable(address, "its sentinels name a replica"));
             }
         }
 
         Ok(connection)
     }
 
-    /// Uses a connection for requests.
-    pub(super) fn connection(&self, stream: Stream) -> MultiplexedConnection {
+    /// Turns a stream into a connection for requests.
+    pub(super) fn multiplex(&self, stream: Stream) -> MultiplexedConnection {
         match stream {
             Stream::Plain(stream) => {
                 let (reader, writer) = stream.into_split();
                 MultiplexedConnection::new(reader, writer, self.request_timeout)
             }
             #[cfg(unix)]
-            Stream::Socket(stream) => {
+            Stream::Unix(stream) => {
                 let (reader, writer) = stream.into_split();
                 MultiplexedConnection::new(reader, writer, self.request_timeout)
             }
@@ -167,20 +171,15 @@ impl Settings {
 
     /// Opens a connection to exactly this address, without consulting the sentinels.
     pub(super) async fn dial_to(&self, address: &Address, deadline: Instant) -> Result<Stream, Failure> {
-        if address.port == 0 {
-            return dial_socket(address, deadline).await;
+        let is_unix_socket = address.port == 0;
+        if is_unix_socket {
+            return dial_unix_socket(address, deadline).await;
         }
 
-        let stream = async {
-            let stream = TcpStream::connect((&*address.host, address.port)).await?;
-            stream.set_nodelay(true)?;
-            Ok::<_, io::Error>(stream)
-        };
-
-        let stream = match timeout_at(deadline, stream).await {
+        let stream = match timeout_at(deadline, dial_tcp(address)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(unreachable(address, &error.to_string().to_lowercase())),
-            Err(_) => return Err(unreachable(address, "no answer within the connect time-out")),
+            Ok(Err(error)) => return Err(not_reachable(address, &error.to_string().to_lowercase())),
+            Err(_) => return Err(not_reachable(address, NO_REPLY)),
         };
 
         match &self.tls {
@@ -191,47 +190,56 @@ impl Settings {
             #[cfg(feature = "redis-tls")]
             Some(tls) => match timeout_at(deadline, tls.handshake(&address.host, stream)).await {
                 Ok(stream) => Ok(Stream::Tls(Box::new(stream?))),
-                Err(_) => Err(unreachable(address, "no tls within the connect time-out")),
+                Err(_) => Err(not_reachable(
+                    address,
+                    "no tls handshake within the connect timeout",
+                )),
             },
         }
     }
 
     /// The first commands on every connection.
-    pub(super) fn greeting(&self) -> Vec<(Greeting, Cmd)> {
+    pub(super) fn greeting(&self) -> Vec<(GreetingStep, Cmd)> {
         let mut commands = Vec::new();
         if let Some((user, password)) = &self.login() {
-            commands.push((Greeting::Login, login(user, password)));
+            commands.push((GreetingStep::Login, auth_command(user, password)));
         }
 
         if self.database != 0 {
             let mut select = cmd("SELECT");
             select.arg(self.database);
-            commands.push((Greeting::Database, select));
+            commands.push((GreetingStep::Database, select));
         }
 
-        commands.push((Greeting::Ping, cmd("PING")));
+        commands.push((GreetingStep::Ping, cmd("PING")));
 
         if let Some(name) = &self.client_name {
-            let mut set = cmd("CLIENT");
-            set.arg("SETNAME").arg(name);
-            commands.push((Greeting::Name, set));
+            let mut set_name = cmd("CLIENT");
+            set_name.arg("SETNAME").arg(name);
+            commands.push((GreetingStep::Name, set_name));
         }
 
         commands
     }
 }
 
+async fn dial_tcp(address: &Address) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((&*address.host, address.port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
 #[cfg(unix)]
-async fn dial_socket(address: &Address, deadline: Instant) -> Result<Stream, Failure> {
+async fn dial_unix_socket(address: &Address, deadline: Instant) -> Result<Stream, Failure> {
     match timeout_at(deadline, tokio::net::UnixStream::connect(&*address.host)).await {
-        Ok(Ok(stream)) => Ok(Stream::Socket(stream)),
-        Ok(Err(error)) => Err(unreachable(address, &error.to_string().to_lowercase())),
-        Err(_) => Err(unreachable(address, "no answer within the connect time-out")),
+        Ok(Ok(stream)) => Ok(Stream::Unix(stream)),
+        Ok(Err(error)) => Err(not_reachable(address, &error.to_string().to_lowercase())),
+        Err(_) => Err(not_reachable(address, NO_REPLY)),
     }
 }
 
 #[cfg(not(unix))]
-async fn dial_socket(address: &Address, _: Instant) -> Result<Stream, Failure> {
+async fn dial_unix_socket(address: &Address, _: Instant) -> Result<Stream, Failure> {
     Err(Failure::new(
         ErrorKind::Unsupported,
         Retry::Never,
@@ -239,8 +247,13 @@ async fn dial_socket(address: &Address, _: Instant) -> Result<Stream, Failure> {
     ))
 }
 
-/// The command that logs in.
-pub(super) fn login(user: &str, password: &str) -> Cmd {
+/// Checks a reply to `ROLE`, which is a list that begins with the role.
+fn has_other_role_than_master(reply: &Value) -> bool {
+    let Value::Array(fields) = reply else { return false };
+    !matches!(fields.first(), Some(Value::BulkString(role)) if role == b"master")
+}
+
+pub(super) fn auth_command(user: &str, password: &str) -> Cmd {
     let mut auth = cmd("AUTH");
     if !user.is_empty() {
         auth.arg(user);
@@ -253,17 +266,18 @@ pub(super) fn login(user: &str, password: &str) -> Cmd {
 /// client closes the connection after the first one.
 pub(super) async fn greet(
     connection: &MultiplexedConnection,
-    greeting: Vec<(Greeting, Cmd)>,
+    greeting: Vec<(GreetingStep, Cmd)>,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let mut pending = Vec::with_capacity(greeting.len());
+    let mut sent_steps = Vec::with_capacity(greeting.len());
     for (step, command) in greeting {
-        pending.push((step, connection.send(1, |out| command.write_packed_command(out))?));
+        let pending = connection.send(1, |out| command.write_packed_command(out))?;
+        sent_steps.push((step, pending));
     }
 
-    for (step, pending) in pending {
-        let reply = connection.wait(pending, deadline).await?.pop();
-        check_greeting_reply(step, reply.map_or(Value::Nil, Reply::into_value))?;
+    for (step, pending) in sent_steps {
+        let replies = connection.wait(pending, deadline).await?;
+        check_greeting_reply(step, last_value(replies))?;
     }
     Ok(())
 }
@@ -275,15 +289,11 @@ pub(super) async fn round_trip(
     deadline: Instant,
 ) -> Result<Value, Failure> {
     let pending = connection.send(1, |out| command.write_packed_command(out))?;
-    Ok(connection
-        .wait(pending, deadline)
-        .await?
-        .pop()
-        .map_or(Value::Nil, Reply::into_value))
+    connection.wait(pending, deadline).await.map(last_value)
 }
 
 /// Checks a reply to the greeting.
-pub(super) fn check_greeting_reply(step: Greeting, reply: Value) -> Result<(), Failure> {
+pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(), Failure> {
     let Value::ServerError(error) = reply else {
         return Ok(());
     };
@@ -291,11 +301,11 @@ pub(super) fn check_greeting_reply(step: Greeting, reply: Value) -> Result<(), F
     let is_tolerated = match step {
         // A user without permission for PING may still send other commands, and a server that cannot save its
         // data still serves reads.
-        Greeting::Ping => error.kind() == Some(ServerErrorKind::NoPerm) || error.code() == "MISCONF",
+        GreetingStep::Ping => error.kind() == Some(ServerErrorKind::NoPerm) || error.code() == "MISCONF",
         // The name is only informative.
-        Greeting::Name => true,
+        GreetingStep::Name => true,
         // Without permission for the database, commands would apply to another one.
-        Greeting::Login | Greeting::Database => false,
+        GreetingStep::Login | GreetingStep::Database => false,
     };
 
     if is_tolerated {
@@ -308,9 +318,7 @@ pub(super) fn check_greeting_reply(step: Greeting, reply: Value) -> Result<(), F
 /// Converts the failure of a connection that did not become ready. No request was sent yet.
 pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
     match failure.retry() {
-        Retry::Ambiguous if failure.kind() == ErrorKind::Timeout => {
-            unreachable(address, "no answer within the connect time-out")
-        }
+        Retry::Ambiguous if failure.kind() == ErrorKind::Timeout => not_reachable(address, NO_REPLY),
         _ => failure.unsent(),
     }
 }
@@ -324,7 +332,7 @@ fn as_config_error(failure: Failure) -> Failure {
     }
 }
 
-pub(super) fn unreachable(address: &Address, reason: &str) -> Failure {
+pub(super) fn not_reachable(address: &Address, reason: &str) -> Failure {
     Failure::down(format!("{address} cannot be reached: {reason}"))
 }
 

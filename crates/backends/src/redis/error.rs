@@ -6,9 +6,9 @@
 
 use std::{error, error::Error as _, fmt, io, sync::Arc};
 
-use redis::{ErrorKind as Driver, RedisError, ServerErrorKind as Server};
+use redis::{ErrorKind as DriverErrorKind, RedisError, ServerErrorKind};
 
-use crate::{Error, ErrorKind as Kind, Retry, Scheme};
+use crate::{Error, ErrorKind, Retry, Scheme};
 
 /// Converts a driver error of `op`: `Ambiguous` if the request may have been executed, `Safe` if the server
 /// refused it or was never reached.
@@ -17,21 +17,21 @@ pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -
         return failure.clone().into_error(backend, op);
     }
 
-    let (kind, mut retry, text) = match error.kind() {
+    let Class {
+        kind,
+        mut retry,
+        text,
+    } = if backend == Scheme::Redis.as_str() && is_redirect(&error) {
         // A connection to a single server does not follow redirects.
-        Driver::Server(Server::Moved | Server::Ask) if backend == Scheme::Redis.as_str() => (
-            Kind::Config,
-            Retry::Never,
+        Class::never(
+            ErrorKind::Config,
             "the server is a node of a cluster: its url begins with redis-cluster://",
-        ),
-        _ => classify(&error),
+        )
+    } else {
+        classify(&error)
     };
 
-    // The driver reports the first failure of a pipeline. The other commands may have been executed, except
-    // in an aborted transaction.
-    let is_aborted = error.kind() == Driver::Server(Server::ExecAbort);
-    let is_pipeline = error.source().is_none() && error.clone().into_server_errors().is_some();
-    if is_pipeline && !is_aborted && retry == Retry::Safe {
+    if retry == Retry::Safe && is_partly_executed_pipeline(&error) {
         retry = Retry::Ambiguous;
     }
 
@@ -42,32 +42,26 @@ pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -
 
 /// Whether the server did not know the script of an `EVALSHA`, and therefore executed nothing.
 pub fn is_unknown_script(error: &Error) -> bool {
-    let driver = error
-        .source()
-        .and_then(|source| source.downcast_ref::<RedisError>());
-    driver.is_some_and(|error| error.kind() == Driver::Server(Server::NoScript))
+    is_caused_by(error, ServerErrorKind::NoScript)
 }
 
 /// Whether a cluster refused a request with several keys because their slot is moving. Nothing was executed.
 /// The cluster accepts the request again once the slot has moved; a connection waits for that for up to its
 /// request timeout.
 pub fn is_slot_moving(error: &Error) -> bool {
-    let driver = error
-        .source()
-        .and_then(|source| source.downcast_ref::<RedisError>());
-    driver.is_some_and(|error| error.kind() == Driver::Server(Server::TryAgain))
+    is_caused_by(error, ServerErrorKind::TryAgain)
 }
 
 /// Why a request got no reply. All requests on a broken connection share the text.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
-    kind: Kind,
+    kind: ErrorKind,
     retry: Retry,
     text: Arc<str>,
 }
 
 impl Failure {
-    pub(super) fn new(kind: Kind, retry: Retry, text: impl Into<Arc<str>>) -> Self {
+    pub(super) fn new(kind: ErrorKind, retry: Retry, text: impl Into<Arc<str>>) -> Self {
         Self {
             kind,
             retry,
@@ -77,22 +71,31 @@ impl Failure {
 
     /// The server is known to be unavailable, and nothing was sent.
     pub(super) fn down(text: impl Into<Arc<str>>) -> Self {
-        Self::new(Kind::Unavailable, Retry::Safe, text)
+        Self::new(ErrorKind::Unavailable, Retry::Safe, text)
     }
 
     /// The connection ended after the request was sent.
     pub(super) fn broken() -> Self {
-        Self::new(Kind::Unavailable, Retry::Ambiguous, "the connection broke")
+        Self::new(ErrorKind::Unavailable, Retry::Ambiguous, "the connection broke")
     }
 
     /// No reply in time.
     pub(super) fn timed_out() -> Self {
-        Self::new(Kind::Timeout, Retry::Ambiguous, "no answer in time")
+        Self::new(ErrorKind::Timeout, Retry::Ambiguous, "no answer in time")
+    }
+
+    /// The server has sent bytes that cannot be parsed.
+    pub(super) fn invalid_protocol() -> Self {
+        Self::new(
+            ErrorKind::Corrupt,
+            Retry::Ambiguous,
+            "the reply is not redis protocol",
+        )
     }
 
     /// An error that the server returned.
     pub(super) fn from_server(error: &RedisError) -> Self {
-        let (kind, retry, text) = classify(error);
+        let Class { kind, retry, text } = classify(error);
         Self::new(
             kind,
             retry,
@@ -104,7 +107,7 @@ impl Failure {
         self.retry
     }
 
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> ErrorKind {
         self.kind
     }
 
@@ -112,10 +115,19 @@ impl Failure {
     pub(super) fn unsent(self) -> Self {
         match self.retry {
             Retry::Ambiguous => Self {
-                kind: Kind::Unavailable,
+                kind: ErrorKind::Unavailable,
                 retry: Retry::Safe,
                 text: self.text,
             },
+            _ => self,
+        }
+    }
+
+    /// Selects the failure to report after several servers have failed. A permanent one, such as a wrong
+    /// password, says more than a server that is down.
+    pub(super) fn or_more_useful(self, earlier: Option<Self>) -> Self {
+        match earlier {
+            Some(earlier) if earlier.retry == Retry::Never => earlier,
             _ => self,
         }
     }
@@ -127,9 +139,9 @@ impl Failure {
     /// Wraps the failure for the driver's traits. [`redis_error`] unwraps it.
     pub(super) fn into_driver(self) -> RedisError {
         let kind = match (self.kind, self.retry) {
-            (Kind::Timeout, _) => io::ErrorKind::TimedOut,
-            (Kind::Unavailable, Retry::Ambiguous) => io::ErrorKind::ConnectionReset,
-            (Kind::Unavailable, _) => io::ErrorKind::ConnectionRefused,
+            (ErrorKind::Timeout, _) => io::ErrorKind::TimedOut,
+            (ErrorKind::Unavailable, Retry::Ambiguous) => io::ErrorKind::ConnectionReset,
+            (ErrorKind::Unavailable, _) => io::ErrorKind::ConnectionRefused,
             _ => io::ErrorKind::Other,
         };
 
@@ -138,9 +150,10 @@ impl Failure {
 
     /// The failure that [`into_driver`](Self::into_driver) has wrapped.
     fn find_in(error: &RedisError) -> Option<&Self> {
-        type Shared = Arc<dyn error::Error + Send + Sync>;
-        let shared: &Shared = error.source()?.downcast_ref()?;
-        shared.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref()
+        // The driver keeps the `io::Error` in an `Arc`.
+        let source: &Arc<dyn error::Error + Send + Sync> = error.source()?.downcast_ref()?;
+        let io_error: &io::Error = source.downcast_ref()?;
+        io_error.get_ref()?.downcast_ref()
     }
 }
 
@@ -152,77 +165,124 @@ impl fmt::Display for Failure {
 
 impl error::Error for Failure {}
 
-fn classify(error: &RedisError) -> (Kind, Retry, &'static str) {
+fn is_caused_by(error: &Error, kind: ServerErrorKind) -> bool {
+    let source = error
+        .source()
+        .and_then(|source| source.downcast_ref::<RedisError>());
+    source.is_some_and(|source| source.kind() == DriverErrorKind::Server(kind))
+}
+
+fn is_redirect(error: &RedisError) -> bool {
+    matches!(
+        error.kind(),
+        DriverErrorKind::Server(ServerErrorKind::Moved | ServerErrorKind::Ask)
+    )
+}
+
+/// The driver reports only the first failure of a pipeline. The other commands may have been executed, except
+/// in an aborted transaction.
+fn is_partly_executed_pipeline(error: &RedisError) -> bool {
+    let is_pipeline = error.source().is_none() && error.clone().into_server_errors().is_some();
+    let is_aborted = error.kind() == DriverErrorKind::Server(ServerErrorKind::ExecAbort);
+    is_pipeline && !is_aborted
+}
+
+/// What an error of the driver means for the caller. The constructors are named after the value of `retry`.
+struct Class {
+    kind: ErrorKind,
+    retry: Retry,
+    text: &'static str,
+}
+
+impl Class {
+    const fn safe(kind: ErrorKind, text: &'static str) -> Self {
+        Self {
+            kind,
+            retry: Retry::Safe,
+            text,
+        }
+    }
+
+    const fn ambiguous(kind: ErrorKind, text: &'static str) -> Self {
+        Self {
+            kind,
+            retry: Retry::Ambiguous,
+            text,
+        }
+    }
+
+    const fn never(kind: ErrorKind, text: &'static str) -> Self {
+        Self {
+            kind,
+            retry: Retry::Never,
+            text,
+        }
+    }
+}
+
+fn classify(error: &RedisError) -> Class {
     match error.kind() {
-        Driver::Io if error.is_connection_refusal() => (Kind::Unavailable, Retry::Safe, "connection refused"),
-        Driver::Io if error.is_timeout() => (Kind::Timeout, Retry::Ambiguous, "no answer in time"),
-        Driver::Io => (Kind::Unavailable, Retry::Ambiguous, "the connection broke"),
-        Driver::ClusterConnectionNotFound => (
-            Kind::Unavailable,
-            Retry::Safe,
-            "no node of the cluster can be reached",
-        ),
-        Driver::Parse => (
-            Kind::Corrupt,
-            Retry::Ambiguous,
-            "the answer is not redis protocol",
-        ),
-        Driver::UnexpectedReturnType => (Kind::Corrupt, Retry::Never, "the answer has an unexpected type"),
-        Driver::AuthenticationFailed => (Kind::Config, Retry::Never, "the login was refused"),
-        Driver::InvalidClientConfig | Driver::RESP3NotSupported => (
-            Kind::Config,
-            Retry::Never,
-            "the configuration does not suit the server",
-        ),
+        DriverErrorKind::Io if error.is_connection_refusal() => {
+            Class::safe(ErrorKind::Unavailable, "connection refused")
+        }
+        DriverErrorKind::Io if error.is_timeout() => {
+            Class::ambiguous(ErrorKind::Timeout, "no answer in time")
+        }
+        DriverErrorKind::Io => Class::ambiguous(ErrorKind::Unavailable, "the connection broke"),
+        DriverErrorKind::ClusterConnectionNotFound => {
+            Class::safe(ErrorKind::Unavailable, "no node of the cluster can be reached")
+        }
+        DriverErrorKind::Parse => Class::ambiguous(ErrorKind::Corrupt, "the reply is not redis protocol"),
+        DriverErrorKind::UnexpectedReturnType => {
+            Class::never(ErrorKind::Corrupt, "the reply has an unexpected type")
+        }
+        DriverErrorKind::AuthenticationFailed => Class::never(ErrorKind::Config, "the login was refused"),
+        DriverErrorKind::InvalidClientConfig | DriverErrorKind::RESP3NotSupported => {
+            Class::never(ErrorKind::Config, "the configuration does not suit the server")
+        }
         // This error has no code of its own.
-        Driver::Server(Server::ResponseError)
+        DriverErrorKind::Server(ServerErrorKind::ResponseError)
             if error
                 .detail()
                 .is_some_and(|detail| detail.starts_with("max number of clients")) =>
         {
-            (Kind::Overloaded, Retry::Safe, "the server has too many clients")
+            Class::safe(ErrorKind::Overloaded, "the server has too many clients")
         }
-        Driver::Server(server) => classify_server(server),
-        Driver::Extension => classify_code(error.code().unwrap_or_default()),
-        _ => (Kind::Invalid, Retry::Never, "the request cannot be sent"),
+        DriverErrorKind::Server(server) => classify_server(server),
+        DriverErrorKind::Extension => classify_code(error.code().unwrap_or_default()),
+        _ => Class::never(ErrorKind::Invalid, "the request cannot be sent"),
     }
 }
 
-fn classify_server(error: Server) -> (Kind, Retry, &'static str) {
+fn classify_server(error: ServerErrorKind) -> Class {
     match error {
-        Server::BusyLoading => (Kind::Unavailable, Retry::Safe, "the server is loading its data"),
-        Server::ReadOnly => (Kind::Unavailable, Retry::Safe, "the server is a replica"),
-        Server::ClusterDown => (Kind::Unavailable, Retry::Safe, "the cluster is down"),
-        Server::MasterDown => (Kind::Unavailable, Retry::Safe, "the link to the master is down"),
-        Server::TryAgain | Server::Moved | Server::Ask => {
-            (Kind::Unavailable, Retry::Safe, "the slot is moving")
+        ServerErrorKind::BusyLoading => Class::safe(ErrorKind::Unavailable, "the server is loading its data"),
+        ServerErrorKind::ReadOnly => Class::safe(ErrorKind::Unavailable, "the server is a replica"),
+        ServerErrorKind::ClusterDown => Class::safe(ErrorKind::Unavailable, "the cluster is down"),
+        ServerErrorKind::MasterDown => Class::safe(ErrorKind::Unavailable, "the link to the master is down"),
+        ServerErrorKind::TryAgain | ServerErrorKind::Moved | ServerErrorKind::Ask => {
+            Class::safe(ErrorKind::Unavailable, "the slot is moving")
         }
-        Server::NoScript => (
-            Kind::Unavailable,
-            Retry::Safe,
-            "the server does not know the script",
-        ),
-        Server::ExecAbort => (Kind::Invalid, Retry::Never, "the transaction was aborted"),
-        Server::CrossSlot => (Kind::Invalid, Retry::Never, "the keys are in different slots"),
-        Server::NoPerm => (Kind::Config, Retry::Never, "the user lacks the permission"),
-        _ => (Kind::Invalid, Retry::Never, "the server refused the request"),
+        ServerErrorKind::NoScript => {
+            Class::safe(ErrorKind::Unavailable, "the server does not know the script")
+        }
+        ServerErrorKind::ExecAbort => Class::never(ErrorKind::Invalid, "the transaction was aborted"),
+        ServerErrorKind::CrossSlot => Class::never(ErrorKind::Invalid, "the keys are in different slots"),
+        ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user lacks the permission"),
+        _ => Class::never(ErrorKind::Invalid, "the server refused the request"),
     }
 }
 
 /// Classifies errors without a name in the driver, and errors that scripts raise.
-fn classify_code(code: &str) -> (Kind, Retry, &'static str) {
+fn classify_code(code: &str) -> Class {
     match code {
-        "OOM" => (Kind::Overloaded, Retry::Safe, "the server is out of memory"),
-        "BUSY" => (Kind::Unavailable, Retry::Safe, "the server is busy with a script"),
-        "NOREPLICAS" => (Kind::Unavailable, Retry::Safe, "the master has too few replicas"),
-        "MISCONF" => (Kind::Unavailable, Retry::Safe, "the server cannot persist"),
-        "WRONGTYPE" => (
-            Kind::Corrupt,
-            Retry::Never,
-            "the key holds a value of another type",
-        ),
-        "NOAUTH" | "WRONGPASS" => (Kind::Config, Retry::Never, "the login was refused"),
-        _ => (Kind::Invalid, Retry::Never, "the server refused the request"),
+        "OOM" => Class::safe(ErrorKind::Overloaded, "the server is out of memory"),
+        "BUSY" => Class::safe(ErrorKind::Unavailable, "the server is busy with a script"),
+        "NOREPLICAS" => Class::safe(ErrorKind::Unavailable, "the master has too few replicas"),
+        "MISCONF" => Class::safe(ErrorKind::Unavailable, "the server cannot persist"),
+        "WRONGTYPE" => Class::never(ErrorKind::Corrupt, "the key holds a value of another type"),
+        "NOAUTH" | "WRONGPASS" => Class::never(ErrorKind::Config, "the login was refused"),
+        _ => Class::never(ErrorKind::Invalid, "the server refused the request"),
     }
 }
 
@@ -232,11 +292,11 @@ mod tests {
 
     use super::*;
 
-    fn check(error: impl Into<RedisError>, kind: Kind, retry: Retry) {
+    fn check(error: impl Into<RedisError>, kind: ErrorKind, retry: Retry) {
         check_on("redis-cluster", error, kind, retry);
     }
 
-    fn check_on(backend: &'static str, error: impl Into<RedisError>, kind: Kind, retry: Retry) {
+    fn check_on(backend: &'static str, error: impl Into<RedisError>, kind: ErrorKind, retry: Retry) {
         let error = error.into();
         let mapped = redis_error(backend, "acquire", error.clone());
         assert_eq!((mapped.kind(), mapped.retry()), (kind, retry), "{error}");
@@ -254,25 +314,25 @@ mod tests {
     fn only_what_was_never_sent_or_was_refused_is_safe() {
         check(
             io::Error::from(io::ErrorKind::ConnectionRefused),
-            Kind::Unavailable,
+            ErrorKind::Unavailable,
             Retry::Safe,
         );
 
         check(
             io::Error::from(io::ErrorKind::ConnectionReset),
-            Kind::Unavailable,
+            ErrorKind::Unavailable,
             Retry::Ambiguous,
         );
 
         check(
             io::Error::from(io::ErrorKind::BrokenPipe),
-            Kind::Unavailable,
+            ErrorKind::Unavailable,
             Retry::Ambiguous,
         );
 
         check(
             io::Error::from(io::ErrorKind::TimedOut),
-            Kind::Timeout,
+            ErrorKind::Timeout,
             Retry::Ambiguous,
         );
 
@@ -288,18 +348,18 @@ mod tests {
             "-MISCONF Errors writing to the AOF file",
             "-BUSY Redis is busy running a script.",
         ] {
-            check(reply(refusal), Kind::Unavailable, Retry::Safe);
+            check(reply(refusal), ErrorKind::Unavailable, Retry::Safe);
         }
 
         check(
             reply("-ERR max number of clients reached"),
-            Kind::Overloaded,
+            ErrorKind::Overloaded,
             Retry::Safe,
         );
 
         check(
             reply("-OOM command not allowed when used memory > 'maxmemory'."),
-            Kind::Overloaded,
+            ErrorKind::Overloaded,
             Retry::Safe,
         );
     }
@@ -311,7 +371,7 @@ mod tests {
             let retry = failure.retry();
             check(failure.clone().into_driver(), kind, retry);
             let unsent = failure.unsent().into_driver();
-            check(unsent, Kind::Unavailable, Retry::Safe);
+            check(unsent, ErrorKind::Unavailable, Retry::Safe);
         }
     }
 
@@ -319,44 +379,44 @@ mod tests {
     fn mistakes_are_never_repeated() {
         check(
             reply("-ERR wrong number of arguments"),
-            Kind::Invalid,
+            ErrorKind::Invalid,
             Retry::Never,
         );
 
         check(
             reply("-CROSSSLOT Keys in request don't hash to the same slot"),
-            Kind::Invalid,
+            ErrorKind::Invalid,
             Retry::Never,
         );
 
         check(
             reply("-WRONGTYPE Operation against a key"),
-            Kind::Corrupt,
+            ErrorKind::Corrupt,
             Retry::Never,
         );
 
         check(
             reply("-WRONGPASS invalid username-password pair"),
-            Kind::Config,
+            ErrorKind::Config,
             Retry::Never,
         );
 
         check(
             reply("-NOPERM this user has no permissions"),
-            Kind::Config,
+            ErrorKind::Config,
             Retry::Never,
         );
 
         check(
-            (Driver::UnexpectedReturnType, "not a list"),
-            Kind::Corrupt,
+            (DriverErrorKind::UnexpectedReturnType, "not a list"),
+            ErrorKind::Corrupt,
             Retry::Never,
         );
 
         check_on(
             "redis",
             reply("-MOVED 1 127.0.0.1:7001"),
-            Kind::Config,
+            ErrorKind::Config,
             Retry::Never,
         );
     }

@@ -51,7 +51,7 @@ pub trait ChannelSink: Send + 'static {
 
     /// From now on, messages of these subscriptions may be missing. There is no error if their slots have
     /// moved to another master. May be called again with another reason.
-    fn lost(&mut self, numbers: &[u64], why: Option<Error>);
+    fn lost(&mut self, numbers: &[u64], cause: Option<Error>);
 
     /// From now on, every message of these subscriptions arrives.
     fn linked(&mut self, numbers: &[u64]);
@@ -70,12 +70,13 @@ struct CommandQueue {
     /// Each command is a call of a method of [`Channels`], which the task processes as soon as it runs.
     /// `None` once the task has ended.
     queue: Mutex<Option<Vec<Command>>>,
-    /// Notified when a command was added.
-    filled: Notify,
+    command_added: Notify,
 }
 
 /// The task's end of the command queue.
-struct CommandReceiver(Arc<CommandQueue>);
+struct CommandReceiver {
+    commands: Arc<CommandQueue>,
+}
 
 enum Command {
     /// Channels with their numbers, and where to report that they are linked.
@@ -116,9 +117,13 @@ impl Redis {
         let listener = Listener::new(Box::new(sink), settings, router, self.backend());
         let commands = Arc::new(CommandQueue {
             queue: Mutex::new(Some(Vec::new())),
-            filled: Notify::new(),
+            command_added: Notify::new(),
         });
-        let task = tokio::spawn(listener.run(CommandReceiver(Arc::clone(&commands)))).abort_handle();
+
+        let receiver = CommandReceiver {
+            commands: Arc::clone(&commands),
+        };
+        let task = tokio::spawn(listener.run(receiver)).abort_handle();
 
         Ok(Channels {
             commands,
@@ -150,16 +155,10 @@ impl Channels {
         let (sender, receiver) = oneshot::channel();
         self.enqueue(Command::Subscribe(channels, Some(sender)));
 
-        let ended = || {
-            Error::new(
-                ErrorKind::Closed,
-                self.backend,
-                OP,
-                "the subscriptions were ended",
-            )
-        };
-
-        receiver.await.unwrap_or_else(|_| Err(ended()))
+        receiver.await.unwrap_or_else(|_| {
+            let text = "the subscriptions were ended";
+            Err(Error::new(ErrorKind::Closed, self.backend, OP, text))
+        })
     }
 
     /// Subscribes without waiting for the result.
@@ -181,7 +180,7 @@ impl Channels {
         if let Some(queue) = &mut *self.commands.queue() {
             queue.push(command);
         }
-        self.commands.filled.notify_one();
+        self.commands.command_added.notify_one();
     }
 }
 
@@ -193,18 +192,18 @@ impl CommandQueue {
 
 impl CommandReceiver {
     fn take(&self) -> Vec<Command> {
-        self.0.queue().as_mut().map(mem::take).unwrap_or_default()
+        self.commands.queue().as_mut().map(mem::take).unwrap_or_default()
     }
 
-    async fn filled(&self) {
-        self.0.filled.notified().await;
+    async fn wait_for_command(&self) {
+        self.commands.command_added.notified().await;
     }
 }
 
 /// Callers that wait for a reply are informed that there will be none.
 impl Drop for CommandReceiver {
     fn drop(&mut self) {
-        *self.0.queue() = None;
+        *self.commands.queue() = None;
     }
 }
 

@@ -34,10 +34,8 @@ impl Redis {
             return Ok(vec![self.node_memory(node).await?]);
         }
 
-        // One line per node: its id, host:port@bus, and further fields.
-        let text = self.query_text(cmd("CLUSTER").arg("NODES")).await?;
-        let address = |line: &str| Some(line.split_whitespace().nth(1)?.split('@').next()?.to_owned());
-        let mut addresses: Vec<String> = text.lines().filter_map(address).collect();
+        let node_list = self.query_text(cmd("CLUSTER").arg("NODES")).await?;
+        let mut addresses: Vec<String> = node_list.lines().filter_map(parse_node_address).collect();
         addresses.sort();
 
         let mut nodes = Vec::with_capacity(addresses.len());
@@ -55,20 +53,18 @@ impl Redis {
     }
 
     async fn node_memory(&self, node: String) -> Result<NodeMemory> {
-        let text = self.query_text(cmd("INFO").arg("memory")).await?;
-        let bytes = |name: &str| {
-            let line = text
-                .lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.and_then(|bytes| bytes.trim().parse().ok())
-                .ok_or_else(|| self.missing_in_reply(name))
-        };
+        let info = self.query_text(cmd("INFO").arg("memory")).await?;
 
         Ok(NodeMemory {
             node,
-            used: bytes("used_memory")?,
-            resident: bytes("used_memory_rss")?,
+            used: self.number_in(&info, "used_memory")?,
+            resident: self.number_in(&info, "used_memory_rss")?,
         })
+    }
+
+    fn number_in(&self, info: &str, name: &str) -> Result<u64> {
+        let number = info_field(info, name).and_then(|text| text.trim().parse().ok());
+        number.ok_or_else(|| self.missing_in_reply(name))
     }
 
     async fn query_text(&self, command: &redis::Cmd) -> Result<String> {
@@ -82,7 +78,19 @@ impl Redis {
             ErrorKind::Corrupt,
             self.backend(),
             "memory",
-            format!("the answer holds no {what}"),
+            format!("the reply lacks {what}"),
         )
     }
+}
+
+/// The value of a field in a reply to `INFO`, which has lines of the form `name:value`.
+pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// Returns `host:port` from a line of `CLUSTER NODES`, which begins with `id host:port@bus_port`.
+fn parse_node_address(line: &str) -> Option<String> {
+    let addresses = line.split_whitespace().nth(1)?;
+    addresses.split('@').next().map(str::to_owned)
 }

@@ -5,9 +5,10 @@
 //! replies are outstanding, the writing task first lets the tasks run that the last replies have woken.
 //! Written one by one, requests of 64 tasks would take three times the CPU time.
 //!
-//! The multiplexed connection of the driver is not used, for these reasons. It takes 1.5 times the CPU time
-//! for a command of a deep pipeline. It does not report which requests were sent when it breaks. It keeps a
-//! connection to a silent server. Its cluster client drops all replies to a pipeline after a single redirect.
+//! The multiplexed connection of the `redis` crate is not used, for these reasons. It takes 1.5 times the CPU
+//! time for a command of a deep pipeline. It does not report which requests were sent when it breaks. It
+//! keeps a connection to a silent server. Its cluster client drops all replies to a pipeline after a single
+//! redirect.
 
 use std::{
     collections::VecDeque,
@@ -46,7 +47,7 @@ const MAX_RETAINED_BYTES: usize = 1 << 20;
 
 /// A connection that is logged in. Dropping it closes it.
 pub(super) struct MultiplexedConnection {
-    shared: Arc<Inner>,
+    shared: Arc<Shared>,
     task: AbortHandle,
     request_timeout: Duration,
 }
@@ -54,7 +55,7 @@ pub(super) struct MultiplexedConnection {
 /// The outstanding reply to a request. Dropping it discards the reply, but does not cancel the request.
 #[derive(Debug)]
 pub(super) struct PendingReply {
-    replies: oneshot::Receiver<Vec<Reply>>,
+    receiver: oneshot::Receiver<Vec<Reply>>,
     ticket: Ticket,
 }
 
@@ -62,51 +63,50 @@ pub(super) struct PendingReply {
 /// was written at all, and whether the server has sent anything since.
 #[derive(Clone, Copy, Debug)]
 struct Ticket {
-    /// The value of `Queue::appended` before it: the offset of its first byte in all that the connection
-    /// sends.
-    start: u64,
-    /// The value of `Inner::reads` when it was queued.
-    reads: u64,
-    /// When it was queued.
-    at: Instant,
+    /// The offset of its first byte among all bytes that the connection sends.
+    stream_offset: u64,
+    /// The value of `Shared::read_count` when it was queued.
+    read_count: u64,
+    queued_at: Instant,
 }
 
 /// The state that the callers share with the task that reads and writes.
 #[derive(Debug)]
-struct Inner {
+struct Shared {
     queue: Mutex<Queue>,
     /// Notified when there is something to write.
-    filled: Notify,
+    has_requests: Notify,
     /// Notified when the connection has ended.
     ended: Notify,
     /// Number of commands without a reply yet, sent or not.
     outstanding: AtomicUsize,
     /// Number of reads from the socket so far. While it stands still, the server is silent.
-    reads: AtomicU64,
+    read_count: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     /// Encoded requests that are not being written yet.
-    out: Vec<u8>,
-    /// Total number of bytes that were appended to `out`, and that were taken from it for writing.
-    appended: u64,
-    taken: u64,
-    /// Number of commands in `out`.
-    commands: usize,
+    unsent: Vec<u8>,
+    /// Total number of bytes that were appended to `unsent`.
+    bytes_appended: u64,
+    /// Total number of bytes that were taken from `unsent` for writing.
+    bytes_taken: u64,
+    /// Number of commands in `unsent`.
+    unsent_commands: usize,
     /// The requests that wait for replies, in the order of the wire.
     waiters: VecDeque<Waiter>,
-    /// The value of `reads` when the server fell silent, and the time.
-    silent_since: Option<(u64, Instant)>,
-    /// Why the connection has ended, once it has.
-    ended: Option<Failure>,
+    /// The first request that timed out since the server fell silent.
+    first_timed_out: Option<Ticket>,
+    /// `Some` once the connection has ended.
+    end_reason: Option<Failure>,
 }
 
 #[derive(Debug)]
 struct Waiter {
     /// Number of expected replies.
     reply_count: usize,
-    /// The replies so far. The sending thread allocates this list, and frees it as well.
+    /// The replies so far. The caller allocates this list, so that the same thread frees it.
     replies: Vec<Reply>,
     sender: oneshot::Sender<Vec<Reply>>,
 }
@@ -118,23 +118,25 @@ impl MultiplexedConnection {
         R: AsyncRead + Send + Unpin + 'static,
         W: AsyncWrite + Send + Unpin + 'static,
     {
-        let shared = Arc::new(Inner {
+        let shared = Arc::new(Shared {
             queue: Mutex::default(),
-            filled: Notify::new(),
+            has_requests: Notify::new(),
             ended: Notify::new(),
             outstanding: AtomicUsize::new(0),
-            reads: AtomicU64::new(0),
+            read_count: AtomicU64::new(0),
         });
 
         // If the runtime ends before the connection, its users are informed.
-        let guard = EndGuard(Arc::clone(&shared));
+        let guard = EndGuard {
+            shared: Arc::clone(&shared),
+        };
         let task = tokio::spawn(async move {
-            let shared = &guard.0;
+            let shared = &guard.shared;
             let failure = tokio::select! {
                 biased;
                 () = shared.ended.notified() => return,
-                failure = read(shared, reader) => failure,
-                failure = write(shared, writer) => failure,
+                failure = read_replies(shared, reader) => failure,
+                failure = write_requests(shared, writer) => failure,
             };
             shared.end(failure);
         });
@@ -147,12 +149,12 @@ impl MultiplexedConnection {
     }
 
     pub(super) fn is_ended(&self) -> bool {
-        self.shared.queue().ended.is_some()
+        self.shared.queue().end_reason.is_some()
     }
 
     /// The reason why the connection has ended, if it has.
-    pub(super) fn ended(&self) -> Option<Failure> {
-        self.shared.queue().ended.clone()
+    pub(super) fn end_reason(&self) -> Option<Failure> {
+        self.shared.queue().end_reason.clone()
     }
 
     /// Sends the bytes that `encode` appends: `reply_count` commands with one reply each.
@@ -173,42 +175,42 @@ impl MultiplexedConnection {
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 
-        let (sender, replies) = oneshot::channel();
-        let buffer = Vec::with_capacity(reply_count);
-        let reads = self.shared.reads.load(Ordering::Relaxed);
+        let (sender, receiver) = oneshot::channel();
+        let replies = Vec::with_capacity(reply_count);
+        let read_count = self.shared.read_count.load(Ordering::Relaxed);
 
         let mut queue = self.shared.queue();
-        if let Some(failure) = &queue.ended {
+        if let Some(failure) = &queue.end_reason {
             return Err(failure.clone().unsent());
         }
 
-        let start = queue.appended;
-        let before = queue.out.len();
-        if before > MAX_UNSENT {
+        let stream_offset = queue.bytes_appended;
+        let unsent_bytes = queue.unsent.len();
+        if unsent_bytes > MAX_UNSENT {
             self.shared.outstanding.fetch_sub(reply_count, Ordering::Relaxed);
-            let text = format!("{before} bytes wait to be sent");
+            let text = format!("{unsent_bytes} bytes wait to be sent");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 
-        encode(&mut queue.out);
-        queue.appended += (queue.out.len() - before) as u64;
-        queue.commands += reply_count;
+        encode(&mut queue.unsent);
+        queue.bytes_appended += (queue.unsent.len() - unsent_bytes) as u64;
+        queue.unsent_commands += reply_count;
 
         queue.waiters.push_back(Waiter {
             reply_count,
-            replies: buffer,
+            replies,
             sender,
         });
 
         drop(queue);
-        self.shared.filled.notify_one();
+        self.shared.has_requests.notify_one();
 
         Ok(PendingReply {
-            replies,
+            receiver,
             ticket: Ticket {
-                start,
-                reads,
-                at: Instant::now(),
+                stream_offset,
+                read_count,
+                queued_at: Instant::now(),
             },
         })
     }
@@ -216,13 +218,14 @@ impl MultiplexedConnection {
     /// Waits for the replies, one per command. After `deadline` the request fails with a timeout. If the
     /// server has sent nothing since the request, the whole connection is closed.
     pub(super) async fn wait(&self, pending: PendingReply, deadline: Instant) -> Result<Vec<Reply>, Failure> {
-        let PendingReply { replies, ticket } = pending;
-        match timeout_at(deadline, replies).await {
+        let PendingReply { receiver, ticket } = pending;
+        match timeout_at(deadline, receiver).await {
             Ok(Ok(replies)) => Ok(replies),
             // The sender was dropped, so the connection has ended.
             Ok(Err(_)) => Err(self.shared.failure_of(ticket)),
             Err(_) => {
-                if self.shared.silence(ticket) >= self.request_timeout.max(MIN_SILENCE) {
+                let silence = self.shared.measure_silence(ticket);
+                if silence >= self.request_timeout.max(MIN_SILENCE) {
                     self.shared.end(Failure::timed_out());
                 }
                 Err(Failure::timed_out())
@@ -237,9 +240,9 @@ impl Drop for MultiplexedConnection {
     }
 }
 
-crate::impl_debug!(MultiplexedConnection { ended: ended() });
+crate::impl_debug!(MultiplexedConnection { ended: end_reason() });
 
-impl Inner {
+impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -247,11 +250,11 @@ impl Inner {
     /// Closes the connection. The first reason is kept.
     fn end(&self, failure: Failure) {
         let mut queue = self.queue();
-        if queue.ended.is_none() {
-            queue.ended = Some(failure);
+        if queue.end_reason.is_none() {
+            queue.end_reason = Some(failure);
             // A waiting request notices that its sender is gone, and then reads the reason.
             let waiters = mem::take(&mut queue.waiters);
-            queue.out = Vec::new();
+            queue.unsent = Vec::new();
             drop(queue);
             drop(waiters);
             self.ended.notify_one();
@@ -259,36 +262,36 @@ impl Inner {
     }
 
     /// How long the server has been silent, according to a request that timed out.
-    fn silence(&self, ticket: Ticket) -> Duration {
-        if self.reads.load(Ordering::Relaxed) != ticket.reads {
+    fn measure_silence(&self, ticket: Ticket) -> Duration {
+        if self.read_count.load(Ordering::Relaxed) != ticket.read_count {
             return Duration::ZERO;
         }
 
         let mut queue = self.queue();
         // One request may time out before the limit for silence is reached. So the first one that does
         // records when the silence began, and later ones measure from there.
-        match queue.silent_since {
-            Some((reads, since)) if reads == ticket.reads => since.elapsed(),
-            _ => {
-                queue.silent_since = Some((ticket.reads, ticket.at));
-                ticket.at.elapsed()
-            }
-        }
+        let first = match queue.first_timed_out {
+            Some(first) if first.read_count == ticket.read_count => first,
+            _ => ticket,
+        };
+
+        queue.first_timed_out = Some(first);
+        first.queued_at.elapsed()
     }
 
     /// Whether more replies are outstanding than those for the requests in the buffer.
     fn has_replies_in_flight(&self) -> bool {
-        let commands = self.queue().commands;
-        self.outstanding.load(Ordering::Relaxed) > commands
+        let unsent_commands = self.queue().unsent_commands;
+        self.outstanding.load(Ordering::Relaxed) > unsent_commands
     }
 
     /// The reason why a request on an ended connection has no reply.
     fn failure_of(&self, ticket: Ticket) -> Failure {
         let queue = self.queue();
-        let failure = queue.ended.clone().unwrap_or_else(Failure::broken);
+        let failure = queue.end_reason.clone().unwrap_or_else(Failure::broken);
 
         // If the writer never took the request, the server cannot have executed it.
-        if ticket.start >= queue.taken {
+        if ticket.stream_offset >= queue.bytes_taken {
             failure.unsent()
         } else {
             failure
@@ -298,30 +301,32 @@ impl Inner {
 
 impl Queue {
     /// Swaps the data to write for an empty buffer.
-    fn take(&mut self, bytes: &mut Vec<u8>) {
-        mem::swap(&mut self.out, bytes);
-        self.taken += bytes.len() as u64;
-        self.commands = 0;
+    fn take_unsent(&mut self, bytes: &mut Vec<u8>) {
+        mem::swap(&mut self.unsent, bytes);
+        self.bytes_taken += bytes.len() as u64;
+        self.unsent_commands = 0;
     }
 }
 
 /// Ends the connection when its task ends, for any reason.
-struct EndGuard(Arc<Inner>);
+struct EndGuard {
+    shared: Arc<Shared>,
+}
 
 impl Drop for EndGuard {
     fn drop(&mut self) {
-        self.0.end(Failure::broken());
+        self.shared.end(Failure::broken());
     }
 }
 
 /// Writes queued requests until the connection fails.
-async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
+async fn write_requests(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> Failure {
     let mut bytes = Vec::new();
     loop {
-        shared.queue().take(&mut bytes);
+        shared.queue().take_unsent(&mut bytes);
 
         if bytes.is_empty() {
-            shared.filled.notified().await;
+            shared.has_requests.notified().await;
             if shared.has_replies_in_flight() {
                 // Tasks that the last replies have woken are about to send. Their requests can share the
                 // system call.
@@ -330,9 +335,8 @@ async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
             continue;
         }
 
-        // With TLS, written data may not have been sent yet.
-        let sent = async { writer.write_all(&bytes).await.and(writer.flush().await) };
-        if sent.await.is_err() {
+        // With TLS, written data is not sent until it is flushed.
+        if writer.write_all(&bytes).await.is_err() || writer.flush().await.is_err() {
             return Failure::broken();
         }
 
@@ -342,7 +346,7 @@ async fn write(shared: &Inner, mut writer: impl AsyncWrite + Unpin) -> Failure {
 }
 
 /// Passes replies to their waiters until the connection fails.
-async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
+async fn read_replies(shared: &Shared, mut reader: impl AsyncRead + Unpin) -> Failure {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::with_capacity(READ_BYTES);
 
@@ -359,46 +363,52 @@ async fn read(shared: &Inner, mut reader: impl AsyncRead + Unpin) -> Failure {
             Ok(0) | Err(_) => return Failure::broken(),
         }
 
-        shared.reads.fetch_add(1, Ordering::Relaxed);
-        let mut at = 0;
+        shared.read_count.fetch_add(1, Ordering::Relaxed);
+
+        let mut parsed_len = 0;
         loop {
-            let reply = match decoder.decode(&buffer[at..]) {
-                Ok(Some((reply, len))) => {
-                    at += len;
-                    reply
-                }
+            let (reply, reply_len) = match decoder.decode(&buffer[parsed_len..]) {
+                Ok(Some(decoded)) => decoded,
                 Ok(None) => break,
-                Err(ProtocolError) => {
-                    let text = "the answer is not redis protocol";
-                    return Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text);
-                }
+                Err(ProtocolError) => return Failure::invalid_protocol(),
             };
 
-            if waiters.is_empty() {
-                mem::swap(&mut waiters, &mut shared.queue().waiters);
-            }
-
-            let Some(first) = waiters.front_mut() else {
-                // Data without a request: a message that the server sends before it closes the connection.
-                return Failure::broken();
-            };
-
-            first.replies.push(reply);
-
-            if first.replies.len() == first.reply_count {
-                shared.outstanding.fetch_sub(first.reply_count, Ordering::Relaxed);
-                if let Some(waiter) = waiters.pop_front() {
-                    // A dropped caller needs no reply.
-                    let _ = waiter.sender.send(waiter.replies);
-                }
+            parsed_len += reply_len;
+            if let Err(failure) = deliver(shared, &mut waiters, reply) {
+                return failure;
             }
         }
 
-        buffer.drain(..at);
+        buffer.drain(..parsed_len);
         if buffer.is_empty() {
             buffer.shrink_to(MAX_RETAINED_BYTES);
         }
     }
+}
+
+/// Adds a reply to the oldest of `waiters`, and wakes that caller once it has all of its replies.
+#[inline]
+fn deliver(shared: &Shared, waiters: &mut VecDeque<Waiter>, reply: Reply) -> Result<(), Failure> {
+    if waiters.is_empty() {
+        mem::swap(waiters, &mut shared.queue().waiters);
+    }
+
+    let Some(oldest) = waiters.front_mut() else {
+        // Data without a request: a message that the server sends before it closes the connection.
+        return Err(Failure::broken());
+    };
+
+    oldest.replies.push(reply);
+    if oldest.replies.len() == oldest.reply_count
+        && let Some(waiter) = waiters.pop_front()
+    {
+        shared
+            .outstanding
+            .fetch_sub(waiter.reply_count, Ordering::Relaxed);
+        // A dropped caller needs no reply.
+        let _ = waiter.sender.send(waiter.replies);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -440,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_reach_their_requests_after_another_was_dropped() {
+    async fn replies_reach_their_requests_after_another_was_dropped() {
         let (connection, mut server) = pair();
         let deadline = Instant::now() + LONG;
         let first = send(&connection, b"a", 2);
@@ -533,7 +543,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_than_so_many_answers_are_awaited() {
+    async fn pending_replies_are_limited() {
         let (connection, mut server) = pair();
         let largest = send(&connection, b"a", MAX_PENDING_REPLIES);
         let refused = connection.send(1, |out| out.push(b'b')).unwrap_err();
@@ -556,15 +566,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn invalid_data_and_unrequested_answers_end_the_connection() {
-        for (said, retry) in [
+    async fn invalid_data_and_unrequested_replies_end_the_connection() {
+        for (received, retry) in [
             ("HTTP\r\n", Retry::Ambiguous),
             ("+OK\r\n+OK\r\n", Retry::Ambiguous),
         ] {
             let (connection, mut server) = pair();
             let pending = send(&connection, b"a", 1);
             expect(&mut server, b"a").await;
-            server.write_all(said.as_bytes()).await.unwrap();
+            server.write_all(received.as_bytes()).await.unwrap();
 
             if let Err(failure) = connection.wait(pending, Instant::now() + LONG).await {
                 assert_eq!(failure.retry(), retry);

@@ -16,14 +16,14 @@ use tokio::{
 };
 
 use super::{
-    endpoint::{Address, Greeting, Settings, check_greeting_reply, login, round_trip},
+    endpoint::{Address, GreetingStep, Settings, auth_command, check_greeting_reply, round_trip},
     error::Failure,
     multiplexed::MultiplexedConnection,
     resp::Reply,
 };
 use crate::{Backoff, ErrorKind, Retry};
 
-/// Pauses between failed attempts.
+/// Pauses between failed attempts to connect.
 pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_RECONNECT_PAUSE);
 /// Short enough to detect a server within a second of its return.
 pub(super) const MAX_RECONNECT_PAUSE: Duration = Duration::from_millis(800);
@@ -38,27 +38,35 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 pub(super) struct Node {
     pub(super) address: Address,
     pub(super) settings: Arc<Settings>,
-    /// One state per runtime: a connection is served by tasks of the runtime on which it was created, and
+    /// One for each runtime: a connection is served by tasks of the runtime on which it was created, and
     /// ends with it.
-    states: Mutex<Vec<(Option<Id>, State)>>,
+    shared: Mutex<Vec<SharedConnection>>,
     /// Notified when an attempt to connect ends.
-    attempts: watch::Sender<()>,
+    attempt_ended: watch::Sender<()>,
     /// Limits the dedicated connections. Permits are granted in order of arrival.
-    permits: Semaphore,
-    /// Dedicated connections that are not in use, each with the id of its runtime.
-    idle: Mutex<Vec<(Option<Id>, MultiplexedConnection)>>,
+    dedicated_permits: Semaphore,
+    /// Dedicated connections that are not in use.
+    idle: Mutex<Vec<IdleConnection>>,
 }
 
 /// The shared connection of one runtime.
 #[derive(Default)]
-struct State {
+struct SharedConnection {
+    /// `None` for callers outside of a runtime.
+    runtime: Option<Id>,
     connection: Option<Arc<MultiplexedConnection>>,
     /// Why the last attempt failed, or the connection was closed. Cleared by the next successful attempt.
-    down: Option<Failure>,
+    down_reason: Option<Failure>,
     /// When the current attempt began.
-    connecting: Option<Instant>,
+    connecting_since: Option<Instant>,
     /// When a connection was last closed because its server does not accept writes.
     replaced_at: Option<Instant>,
+}
+
+/// A dedicated connection that is not in use.
+struct IdleConnection {
+    runtime: Option<Id>,
+    connection: MultiplexedConnection,
 }
 
 impl Node {
@@ -66,9 +74,9 @@ impl Node {
         Arc::new(Self {
             address,
             settings,
-            states: Mutex::default(),
-            attempts: watch::Sender::new(()),
-            permits: Semaphore::new(MAX_DEDICATED),
+            shared: Mutex::default(),
+            attempt_ended: watch::Sender::new(()),
+            dedicated_permits: Semaphore::new(MAX_DEDICATED),
             idle: Mutex::default(),
         })
     }
@@ -79,47 +87,43 @@ impl Node {
 
     /// The shared connection, without waiting. If there is none, starts to connect, and returns `None` if
     /// that is worth waiting for, or a failure if the server is known to be down.
-    pub(super) fn ready(self: &Arc<Self>) -> Result<Option<Arc<MultiplexedConnection>>, Failure> {
-        let runtime = runtime();
-        let mut states = self.states();
+    pub(super) fn try_connection(self: &Arc<Self>) -> Result<Option<Arc<MultiplexedConnection>>, Failure> {
+        let runtime = current_runtime();
+        let mut shared = self.shared();
 
-        let state = state_of(&mut states, runtime);
+        let state = state_of(&mut shared, runtime);
         if let Some(connection) = &state.connection {
-            let Some(failure) = connection.ended() else {
+            let Some(failure) = connection.end_reason() else {
                 return Ok(Some(Arc::clone(connection)));
             };
 
             // After a timeout, the server counts as down, so requests fail at once until it is reached again.
             // After any other end, requests wait for the next attempt.
-            let was_silent = failure.kind() == ErrorKind::Timeout;
-            state.down = was_silent.then(|| failure.unsent());
+            state.down_reason = match failure.kind() {
+                ErrorKind::Timeout => Some(failure.unsent()),
+                _ => None,
+            };
             state.connection = None;
         }
 
         let now = Instant::now();
-        // Starts the task that connects, unless it is running.
-        let began = *state.connecting.get_or_insert_with(|| {
+        if state.connecting_since.is_none() {
             tokio::spawn(connect(Arc::downgrade(self), runtime));
-            now
-        });
+        }
+        let connecting_since = *state.connecting_since.get_or_insert(now);
 
-        match &state.down {
+        match &state.down_reason {
             Some(failure) => Err(failure.clone()),
             // Requests wait for an attempt only until it is one request timeout old.
-            None if now > began + self.settings.request_timeout => {
-                Err(Failure::down(format!("{} does not answer", self.address)))
-            }
+            None if now > connecting_since + self.settings.request_timeout => Err(self.no_reply()),
             None => Ok(None),
         }
     }
 
     /// Whether the shared connection is established.
     pub(super) fn is_up(&self) -> bool {
-        let mut states = self.states();
-        state_of(&mut states, runtime())
-            .connection
-            .as_ref()
-            .is_some_and(|connection| !connection.is_ended())
+        let mut shared = self.shared();
+        state_of(&mut shared, current_runtime()).is_up()
     }
 
     /// The shared connection. Waits for the first attempt to restore it after it broke. Fails at once while
@@ -128,13 +132,13 @@ impl Node {
         self: &Arc<Self>,
         deadline: Instant,
     ) -> Result<Arc<MultiplexedConnection>, Failure> {
-        let mut attempts = self.attempts.subscribe();
+        let mut attempt_ended = self.attempt_ended.subscribe();
         loop {
-            if let Some(connection) = self.ready()? {
+            if let Some(connection) = self.try_connection()? {
                 return Ok(connection);
             }
-            if timeout_at(deadline, attempts.changed()).await.is_err() {
-                return Err(Failure::down(format!("{} does not answer", self.address)));
+            if timeout_at(deadline, attempt_ended.changed()).await.is_err() {
+                return Err(self.no_reply());
             }
         }
     }
@@ -149,14 +153,14 @@ impl Node {
         deadline: Instant,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<Reply>, Failure> {
-        let connection = match self.ready()? {
+        let connection = match self.try_connection()? {
             Some(connection) => connection,
             None => self.connection(deadline).await?,
         };
 
-        let replies = connection
-            .wait(connection.send(reply_count, encode)?, deadline)
-            .await?;
+        let pending = connection.send(reply_count, encode)?;
+        let replies = connection.wait(pending, deadline).await?;
+
         if self.settings.is_single && replies.iter().any(is_read_only) {
             self.replace_connection(&connection);
         }
@@ -166,19 +170,19 @@ impl Node {
     /// Makes later requests use a new connection, because the master has become a replica, and its address
     /// may lead to another server by now. Requests in flight on `connection` are completed there.
     fn replace_connection(&self, connection: &Arc<MultiplexedConnection>) {
-        let mut states = self.states();
-        let state = state_of(&mut states, runtime());
+        let mut shared = self.shared();
+        let state = state_of(&mut shared, current_runtime());
         let is_current = state
             .connection
             .as_ref()
             .is_some_and(|candidate| Arc::ptr_eq(candidate, connection));
 
         // The new connection may reach the same replica, so replacements are limited in rate.
-        if is_current
-            && state
-                .replaced_at
-                .is_none_or(|at| at.elapsed() >= MAX_RECONNECT_PAUSE)
-        {
+        let was_replaced_recently = state
+            .replaced_at
+            .is_some_and(|replaced_at| replaced_at.elapsed() < MAX_RECONNECT_PAUSE);
+
+        if is_current && !was_replaced_recently {
             state.connection = None;
             state.replaced_at = Some(Instant::now());
         }
@@ -190,9 +194,9 @@ impl Node {
         self.idle().clear();
 
         let connections: Vec<_> = self
-            .states()
+            .shared()
             .iter()
-            .filter_map(|(_, state)| state.connection.clone())
+            .filter_map(|state| state.connection.clone())
             .collect();
 
         let Some((user, password)) = self.settings.login() else {
@@ -201,33 +205,30 @@ impl Node {
 
         for connection in connections {
             // A connection that broke meanwhile is restored with the new login.
-            let Ok(reply) = round_trip(&connection, &login(&user, &password), self.deadline()).await else {
+            let Ok(reply) = round_trip(&connection, &auth_command(&user, &password), self.deadline()).await
+            else {
                 continue;
             };
-            check_greeting_reply(Greeting::Login, reply)?;
+            check_greeting_reply(GreetingStep::Login, reply)?;
         }
 
         Ok(())
     }
 
-    /// Sends one command on the shared connection, preceded by `ASKING` if `asking` is set.
+    /// Sends one command on the shared connection.
     pub(super) async fn command(
         self: &Arc<Self>,
         command: &Cmd,
-        asking: bool,
         deadline: Instant,
     ) -> Result<Value, Failure> {
-        let replies = self.request(1 + usize::from(asking), deadline, |out| {
-            if asking {
-                out.extend_from_slice(ASKING);
-            }
-            command.write_packed_command(out);
-        });
-        Ok(last_value(replies.await?))
+        let replies = self
+            .request(1, deadline, |out| command.write_packed_command(out))
+            .await?;
+        Ok(last_value(replies))
     }
 
     /// Sends a pipeline, or a transaction with `MULTI` and `EXEC`, and returns all replies. There are
-    /// `offset + count` of them: the driver skips `offset` and uses `count`.
+    /// `offset + count` of them: the `redis` crate skips `offset` and uses `count`.
     pub(super) async fn pipeline(
         self: &Arc<Self>,
         pipeline: &Pipeline,
@@ -273,7 +274,7 @@ impl Node {
         // down, which saves each request its own attempt to connect.
         self.connection(deadline).await?;
 
-        let Ok(permit) = timeout_at(deadline, self.permits.acquire()).await else {
+        let Ok(permit) = timeout_at(deadline, self.dedicated_permits.acquire()).await else {
             let text = "no dedicated connection became free in time";
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         };
@@ -283,17 +284,19 @@ impl Node {
             Some(connection) => connection,
             None => match timeout_at(deadline, self.settings.open(&self.address)).await {
                 Ok(connection) => connection?,
-                Err(_) => return Err(Failure::down(format!("{} does not answer", self.address))),
+                Err(_) => return Err(self.no_reply()),
             },
         };
 
-        let replies = connection
-            .wait(connection.send(reply_count, encode)?, Instant::now() + timeout)
-            .await?;
+        let pending = connection.send(reply_count, encode)?;
+        let replies = connection.wait(pending, Instant::now() + timeout).await?;
 
         // A connection with an outdated login is not reused.
         if self.settings.login_version() == login_version {
-            self.idle().push((runtime(), connection));
+            self.idle().push(IdleConnection {
+                runtime: current_runtime(),
+                connection,
+            });
         }
 
         drop(permit);
@@ -302,36 +305,54 @@ impl Node {
 
     fn take_idle(&self) -> Option<MultiplexedConnection> {
         let mut idle = self.idle();
-        idle.retain(|(_, connection)| !connection.is_ended());
-        let index = idle.iter().position(|(candidate, _)| *candidate == runtime())?;
-        Some(idle.swap_remove(index).1)
+        idle.retain(|entry| !entry.connection.is_ended());
+
+        let runtime = current_runtime();
+        let index = idle.iter().position(|entry| entry.runtime == runtime)?;
+        Some(idle.swap_remove(index).connection)
     }
 
-    /// Stores the result of an attempt to connect. Returns whether it succeeded.
-    fn record_attempt(&self, runtime: Option<Id>, opened: Result<MultiplexedConnection, Failure>) -> bool {
-        let mut states = self.states();
-        let state = state_of(&mut states, runtime);
-        (state.connection, state.down) = match opened {
-            Ok(connection) => (Some(Arc::new(connection)), None),
-            Err(failure) => (None, Some(failure)),
-        };
+    /// Stores the result of an attempt to connect, and wakes the requests that wait for it.
+    fn record_attempt(&self, runtime: Option<Id>, result: Result<MultiplexedConnection, Failure>) {
+        let mut shared = self.shared();
+        let state = state_of(&mut shared, runtime);
+        match result {
+            Ok(connection) => {
+                state.connection = Some(Arc::new(connection));
+                state.down_reason = None;
+            }
+            Err(failure) => {
+                state.connection = None;
+                state.down_reason = Some(failure);
+            }
+        }
 
-        let connected = state.connection.is_some();
-        drop(states);
-        self.attempts.send_replace(());
-        connected
+        drop(shared);
+        self.attempt_ended.send_replace(());
     }
 
-    fn states(&self) -> MutexGuard<'_, Vec<(Option<Id>, State)>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+    fn no_reply(&self) -> Failure {
+        Failure::down(format!("{} does not answer", self.address))
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(Option<Id>, MultiplexedConnection)>> {
+    fn shared(&self) -> MutexGuard<'_, Vec<SharedConnection>> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 crate::impl_debug!(Node { address });
+
+impl SharedConnection {
+    fn is_up(&self) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|connection| !connection.is_ended())
+    }
+}
 
 fn is_read_only(reply: &Reply) -> bool {
     let Reply::Value(Value::ServerError(error)) = reply else {
@@ -340,74 +361,71 @@ fn is_read_only(reply: &Reply) -> bool {
     error.kind() == Some(ServerErrorKind::ReadOnly)
 }
 
-/// The runtime of the caller.
-fn runtime() -> Option<Id> {
+fn current_runtime() -> Option<Id> {
     Handle::try_current().ok().map(|handle| handle.id())
 }
 
-/// The state for `runtime`. States of ended runtimes are removed when a new one is added.
-fn state_of(states: &mut Vec<(Option<Id>, State)>, runtime: Option<Id>) -> &mut State {
-    let index = states
-        .iter()
-        .position(|(candidate, _)| *candidate == runtime)
-        .unwrap_or_else(|| {
-            let is_used = |state: &State| {
-                state.connecting.is_some()
-                    || state
-                        .connection
-                        .as_ref()
-                        .is_some_and(|connection| !connection.is_ended())
-            };
+/// Finds or adds the entry for `runtime`. Entries of ended runtimes are removed when a new one is added.
+fn state_of(shared: &mut Vec<SharedConnection>, runtime: Option<Id>) -> &mut SharedConnection {
+    if let Some(index) = shared.iter().position(|state| state.runtime == runtime) {
+        return &mut shared[index];
+    }
 
-            states.retain(|(_, state)| is_used(state));
-            states.push((runtime, State::default()));
-            states.len() - 1
-        });
-
-    &mut states[index].1
+    shared.retain(|state| state.connecting_since.is_some() || state.is_up());
+    let index = shared.len();
+    shared.push(SharedConnection {
+        runtime,
+        ..SharedConnection::default()
+    });
+    &mut shared[index]
 }
 
 /// The last of some replies.
-fn last_value(mut replies: Vec<Reply>) -> Value {
+pub(super) fn last_value(mut replies: Vec<Reply>) -> Value {
     replies.pop().map_or(Value::Nil, Reply::into_value)
 }
 
 /// Tries to connect until it succeeds or the node is dropped. There is at most one such task per node and
 /// runtime.
 async fn connect(node: Weak<Node>, runtime: Option<Id>) {
-    /// Reports the end of the task, also if the runtime drops it. The next request then starts a new one.
-    struct ConnectGuard(Weak<Node>, Option<Id>);
-
-    impl Drop for ConnectGuard {
-        fn drop(&mut self) {
-            if let Some(node) = self.0.upgrade() {
-                state_of(&mut node.states(), self.1).connecting = None;
-                node.attempts.send_replace(());
-            }
-        }
-    }
-
-    let attempting = ConnectGuard(node, runtime);
+    let guard = ConnectGuard { node, runtime };
     let mut backoff = BACKOFF;
+
     loop {
         // The node is not held during the attempt, so that it can be dropped.
-        let Some(node) = attempting.0.upgrade() else {
+        let Some(node) = guard.node.upgrade() else {
             return;
         };
         let settings = Arc::clone(&node.settings);
         let address = node.address.clone();
         drop(node);
 
-        let opened = settings.open(&address).await;
-        let Some(node) = attempting.0.upgrade() else {
-            return;
-        };
-
-        if node.record_attempt(runtime, opened) {
-            return;
+        let result = settings.open(&address).await;
+        let is_connected = result.is_ok();
+        match guard.node.upgrade() {
+            Some(node) => node.record_attempt(runtime, result),
+            None => return,
         }
 
-        drop(node);
+        if is_connected {
+            return;
+        }
         sleep(backoff.pause()).await;
+    }
+}
+
+/// Reports the end of [`connect`], also if the runtime drops its task. The next request then starts a new
+/// one.
+struct ConnectGuard {
+    node: Weak<Node>,
+    runtime: Option<Id>,
+}
+
+impl Drop for ConnectGuard {
+    fn drop(&mut self) {
+        if let Some(node) = self.node.upgrade() {
+            state_of(&mut node.shared(), self.runtime).connecting_since = None;
+            node.attempt_ended.send_replace(());
+        }
     }
 }

@@ -9,6 +9,10 @@ use redis::Cmd;
 
 /// A generous estimate of the header and the line end of one word.
 const FRAMING_BYTES: usize = 16;
+/// Enough for the call of a script with a few numbers.
+const TYPICAL_COMMAND_BYTES: usize = 192;
+/// The number of decimal digits of `u64::MAX`.
+const MAX_DIGITS: usize = 20;
 
 /// Encoded commands with one key each.
 #[derive(Clone, Debug, Default)]
@@ -32,10 +36,10 @@ pub struct Batch {
 #[derive(Clone, Debug)]
 pub struct KeyedCommand {
     /// Number of words, without the key.
-    words: usize,
+    word_count: usize,
     bytes: Vec<u8>,
     /// The offset in `bytes` at which the key is inserted.
-    key: usize,
+    key_offset: usize,
 }
 
 impl Batch {
@@ -48,7 +52,7 @@ impl Batch {
         }
     }
 
-    /// Adds a command of the driver.
+    /// Adds a command of the `redis` crate.
     pub fn push(&mut self, command: &Cmd) -> &mut Self {
         command.write_packed_command(&mut self.bytes);
         self.ends.push(self.bytes.len());
@@ -57,24 +61,25 @@ impl Batch {
 
     /// Adds the command with this key.
     pub fn push_keyed(&mut self, command: &KeyedCommand, key: &[u8]) -> &mut Self {
-        let (before, after) = command.bytes.split_at(command.key);
+        let (before_key, after_key) = command.bytes.split_at(command.key_offset);
         let Self { bytes, ends } = self;
         if ends.is_empty() {
             // Assume that the other commands have the same length.
-            bytes.reserve((command.bytes.len() + key.len() + FRAMING_BYTES) * ends.capacity().max(1));
+            let command_len = command.bytes.len() + key.len() + FRAMING_BYTES;
+            bytes.reserve(command_len * ends.capacity().max(1));
         }
 
         // The key is one more word.
-        header(bytes, b'*', command.words + 1);
-        bytes.extend_from_slice(before);
-        word(bytes, key);
-        bytes.extend_from_slice(after);
+        write_header(bytes, b'*', command.word_count + 1);
+        bytes.extend_from_slice(before_key);
+        write_word(bytes, key);
+        bytes.extend_from_slice(after_key);
         ends.push(bytes.len());
         self
     }
 
-    /// Adds a command whose last argument is written by `fill`, with exactly `len` bytes. This avoids a
-    /// separate buffer for data that is encoded only for the server.
+    /// Adds a command of the words `before` and a last argument, which `fill` writes, with exactly `len`
+    /// bytes. This avoids a separate buffer for data that is encoded only for the server.
     ///
     /// # Panics
     ///
@@ -88,19 +93,20 @@ impl Batch {
         let Self { bytes, ends } = self;
         if ends.is_empty() {
             // Assume that the other commands have the same length.
-            let words: usize = before.iter().map(|word| word.len() + FRAMING_BYTES).sum();
-            bytes.reserve((words + len + FRAMING_BYTES) * ends.capacity().max(1));
+            let before_len: usize = before.iter().map(|word| word.len() + FRAMING_BYTES).sum();
+            let command_len = before_len + len + FRAMING_BYTES;
+            bytes.reserve(command_len * ends.capacity().max(1));
         }
 
-        header(bytes, b'*', before.len() + 1);
-        for text in before {
-            word(bytes, text);
+        write_header(bytes, b'*', before.len() + 1);
+        for word in before {
+            write_word(bytes, word);
         }
-        header(bytes, b'$', len);
+        write_header(bytes, b'$', len);
 
         let start = bytes.len();
         fill(bytes);
-        assert_eq!(bytes.len() - start, len, "as long as it was said to be");
+        assert_eq!(bytes.len() - start, len, "`fill` must write exactly `len` bytes");
         bytes.extend_from_slice(b"\r\n");
         ends.push(bytes.len());
         self
@@ -135,8 +141,12 @@ impl Batch {
 
     /// The encoded commands at these indices.
     pub(super) fn encoded(&self, indices: Range<usize>) -> &[u8] {
-        let before = |index: usize| index.checked_sub(1).map_or(0, |last| self.ends[last]);
-        &self.bytes[before(indices.start)..before(indices.end)]
+        &self.bytes[self.start_of(indices.start)..self.start_of(indices.end)]
+    }
+
+    /// The offset in `bytes` of the command at this index, which is the end of its predecessor.
+    fn start_of(&self, index: usize) -> usize {
+        if index == 0 { 0 } else { self.ends[index - 1] }
     }
 
     /// The arguments of the command at this index, including its name.
@@ -150,102 +160,97 @@ impl KeyedCommand {
     #[must_use]
     pub fn new<W: AsRef<[u8]>>(before: impl IntoIterator<Item = W>) -> Self {
         let mut command = Self {
-            words: 0,
-            bytes: Vec::with_capacity(192),
-            key: 0,
+            word_count: 0,
+            bytes: Vec::with_capacity(TYPICAL_COMMAND_BYTES),
+            key_offset: 0,
         };
 
         for word in before {
             command.arg(word);
         }
 
-        command.key = command.bytes.len();
+        command.key_offset = command.bytes.len();
         command
     }
 
     /// Adds an argument after the key.
     pub fn arg(&mut self, argument: impl AsRef<[u8]>) -> &mut Self {
-        word(&mut self.bytes, argument.as_ref());
-        self.words += 1;
+        write_word(&mut self.bytes, argument.as_ref());
+        self.word_count += 1;
         self
     }
 
     /// Adds a number after the key, in decimal digits.
     pub fn number(&mut self, number: u64) -> &mut Self {
-        let (digits, first) = digits(number);
-        self.arg(&digits[first..])
+        self.arg(format_decimal(number, &mut [0; MAX_DIGITS]))
     }
 }
 
 /// Appends an encoded command.
-pub(super) fn command(bytes: &mut Vec<u8>, words: &[&[u8]]) {
-    header(bytes, b'*', words.len());
-    for text in words {
-        word(bytes, text);
+pub(super) fn write_command(bytes: &mut Vec<u8>, words: &[&[u8]]) {
+    write_header(bytes, b'*', words.len());
+    for word in words {
+        write_word(bytes, word);
     }
 }
 
-fn word(bytes: &mut Vec<u8>, word: &[u8]) {
-    header(bytes, b'$', word.len());
+fn write_word(bytes: &mut Vec<u8>, word: &[u8]) {
+    write_header(bytes, b'$', word.len());
     bytes.extend_from_slice(word);
     bytes.extend_from_slice(b"\r\n");
 }
 
-fn header(bytes: &mut Vec<u8>, kind: u8, len: usize) {
+/// Appends the line that begins an array (`*`) or a string (`$`) of this length.
+fn write_header(bytes: &mut Vec<u8>, type_byte: u8, len: usize) {
     // Most lengths have one or two digits.
     match len {
-        0..10 => bytes.extend_from_slice(&[kind, b'0' + len as u8, b'\r', b'\n']),
+        0..10 => bytes.extend_from_slice(&[type_byte, b'0' + len as u8, b'\r', b'\n']),
         10..100 => {
-            bytes.extend_from_slice(&[
-                kind,
-                b'0' + (len / 10) as u8,
-                b'0' + (len % 10) as u8,
-                b'\r',
-                b'\n',
-            ]);
+            let tens = b'0' + (len / 10) as u8;
+            let ones = b'0' + (len % 10) as u8;
+            bytes.extend_from_slice(&[type_byte, tens, ones, b'\r', b'\n']);
         }
         _ => {
-            bytes.push(kind);
-            let (digits, first) = digits(len as u64);
-            bytes.extend_from_slice(&digits[first..]);
+            bytes.push(type_byte);
+            bytes.extend_from_slice(format_decimal(len as u64, &mut [0; MAX_DIGITS]));
             bytes.extend_from_slice(b"\r\n");
         }
     }
 }
 
-/// The decimal digits, at the end of the array, and the index of the first one.
-fn digits(mut number: u64) -> ([u8; 20], usize) {
-    let mut digits = [b'0'; 20];
-    let mut first = 19;
+/// Writes the digits of `number` to the end of `buffer`, and returns them.
+fn format_decimal(mut number: u64, buffer: &mut [u8; MAX_DIGITS]) -> &[u8] {
+    let mut start = MAX_DIGITS - 1;
     while number >= 10 {
-        digits[first] = b'0' + (number % 10) as u8;
+        buffer[start] = b'0' + (number % 10) as u8;
         number /= 10;
-        first -= 1;
+        start -= 1;
     }
 
-    digits[first] = b'0' + number as u8;
-    (digits, first)
+    buffer[start] = b'0' + number as u8;
+    &buffer[start..]
 }
 
-/// The arguments of an encoded command.
+/// The words of an encoded command.
 fn words(encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
-    // Skips the header of the array. Each step then reads a length, that many bytes, and the CRLF.
-    let mut rest = after_line(encoded).map_or(&[][..], |(_, rest)| rest);
+    let (_word_count, mut unread) = split_header(encoded).unwrap_or_default();
+
     iter::from_fn(move || {
-        let (len, after) = after_line(rest)?;
-        rest = after.get(len + 2..)?;
-        after.get(..len)
+        let (len, after_header) = split_header(unread)?;
+        unread = after_header.get(len + b"\r\n".len()..)?;
+        after_header.get(..len)
     })
 }
 
-/// The number in the first line, and the bytes after that line.
-fn after_line(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let end = bytes.iter().position(|&byte| byte == b'\r')?;
-    let number = bytes
-        .get(1..end)?
+/// Returns the length in the header at the start of `bytes`, and the bytes after that header.
+fn split_header(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let line_end = bytes.iter().position(|&byte| byte == b'\r')?;
+    let digits = bytes.get(1..line_end)?;
+    let len = digits
         .iter()
         .fold(0, |sum, digit| sum * 10 + usize::from(digit - b'0'));
-    Some((number, bytes.get(end + 2..)?))
+
+    Some((len, bytes.get(line_end + b"\r\n".len()..)?))
 }
 
 #[cfg(test)]

@@ -11,16 +11,23 @@ use tokio::{task::JoinSet, time::Instant};
 
 use super::{
     Redis,
+    cluster::Cluster,
     connection::Server,
     durable::{self, Wait},
     endpoint::Address,
     error::{Failure, redis_error},
+    memory::info_field,
     node::Node,
     resp::Reply,
     route::{SLOTS, hash_slot},
 };
 use crate::{Error, ErrorKind, Result, Retry};
 
+const OP: &str = "probe_fsync";
+/// How long the key of a probe is kept, in milliseconds.
+const KEY_TTL_MS: u64 = 60_000;
+/// Under `appendfsync no`, a correct server never reports a write as on disk, so a short probe is enough.
+const MAX_PROBE_TIME_WITHOUT_FSYNC: Duration = Duration::from_millis(1_500);
 /// A probe takes at most this time plus the request timeout.
 const MAX_PROBE_TIME: Duration = Duration::from_secs(5);
 /// Under `everysec`, a server synchronizes its disk once per second, possibly once more for a second that has
@@ -30,9 +37,9 @@ const TOO_MANY_PER_SECOND: usize = 5;
 const SECOND: Duration = Duration::from_secs(1);
 /// Consecutive waits on a correct server take one second, minus the resolution of its clock.
 const MIN_HONEST_WAIT: Duration = Duration::from_millis(700);
-/// The number of such waits that prove a server correct, and the number of shorter ones that a rewrite can
-/// explain.
+/// This many such waits prove a server correct.
 const MIN_SLOW_WAITS: usize = 2;
+/// A rewrite of the append-only file can explain this many shorter waits.
 const MAX_FAST_WAITS: usize = 1;
 /// On a cluster, this many keys are hashed in order to find one for each master.
 const CANDIDATE_KEYS: u16 = SLOTS;
@@ -67,7 +74,7 @@ enum Policy {
 
 /// A write and the following wait. Times count from the start of the probe.
 #[derive(Clone, Copy, Debug)]
-struct Exchange {
+struct Sample {
     sent: Duration,
     replied: Duration,
     /// Whether the server reported the write as on disk.
@@ -91,11 +98,11 @@ impl Redis {
         let problem = match self.probe_fsync().await? {
             FsyncSupport::Honest => return Ok(()),
             FsyncSupport::AnswersEarly => {
-                "says that writes are on disk before they are (WAITAOF answers more often than it asks its disk)"
+                "says that writes are on disk before they are (WAITAOF replies more often than it calls fsync)"
             }
             FsyncSupport::NoAof => "keeps no append-only file (appendonly no)",
             FsyncSupport::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",
-            FsyncSupport::Unknown => "could not be judged: too few answers came, or CONFIG GET is forbidden",
+            FsyncSupport::Unknown => "could not be judged: too few replies came, or CONFIG GET is forbidden",
         };
 
         let name = self
@@ -118,21 +125,16 @@ impl Redis {
             .await
             .ok()?;
 
-        let field = |name: &str| {
-            info.lines()
-                .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-        };
-
-        let (kind, version) = match field("valkey_version") {
+        let (product, version) = match info_field(&info, "valkey_version") {
             Some(version) => ("Valkey", version),
-            None => ("Redis", field("redis_version")?),
+            None => ("Redis", info_field(&info, "redis_version")?),
         };
 
-        let port = field("tcp_port")?;
+        let port = info_field(&info, "tcp_port")?;
         Some(if self.backend() == "redis" {
-            format!("{kind} {version} at port {port}")
+            format!("{product} {version} at port {port}")
         } else {
-            format!("a master of the cluster ({kind} {version})")
+            format!("a master of the cluster ({product} {version})")
         })
     }
 
@@ -160,18 +162,9 @@ impl Redis {
         let backend = self.backend();
         let connection = self.open(OP)?;
         let nodes = match connection.server() {
-            Server::Single(node) => vec![(Arc::clone(node), key(0))],
+            Server::Single(node) => vec![(Arc::clone(node), probe_key(0))],
             Server::Cluster(cluster) => {
-                // Finds one key for each master, by trying candidates.
-                let mut masters: HashMap<Address, (Arc<Node>, String)> = HashMap::new();
-                for key in (0..CANDIDATE_KEYS).map(key) {
-                    let node = cluster
-                        .owner(hash_slot(key.as_bytes()))
-                        .map_err(|failure| failure.into_error(backend, OP))?;
-                    masters.entry(node.address.clone()).or_insert((node, key));
-                }
-
-                masters.into_values().collect()
+                key_for_each_master(cluster).map_err(|failure| failure.into_error(backend, OP))?
             }
         };
 
@@ -181,8 +174,8 @@ impl Redis {
         }
 
         let mut worst = FsyncSupport::Honest;
-        while let Some(probed) = probes.join_next().await {
-            let support = probed.unwrap_or_else(|_| Err(Failure::broken().into_error(backend, OP)));
+        while let Some(result) = probes.join_next().await {
+            let support = result.unwrap_or_else(|_| Err(Failure::broken().into_error(backend, OP)));
             worst = worst.max(support.map_err(Error::mark_idempotent)?);
         }
 
@@ -190,75 +183,51 @@ impl Redis {
     }
 }
 
-const OP: &str = "probe_fsync";
+/// Finds a key for each master, by trying candidates.
+fn key_for_each_master(cluster: &Arc<Cluster>) -> Result<Vec<(Arc<Node>, String)>, Failure> {
+    let mut masters: HashMap<Address, (Arc<Node>, String)> = HashMap::new();
+    for key in (0..CANDIDATE_KEYS).map(probe_key) {
+        let master = cluster.owner(hash_slot(key.as_bytes()))?;
+        masters.entry(master.address.clone()).or_insert((master, key));
+    }
 
-fn key(n: u16) -> String {
-    format!("patterns.backends.probe_fsync:{n}")
+    Ok(masters.into_values().collect())
+}
+
+fn probe_key(number: u16) -> String {
+    format!("patterns.backends.probe_fsync:{number}")
 }
 
 /// Writes `key` and waits for the disk, until there is a verdict or the time is over.
 async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<FsyncSupport> {
-    let Some(policy) = policy(node)
+    let policy = read_policy(node)
         .await
-        .map_err(|failure| failure.into_error(backend, OP))?
-    else {
+        .map_err(|failure| failure.into_error(backend, OP))?;
+    let Some(policy) = policy else {
         return Ok(FsyncSupport::NoAof);
     };
 
-    let mut set = cmd("SET");
-    set.arg(key).arg(0).arg("PX").arg(60_000);
-    let start = Instant::now();
+    let max_time = match policy {
+        Policy::No => MAX_PROBE_TIME_WITHOUT_FSYNC,
+        _ => MAX_PROBE_TIME,
+    };
 
-    let mut exchanges = Vec::new();
+    let start = Instant::now();
+    let mut samples = Vec::new();
     loop {
         let sent = start.elapsed();
-        if let Some(support) = verdict(policy, &exchanges) {
+        if let Some(support) = verdict(policy, &samples) {
             return Ok(support);
         }
-
-        // Under `appendfsync no`, a correct server never reports a write as on disk, so a short wait is
-        // enough.
-        let max_time = if policy == Policy::No {
-            SECOND + SECOND / 2
-        } else {
-            MAX_PROBE_TIME
-        };
-
         if sent >= max_time {
-            return Ok(verdict_after_timeout(policy, &exchanges));
+            return Ok(verdict_after_timeout(policy, &samples));
         }
 
-        // Waits for the server's own disk, and for no replica.
-        let wait = Wait::fsync(true, 0, max_time - sent);
-        let mut replies = exchange(node, &[&set, &wait.command()], wait.timeout())
-            .await
-            .map_err(|failure| failure.into_error(backend, OP))?;
-        let wait_reply = replies.pop();
-
-        let set_reply = replies.pop();
-        if let Some(Value::ServerError(error)) = set_reply {
-            return Err(redis_error(backend, OP, error.into()));
-        }
-
-        let on_disk = match wait_reply {
-            Some(Value::ServerError(error)) => {
-                let error = durable::wait_error(backend, OP, RedisError::from(error));
-                return match error.kind() {
-                    ErrorKind::Config => Ok(FsyncSupport::NoAof),
-                    ErrorKind::Unsupported => Err(error.with_retry(Retry::Never)),
-                    _ => Err(error),
-                };
-            }
-            Some(reply) => wait.parse_reply(&reply).map(|(local, _)| local),
-            None => None,
+        let Some(on_disk) = write_and_wait(node, key, max_time - sent, backend).await? else {
+            return Ok(FsyncSupport::NoAof);
         };
 
-        let Some(on_disk) = on_disk else {
-            let text = "the reply to the wait has no counts";
-            return Err(Error::new(ErrorKind::Corrupt, backend, OP, text));
-        };
-
-        exchanges.push(Exchange {
+        samples.push(Sample {
             sent,
             replied: start.elapsed(),
             on_disk,
@@ -266,28 +235,65 @@ async fn probe(node: &Arc<Node>, key: &str, backend: &'static str) -> Result<Fsy
     }
 }
 
+/// Writes `key`, and waits for the server's own disk. Returns whether the server reports the write as on
+/// disk, or `None` if it has no append-only file.
+async fn write_and_wait(
+    node: &Arc<Node>,
+    key: &str,
+    timeout: Duration,
+    backend: &'static str,
+) -> Result<Option<bool>> {
+    let mut set = cmd("SET");
+    set.arg(key).arg(0).arg("PX").arg(KEY_TTL_MS);
+    // The local disk, and no replica.
+    let wait = Wait::fsync(true, 0, timeout);
+
+    let mut replies = send_dedicated(node, &[&set, &wait.command()], timeout)
+        .await
+        .map_err(|failure| failure.into_error(backend, OP))?;
+    let wait_reply = replies.pop().unwrap_or(Value::Nil);
+    let set_reply = replies.pop();
+
+    if let Some(Value::ServerError(error)) = set_reply {
+        return Err(redis_error(backend, OP, error.into()));
+    }
+
+    if let Value::ServerError(error) = wait_reply {
+        let error = durable::wait_error(backend, OP, RedisError::from(error));
+        return match error.kind() {
+            // `wait_error` uses this kind for a missing append-only file.
+            ErrorKind::Config => Ok(None),
+            ErrorKind::Unsupported => Err(error.with_retry(Retry::Never)),
+            _ => Err(error),
+        };
+    }
+
+    match wait.parse_reply(&wait_reply) {
+        Some(reply) => Ok(Some(reply.fsynced)),
+        None => Err(Error::new(
+            ErrorKind::Corrupt,
+            backend,
+            OP,
+            "the reply to the wait has no counts",
+        )),
+    }
+}
+
 /// The fsync policy of a server with an append-only file, otherwise `None`.
-async fn policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
+async fn read_policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
     let mut get = cmd("CONFIG");
     get.arg("GET").arg("append*");
 
-    let reply = exchange(node, &[&get], Duration::ZERO).await?.pop();
-    let Some(Value::Array(words)) = reply else {
+    let reply = send_dedicated(node, &[&get], Duration::ZERO).await?.pop();
+    let Some(Value::Array(settings)) = reply else {
         return Ok(Some(Policy::Unreadable));
     };
 
-    let field = |name: &str| {
-        words.chunks_exact(2).find_map(|pair| match pair {
-            [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => Some(&**value),
-            _ => None,
-        })
-    };
-
-    if field("appendonly") == Some(b"no") {
+    if find_setting(&settings, "appendonly") == Some(b"no") {
         return Ok(None);
     }
 
-    Ok(Some(match field("appendfsync") {
+    Ok(Some(match find_setting(&settings, "appendfsync") {
         Some(b"always") => Policy::Always,
         Some(b"everysec") => Policy::EverySecond,
         Some(b"no") => Policy::No,
@@ -295,8 +301,18 @@ async fn policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
     }))
 }
 
+/// Finds a value in a reply to `CONFIG GET`, in which names and values alternate.
+fn find_setting<'a>(settings: &'a [Value], name: &str) -> Option<&'a [u8]> {
+    settings.chunks_exact(2).find_map(|pair| match pair {
+        [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => {
+            Some(value.as_slice())
+        }
+        _ => None,
+    })
+}
+
 /// Sends commands on a dedicated connection, which they may block for `wait`.
-async fn exchange(node: &Arc<Node>, commands: &[&Cmd], wait: Duration) -> Result<Vec<Value>, Failure> {
+async fn send_dedicated(node: &Arc<Node>, commands: &[&Cmd], wait: Duration) -> Result<Vec<Value>, Failure> {
     let timeout = node.settings.request_timeout + wait;
     let encode = |out: &mut Vec<u8>| {
         for command in commands {
@@ -308,48 +324,52 @@ async fn exchange(node: &Arc<Node>, commands: &[&Cmd], wait: Duration) -> Result
     Ok(replies.into_iter().map(Reply::into_value).collect())
 }
 
-/// The result after some exchanges, each of which was sent after the previous reply. `None` if more are
+/// The result after some samples, each of which was sent after the previous reply. `None` if more are
 /// needed.
-fn verdict(policy: Policy, exchanges: &[Exchange]) -> Option<FsyncSupport> {
-    let on_disk_count = exchanges.iter().filter(|exchange| exchange.on_disk).count();
+fn verdict(policy: Policy, samples: &[Sample]) -> Option<FsyncSupport> {
+    let any_on_disk = samples.iter().any(|sample| sample.on_disk);
+
     match policy {
         // Such a server sends no reply before all earlier writes are on disk.
-        Policy::Always => return (on_disk_count > 0).then_some(FsyncSupport::Honest),
-        Policy::No => return (on_disk_count > 0).then_some(FsyncSupport::AnswersEarly),
-        Policy::EverySecond | Policy::Unreadable => {}
-    }
+        Policy::Always if any_on_disk => Some(FsyncSupport::Honest),
+        Policy::No if any_on_disk => Some(FsyncSupport::AnswersEarly),
+        Policy::Always | Policy::No => None,
 
-    // On a correct server, each exchange needs its own fsync, so this many do not fit into a second.
-    let is_early = exchanges.windows(TOO_MANY_PER_SECOND).any(|many| {
-        many.iter().all(|exchange| exchange.on_disk)
-            && many[TOO_MANY_PER_SECOND - 1].replied - many[0].sent < SECOND
-    });
-
-    if is_early {
+        Policy::EverySecond if replies_too_often(samples) => Some(FsyncSupport::AnswersEarly),
         // An unreadable policy may be `always`, under which fast replies are honest.
-        let is_known = policy == Policy::EverySecond;
-        return Some(if is_known {
-            FsyncSupport::AnswersEarly
-        } else {
-            FsyncSupport::Unknown
-        });
+        Policy::Unreadable if replies_too_often(samples) => Some(FsyncSupport::Unknown),
+        _ if any_on_disk && waits_about_a_second(samples) => Some(FsyncSupport::Honest),
+        _ => None,
     }
+}
 
-    // The first exchange is left out: its write may have come just before an fsync, so its duration says
-    // nothing.
-    let rest = exchanges.get(1..).unwrap_or_default();
-    let slow = rest
+/// Whether more writes were reported as on disk within a second than `everysec` allows. Each needs its own
+/// fsync, because it was sent after the previous reply.
+fn replies_too_often(samples: &[Sample]) -> bool {
+    samples.windows(TOO_MANY_PER_SECOND).any(|series| {
+        let duration = series[TOO_MANY_PER_SECOND - 1].replied - series[0].sent;
+        duration < SECOND && series.iter().all(|sample| sample.on_disk)
+    })
+}
+
+/// Whether the waits take as long as they must under `everysec`.
+fn waits_about_a_second(samples: &[Sample]) -> bool {
+    // The first write may have come just before an fsync, so its duration says nothing.
+    let later_samples = samples.get(1..).unwrap_or_default();
+
+    let slow_count = later_samples
         .iter()
-        .filter(|exchange| exchange.replied - exchange.sent >= MIN_HONEST_WAIT)
+        .filter(|sample| sample.replied - sample.sent >= MIN_HONEST_WAIT)
         .count();
-    let is_honest = on_disk_count > 0 && slow >= MIN_SLOW_WAITS && rest.len() - slow <= MAX_FAST_WAITS;
-    is_honest.then_some(FsyncSupport::Honest)
+    let fast_count = later_samples.len() - slow_count;
+
+    slow_count >= MIN_SLOW_WAITS && fast_count <= MAX_FAST_WAITS
 }
 
 /// The result when the time is over.
-fn verdict_after_timeout(policy: Policy, exchanges: &[Exchange]) -> FsyncSupport {
-    let is_silent = exchanges.iter().all(|exchange| !exchange.on_disk);
-    if policy == Policy::No && is_silent {
+fn verdict_after_timeout(policy: Policy, samples: &[Sample]) -> FsyncSupport {
+    let any_on_disk = samples.iter().any(|sample| sample.on_disk);
+    if policy == Policy::No && !any_on_disk {
         FsyncSupport::NoFsync
     } else {
         FsyncSupport::Unknown
@@ -360,33 +380,33 @@ fn verdict_after_timeout(policy: Policy, exchanges: &[Exchange]) -> FsyncSupport
 mod tests {
     use super::*;
 
-    /// Consecutive exchanges with these durations in milliseconds.
-    fn took(milliseconds: &[u64]) -> Vec<Exchange> {
+    /// Consecutive samples with these durations in milliseconds.
+    fn took(milliseconds: &[u64]) -> Vec<Sample> {
         let mut now = Duration::ZERO;
-        let exchange = |&took: &u64| {
+        let sample = |&took: &u64| {
             let sent = now;
             now += Duration::from_millis(took);
 
-            Exchange {
+            Sample {
                 sent,
                 replied: now,
                 on_disk: true,
             }
         };
 
-        milliseconds.iter().map(exchange).collect()
+        milliseconds.iter().map(sample).collect()
     }
 
     fn check(milliseconds: &[u64], of_every_second: Option<FsyncSupport>, of_hidden: Option<FsyncSupport>) {
-        let exchanges = took(milliseconds);
+        let samples = took(milliseconds);
         assert_eq!(
-            verdict(Policy::EverySecond, &exchanges),
+            verdict(Policy::EverySecond, &samples),
             of_every_second,
             "{milliseconds:?}"
         );
 
         assert_eq!(
-            verdict(Policy::Unreadable, &exchanges),
+            verdict(Policy::Unreadable, &samples),
             of_hidden,
             "{milliseconds:?}"
         );

@@ -13,6 +13,10 @@ use redis::Value;
 const MAX_DEPTH: usize = 64;
 /// The maximum length of a string: the limit of the server's `proto-max-bulk-len`.
 const MAX_LEN: i64 = 512 << 20;
+/// Ends every line and every string.
+const CRLF: &[u8] = b"\r\n";
+/// No value is shorter than a type byte and CRLF.
+const MIN_VALUE_LEN: usize = 3;
 
 /// The data does not follow the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +40,7 @@ pub struct Integers {
 }
 
 impl Reply {
-    /// The reply as a value of the driver.
+    /// The reply as a value of the `redis` crate.
     #[must_use]
     pub fn into_value(self) -> Value {
         match self {
@@ -51,57 +55,55 @@ impl Integers {
 
     /// Parses the list at the start of `bytes`, and returns it with its length in bytes. `None` for anything
     /// else, also for an incomplete list: the general parser then takes over.
-    fn read(bytes: &[u8]) -> Option<(Self, usize)> {
-        let [b'*', digit @ b'1'..=b'8', b'\r', b'\n', ..] = bytes else {
+    fn parse(bytes: &[u8]) -> Option<(Self, usize)> {
+        let [b'*', count_digit @ b'1'..=b'8', b'\r', b'\n', items @ ..] = bytes else {
             return None;
         };
 
         let mut integers = Self {
             numbers: [0; Self::CAPACITY],
-            count: usize::from(digit - b'0'),
+            count: usize::from(count_digit - b'0'),
         };
 
-        // After the header, `*N` and CRLF.
-        let mut offset = 4;
+        let mut unread = items;
         for number in &mut integers.numbers[..integers.count] {
-            let (&b':', mut rest) = bytes.get(offset..)?.split_first()? else {
-                return None;
-            };
-
-            offset += 1;
-            let negative = rest.first() == Some(&b'-');
-            if negative {
-                rest = &rest[1..];
-                offset += 1;
-            }
-
-            // Up to 19 digits fit into a `u64`. Longer numbers are rejected below, so wrapping does no harm.
-            let mut sum = 0_u64;
-            let mut digits = 0;
-            while let Some(digit) = rest
-                .get(digits)
-                .map(|byte| byte.wrapping_sub(b'0'))
-                .filter(|&digit| digit < 10)
-            {
-                sum = sum.wrapping_mul(10).wrapping_add(u64::from(digit));
-                digits += 1;
-            }
-
-            if !(1..=19).contains(&digits) || rest.get(digits..digits + 2)? != b"\r\n" {
-                return None;
-            }
-
-            offset += digits + 2;
-
-            *number = if negative {
-                0_i64.checked_sub_unsigned(sum)?
-            } else {
-                i64::try_from(sum).ok()?
-            };
+            (*number, unread) = split_integer(unread)?;
         }
 
-        Some((integers, offset))
+        Some((integers, bytes.len() - unread.len()))
     }
+}
+
+/// Parses an integer such as `:-42\r\n` at the start of `bytes`. Returns it, and the bytes after it.
+#[inline]
+fn split_integer(bytes: &[u8]) -> Option<(i64, &[u8])> {
+    /// Any number of this many digits fits into a `u64`.
+    const MAX_DIGITS: usize = 19;
+
+    let (is_negative, digits) = match bytes {
+        [b':', b'-', digits @ ..] => (true, digits),
+        [b':', digits @ ..] => (false, digits),
+        _ => return None,
+    };
+
+    // Too many digits are rejected below, so wrapping does no harm.
+    let mut magnitude = 0_u64;
+    let mut digit_count = 0;
+    while let Some(digit @ b'0'..=b'9') = digits.get(digit_count) {
+        magnitude = magnitude.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
+        digit_count += 1;
+    }
+
+    if !(1..=MAX_DIGITS).contains(&digit_count) {
+        return None;
+    }
+
+    let number = if is_negative {
+        0_i64.checked_sub_unsigned(magnitude)?
+    } else {
+        i64::try_from(magnitude).ok()?
+    };
+    Some((number, digits[digit_count..].strip_prefix(CRLF)?))
 }
 
 impl Deref for Integers {
@@ -126,32 +128,32 @@ pub(super) struct Decoder {
 struct Partial {
     /// Number of parsed bytes, from the start of the reply.
     parsed_len: usize,
-    /// Number of values that are still missing.
-    values: usize,
+    missing_values: usize,
 }
 
 impl Decoder {
     /// The first reply in `bytes` and its length; `None` if it is incomplete.
     pub(super) fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Reply, usize)>, ProtocolError> {
         if let Some(partial) = &mut self.partial {
-            if !partial.skip(bytes)? {
+            let is_complete = partial.skip_values(bytes)?;
+            if !is_complete {
                 return Ok(None);
             }
             self.partial = None;
         }
 
-        if let Some((integers, len)) = Integers::read(bytes) {
+        if let Some((integers, len)) = Integers::parse(bytes) {
             return Ok(Some((Reply::Integers(integers), len)));
         }
 
         let mut offset = 0;
-        match value(bytes, &mut offset, 0)? {
+        match parse_value(bytes, &mut offset, 0)? {
             Some(value) => Ok(Some((Reply::Value(value), offset))),
             None => {
                 if !bytes.is_empty() {
                     self.partial = Some(Partial {
                         parsed_len: 0,
-                        values: 1,
+                        missing_values: 1,
                     });
                 }
                 Ok(None)
@@ -162,29 +164,29 @@ impl Decoder {
 
 impl Partial {
     /// Skips further values, and returns whether the reply is complete.
-    fn skip(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
-        while self.values > 0 {
+    fn skip_values(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
+        while self.missing_values > 0 {
             let mut offset = self.parsed_len;
-            let Some((kind, text)) = line(bytes, &mut offset) else {
+            let Some((type_byte, text)) = parse_line(bytes, &mut offset) else {
                 return Ok(false);
             };
 
-            match kind {
+            match type_byte {
                 b'$' => {
-                    if let Some(len) = length(text)? {
-                        offset += len + 2;
+                    if let Some(len) = parse_length(text)? {
+                        offset += len + CRLF.len();
                     }
                     if offset > bytes.len() {
                         return Ok(false);
                     }
                 }
                 // The elements of an array are further values to skip.
-                b'*' => self.values += length(text)?.unwrap_or(0),
+                b'*' => self.missing_values += parse_length(text)?.unwrap_or(0),
                 _ => {}
             }
 
             self.parsed_len = offset;
-            self.values -= 1;
+            self.missing_values -= 1;
         }
 
         Ok(true)
@@ -192,66 +194,81 @@ impl Partial {
 }
 
 /// Parses the value at `offset`, and advances `offset` past it.
-fn value(bytes: &[u8], offset: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
+fn parse_value(bytes: &[u8], offset: &mut usize, depth: usize) -> Result<Option<Value>, ProtocolError> {
     let start = *offset;
-    let Some((kind, text)) = line(bytes, offset) else {
+    let Some((type_byte, text)) = parse_line(bytes, offset) else {
         return Ok(None);
     };
 
-    let parsed = match kind {
-        b':' => Value::Int(integer(text)?),
+    let value = match type_byte {
+        b':' => Value::Int(parse_integer(text)?),
         b'+' if text == b"OK" => Value::Okay,
         b'+' => Value::SimpleString(str::from_utf8(text).map_err(|_| ProtocolError)?.to_owned()),
-        b'$' => match length(text)? {
+        b'$' => match parse_length(text)? {
+            Some(len) => return parse_string(bytes, offset, len),
             None => Value::Nil,
-            Some(len) => {
-                let Some(body) = bytes.get(*offset..*offset + len + 2) else {
-                    return Ok(None);
-                };
-
-                let Some(body) = body.strip_suffix(b"\r\n") else {
-                    return Err(ProtocolError);
-                };
-
-                *offset += len + 2;
-                Value::BulkString(body.to_vec())
-            }
         },
-        b'*' => match length(text)? {
+        b'*' => match parse_length(text)? {
+            Some(len) => return parse_array(bytes, offset, len, depth),
             None => Value::Nil,
-            Some(_) if depth == MAX_DEPTH => return Err(ProtocolError),
-            Some(len) => {
-                // Each element has at least three bytes, so a false length cannot reserve much memory.
-                let mut items = Vec::with_capacity(len.min((bytes.len() - *offset) / 3));
-                for _ in 0..len {
-                    match value(bytes, offset, depth + 1)? {
-                        Some(item) => items.push(item),
-                        None => return Ok(None),
-                    }
-                }
-
-                Value::Array(items)
-            }
         },
-        // Only the driver can create this value.
+        // Only the `redis` crate can create the value of an error.
         b'-' => redis::parse_redis_value(&bytes[start..*offset]).map_err(|_| ProtocolError)?,
         _ => return Err(ProtocolError),
     };
 
-    Ok(Some(parsed))
+    Ok(Some(value))
 }
 
-/// The line at `offset`, as its first byte and the rest. Advances `offset` past the line.
-fn line<'a>(bytes: &'a [u8], offset: &mut usize) -> Option<(u8, &'a [u8])> {
-    let (&kind, rest) = bytes.get(*offset..)?.split_first()?;
-    let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
-    // The type byte, the text and the CRLF.
-    *offset += end + 3;
-    Some((kind, &rest[..end]))
+/// Parses the `len` bytes of a string at `offset`, and advances `offset` past its CRLF.
+#[inline]
+fn parse_string(bytes: &[u8], offset: &mut usize, len: usize) -> Result<Option<Value>, ProtocolError> {
+    let end = *offset + len + CRLF.len();
+    let Some(with_crlf) = bytes.get(*offset..end) else {
+        return Ok(None);
+    };
+
+    let string = with_crlf.strip_suffix(CRLF).ok_or(ProtocolError)?;
+    *offset = end;
+    Ok(Some(Value::BulkString(string.to_vec())))
 }
 
-fn integer(text: &[u8]) -> Result<i64, ProtocolError> {
-    let (negative, digits) = match text {
+/// Parses the `len` items of an array at `offset`, and advances `offset` past them.
+fn parse_array(
+    bytes: &[u8],
+    offset: &mut usize,
+    len: usize,
+    depth: usize,
+) -> Result<Option<Value>, ProtocolError> {
+    if depth == MAX_DEPTH {
+        return Err(ProtocolError);
+    }
+
+    // A false length must not reserve much memory.
+    let max_items_in_buffer = (bytes.len() - *offset) / MIN_VALUE_LEN;
+    let mut items = Vec::with_capacity(len.min(max_items_in_buffer));
+
+    for _ in 0..len {
+        match parse_value(bytes, offset, depth + 1)? {
+            Some(item) => items.push(item),
+            None => return Ok(None),
+        }
+    }
+
+    Ok(Some(Value::Array(items)))
+}
+
+/// Returns the type byte and the text of the line at `offset`, and advances `offset` past the line.
+fn parse_line<'a>(bytes: &'a [u8], offset: &mut usize) -> Option<(u8, &'a [u8])> {
+    let (&type_byte, after_type) = bytes.get(*offset..)?.split_first()?;
+    let text_len = after_type.windows(CRLF.len()).position(|pair| pair == CRLF)?;
+
+    *offset += 1 + text_len + CRLF.len();
+    Some((type_byte, &after_type[..text_len]))
+}
+
+fn parse_integer(text: &[u8]) -> Result<i64, ProtocolError> {
+    let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),
         digits => (false, digits),
@@ -262,22 +279,27 @@ fn integer(text: &[u8]) -> Result<i64, ProtocolError> {
     }
 
     // Computed as a negative number, because the minimum has no positive counterpart.
-    let sum = digits.iter().try_fold(0_i64, |sum, digit| {
-        let digit = digit.is_ascii_digit().then(|| i64::from(digit - b'0'))?;
-        sum.checked_mul(10)?.checked_sub(digit)
-    });
-    let sum = sum.ok_or(ProtocolError)?;
+    let mut negated = 0_i64;
+    for digit in digits {
+        if !digit.is_ascii_digit() {
+            return Err(ProtocolError);
+        }
+        let shifted = negated.checked_mul(10).ok_or(ProtocolError)?;
+        negated = shifted
+            .checked_sub(i64::from(digit - b'0'))
+            .ok_or(ProtocolError)?;
+    }
 
-    if negative {
-        Ok(sum)
+    if is_negative {
+        Ok(negated)
     } else {
-        sum.checked_neg().ok_or(ProtocolError)
+        negated.checked_neg().ok_or(ProtocolError)
     }
 }
 
 /// The length of a string or an array; `None` for a null value.
-fn length(text: &[u8]) -> Result<Option<usize>, ProtocolError> {
-    match integer(text)? {
+fn parse_length(text: &[u8]) -> Result<Option<usize>, ProtocolError> {
+    match parse_integer(text)? {
         -1 => Ok(None),
         len @ 0..=MAX_LEN => usize::try_from(len).map(Some).map_err(|_| ProtocolError),
         _ => Err(ProtocolError),
@@ -288,18 +310,18 @@ fn length(text: &[u8]) -> Result<Option<usize>, ProtocolError> {
 mod tests {
     use super::*;
 
-    const ANSWERS: &[u8] = b":1\r\n:-9223372036854775808\r\n:9223372036854775807\r\n+OK\r\n+PONG\r\n$-1\r\n\
+    const REPLIES: &[u8] = b":1\r\n:-9223372036854775808\r\n:9223372036854775807\r\n+OK\r\n+PONG\r\n$-1\r\n\
         $0\r\n\r\n$5\r\na\r\nbc\r\n*-1\r\n*0\r\n*3\r\n:7\r\n*2\r\n$1\r\nx\r\n-ERR no\r\n+OK\r\n-MOVED 3 h:1\r\n\
         *3\r\n:1\r\n:-9223372036854775808\r\n:9223372036854775807\r\n*8\r\n:1\r\n:2\r\n:3\r\n:4\r\n:-5\r\n:6\r\n:7\r\n:0\r\n\
         *9\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n:8\r\n:9\r\n*2\r\n:1\r\n+OK\r\n";
 
-    /// Decodes `ANSWERS` in pieces of this size.
+    /// Decodes `REPLIES` in pieces of this size.
     fn decode(piece: usize) -> Vec<Value> {
         let mut decoder = Decoder::default();
         let mut buffer = Vec::new();
 
         let mut values = Vec::new();
-        for bytes in ANSWERS.chunks(piece) {
+        for bytes in REPLIES.chunks(piece) {
             buffer.extend_from_slice(bytes);
             while let Some((value, len)) = decoder.decode(&buffer).unwrap() {
                 values.push(value.into_value());
@@ -312,24 +334,24 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_as_the_driver_reads_them_however_they_arrive() {
+    fn replies_are_read_as_the_driver_reads_them_however_they_arrive() {
         let mut expected = Vec::new();
-        let mut rest = ANSWERS;
+        let mut rest = REPLIES;
         while !rest.is_empty() {
             expected.push(redis::parse_redis_value(rest).unwrap());
             let mut offset = 0;
-            value(rest, &mut offset, 0).unwrap();
+            parse_value(rest, &mut offset, 0).unwrap();
             rest = &rest[offset..];
         }
 
         assert_eq!(expected.len(), 16);
-        for piece in 1..=ANSWERS.len() {
+        for piece in 1..=REPLIES.len() {
             assert_eq!(decode(piece), expected, "in pieces of {piece}");
         }
     }
 
     #[test]
-    fn garbage_is_told_and_made_up_lengths_reserve_nothing() {
+    fn garbage_is_an_error_and_made_up_lengths_reserve_nothing() {
         let deep = "*1\r\n".repeat(MAX_DEPTH + 2);
         for bytes in [
             "HTTP/1.1 400\r\n",

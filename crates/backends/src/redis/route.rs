@@ -5,6 +5,7 @@
 
 use redis::{Arg, Cmd};
 
+/// The number of hash slots. Each key belongs to one, and each slot to one master.
 pub(super) const SLOTS: u16 = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,30 +81,24 @@ pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Rou
         return Route::Any;
     };
 
-    let is_one_of = |names: &[&str]| {
-        names
-            .iter()
-            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-    };
-
     // Scripts come first, because they are the most frequent.
-    let key = if is_one_of(&KEY_COUNT_AFTER_SCRIPT) {
-        arguments
-            .nth(1)
-            .filter(|&count| count != b"0")
-            .and_then(|_| arguments.next())
-    } else if is_one_of(&KEYLESS) {
+    let key = if is_one_of(name, &KEY_COUNT_AFTER_SCRIPT) {
+        match arguments.nth(1) {
+            None | Some(b"0") => None,
+            Some(_key_count) => arguments.next(),
+        }
+    } else if is_one_of(name, &KEYLESS) {
         None
-    } else if is_one_of(&FOR_MASTERS) {
+    } else if is_one_of(name, &FOR_MASTERS) {
         return Route::Masters;
-    } else if is_one_of(&KEY_COUNT_FIRST) || is_one_of(&KEY_AFTER_SUBCOMMAND) {
+    } else if is_one_of(name, &KEY_COUNT_FIRST) || is_one_of(name, &KEY_AFTER_SUBCOMMAND) {
         arguments.nth(1)
-    } else if is_one_of(&KEY_COUNT_AFTER_TIMEOUT) {
+    } else if is_one_of(name, &KEY_COUNT_AFTER_TIMEOUT) {
         arguments.nth(2)
-    } else if is_one_of(&KEYS_AFTER_STREAMS) {
+    } else if is_one_of(name, &KEYS_AFTER_STREAMS) {
         arguments
-            .find(|word| word.eq_ignore_ascii_case(b"STREAMS"))
-            .and_then(|_| arguments.next())
+            .skip_while(|word| !word.eq_ignore_ascii_case(b"STREAMS"))
+            .nth(1)
     } else {
         arguments.next()
     };
@@ -111,45 +106,58 @@ pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Rou
     key.map_or(Route::Any, |key| Route::Slot(hash_slot(key)))
 }
 
+fn is_one_of(name: &[u8], names: &[&str]) -> bool {
+    names
+        .iter()
+        .any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
+}
+
 /// The slot of a key or a sharded channel on a Redis Cluster, from 0 to 16,383: the CRC16 of the name, or of
 /// the part in the first pair of braces unless that is empty.
 #[must_use]
 pub fn hash_slot(key: &[u8]) -> u16 {
-    let tag = key.iter().position(|&byte| byte == b'{').and_then(|open| {
-        let rest = &key[open + 1..];
-        rest.iter()
-            .position(|&byte| byte == b'}')
-            .filter(|&len| len > 0)
-            .map(|len| &rest[..len])
-    });
-    crc16(tag.unwrap_or(key)) % SLOTS
+    crc16(hash_tag(key).unwrap_or(key)) % SLOTS
+}
+
+/// The text between the first `{` and the next `}`, unless it is empty.
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let open = key.iter().position(|&byte| byte == b'{')?;
+    let after_open = &key[open + 1..];
+    let len = after_open.iter().position(|&byte| byte == b'}')?;
+
+    (len > 0).then_some(&after_open[..len])
 }
 
 /// The XMODEM variant of CRC16.
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| {
-        crc << 8 ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)]
-    })
+    let mut crc = 0_u16;
+    for byte in bytes {
+        let high_byte = (crc >> 8) as u8;
+        crc = (crc << 8) ^ CRC16_TABLE[usize::from(high_byte ^ byte)];
+    }
+    crc
 }
 
-/// The remainder of each byte, for the polynomial 0x1021.
-const CRC16: [u16; 256] = {
+const CRC16_POLYNOMIAL: u16 = 0x1021;
+
+/// The checksum of each single byte.
+const CRC16_TABLE: [u16; 256] = {
     let mut table = [0; 256];
-    let mut i = 0;
-    while i < 256 {
-        let mut crc = (i as u16) << 8;
+    let mut byte = 0;
+    while byte < 256 {
+        let mut crc = (byte as u16) << 8;
         let mut bit = 0;
         while bit < 8 {
-            crc = if crc & 0x8000 == 0 {
-                crc << 1
-            } else {
-                crc << 1 ^ 0x1021
-            };
+            let has_top_bit = crc & 0x8000 != 0;
+            crc <<= 1;
+            if has_top_bit {
+                crc ^= CRC16_POLYNOMIAL;
+            }
             bit += 1;
         }
 
-        table[i] = crc;
-        i += 1;
+        table[byte] = crc;
+        byte += 1;
     }
 
     table

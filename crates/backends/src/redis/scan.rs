@@ -48,21 +48,11 @@ impl Redis {
             }
         };
 
-        let mut glob = Vec::with_capacity(prefix.len() + 8);
-        for &byte in prefix {
-            if matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\') {
-                glob.push(b'\\');
-            }
-            glob.push(byte);
-        }
-
-        glob.push(b'*');
-
         Ok(Scan {
             backend: self.backend(),
             nodes,
             cursor: b"0".to_vec(),
-            glob,
+            glob: glob_for_prefix(prefix),
         })
     }
 }
@@ -86,7 +76,7 @@ impl Scan {
                 .arg("COUNT")
                 .arg(SCAN_COUNT);
 
-            let reply = node.command(&scan, false, node.deadline()).await;
+            let reply = node.command(&scan, node.deadline()).await;
             let reply = reply.map_err(|failure| failure.into_error(self.backend, OP).mark_idempotent())?;
             if let Value::ServerError(error) = reply {
                 return Err(redis_error(self.backend, OP, error.into()).mark_idempotent());
@@ -111,22 +101,38 @@ impl Scan {
     }
 }
 
+/// The pattern that matches all keys that begin with `prefix`.
+fn glob_for_prefix(prefix: &[u8]) -> Vec<u8> {
+    let mut glob = Vec::new();
+    for &byte in prefix {
+        let is_special = matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\');
+        if is_special {
+            glob.push(b'\\');
+        }
+        glob.push(byte);
+    }
+
+    glob.push(b'*');
+    glob
+}
+
 /// Parses the next cursor and the keys.
 fn parse_page(reply: Value) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
-    let bytes = |value| match value {
-        Value::BulkString(bytes) => Some(bytes),
-        _ => None,
-    };
-
     let Value::Array(reply) = reply else { return None };
     let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(reply).ok()? else {
         return None;
     };
 
-    Some((
-        bytes(cursor)?,
-        keys.into_iter().map(bytes).collect::<Option<_>>()?,
-    ))
+    let cursor = into_bytes(cursor)?;
+    let keys = keys.into_iter().map(into_bytes).collect::<Option<_>>()?;
+    Some((cursor, keys))
+}
+
+fn into_bytes(value: Value) -> Option<Vec<u8>> {
+    match value {
+        Value::BulkString(bytes) => Some(bytes),
+        _ => None,
+    }
 }
 
 crate::impl_debug!(Scan { backend });

@@ -5,7 +5,7 @@ use redis::{Value, cmd};
 use tokio::time::Instant;
 
 use super::{
-    endpoint::{Address, Greeting, Settings, greet, login, round_trip, unreachable},
+    endpoint::{Address, GreetingStep, Settings, auth_command, greet, not_reachable, round_trip},
     error::Failure,
     nodes_of,
 };
@@ -37,65 +37,58 @@ impl Sentinels {
         let mut best_failure: Option<Failure> = None;
         for (index, node) in self.nodes.iter().enumerate() {
             // The time is divided, so that a silent sentinel leaves enough for the others and for the master.
+            let sentinels_left = self.nodes.len() - index;
+            let servers_left = u32::try_from(sentinels_left + 1).unwrap_or(u32::MAX);
             let now = Instant::now();
-            let parts = u32::try_from(self.nodes.len() - index + 1).unwrap_or(u32::MAX);
+            let timeout = deadline.saturating_duration_since(now) / servers_left;
 
-            let share = deadline.saturating_duration_since(now) / parts;
-
-            match self.query(settings, node, now + share).await {
+            match self.query(settings, node, now + timeout).await {
                 Ok(master) => return Ok(master),
-                // The error of a sentinel that does not know the master, or refuses the login, is more useful
-                // than that of one that is down.
-                Err(failure)
-                    if best_failure
-                        .as_ref()
-                        .is_none_or(|best| best.retry() != Retry::Never) =>
-                {
-                    best_failure = Some(failure);
-                }
-                Err(_) => {}
+                Err(failure) => best_failure = Some(failure.or_more_useful(best_failure)),
             }
         }
 
         Err(best_failure.unwrap_or_else(|| Failure::down("no sentinel is known")))
     }
 
+    /// Asks the sentinel at `node` for the address of the master.
     async fn query(
         &self,
         settings: &Settings,
         node: &Address,
         deadline: Instant,
     ) -> Result<Address, Failure> {
-        let connection = settings.connection(settings.dial_to(node, deadline).await?);
-        let not_reached = |failure: Failure| match failure.kind() {
-            ErrorKind::Timeout => unreachable(node, "the sentinel does not answer"),
+        let stream = settings.dial_to(node, deadline).await?;
+        let connection = settings.multiplex(stream);
+        let as_unsent = |failure: Failure| match failure.kind() {
+            ErrorKind::Timeout => not_reachable(node, "the sentinel does not reply"),
             _ => failure.unsent(),
         };
 
         let auth = self
             .login
             .iter()
-            .map(|(user, password)| (Greeting::Login, login(user, password)));
+            .map(|(user, password)| (GreetingStep::Login, auth_command(user, password)));
         greet(&connection, auth.collect(), deadline)
             .await
-            .map_err(not_reached)?;
+            .map_err(as_unsent)?;
 
         let mut command = cmd("SENTINEL");
         command.arg("GET-MASTER-ADDR-BY-NAME").arg(&self.master);
 
         let reply = round_trip(&connection, &command, deadline)
             .await
-            .map_err(not_reached)?;
+            .map_err(as_unsent)?;
         match &reply {
             Value::Array(address) => {
-                parse_address(address).ok_or_else(|| unreachable(node, "no sentinel answers there"))
+                parse_address(address).ok_or_else(|| not_reachable(node, "the server is not a sentinel"))
             }
             Value::Nil => {
                 let text = format!("the sentinel at {node} knows no master {:?}", self.master);
                 Err(Failure::new(ErrorKind::Config, Retry::Never, text))
             }
             Value::ServerError(error) => Err(Failure::from_server(&error.clone().into())),
-            _ => Err(unreachable(node, "no sentinel answers there")),
+            _ => Err(not_reachable(node, "the server is not a sentinel")),
         }
     }
 }

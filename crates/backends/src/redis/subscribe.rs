@@ -20,6 +20,7 @@ const OP: &str = "subscribe";
 /// Dropping this closes the connection.
 pub struct Subscription {
     inbox: Arc<Inbox>,
+    /// Keeps the connection open.
     _channels: Channels,
 }
 
@@ -55,18 +56,23 @@ impl Redis {
             return Err(Error::new(ErrorKind::Invalid, self.backend(), OP, text));
         }
 
-        // Removes duplicates.
-        let names: HashSet<&str> = channels.iter().copied().collect();
-        let names: Vec<Arc<str>> = names.into_iter().map(Arc::from).collect();
-        let named = |name: &Arc<str>| Channel::named(name.as_bytes().to_vec());
+        let distinct_names: HashSet<&str> = channels.iter().copied().collect();
+        let names: Vec<Arc<str>> = distinct_names.into_iter().map(Arc::from).collect();
+
         // The number of a channel is its index in `names`. The inbox finds the name by it.
-        let numbered = names.iter().map(named).zip(0..).collect();
+        let mut numbered_channels = Vec::with_capacity(names.len());
+        for (number, name) in (0..).zip(&names) {
+            numbered_channels.push((Channel::named(name.as_bytes().to_vec()), number));
+        }
+
         let inbox = Arc::new(Inbox::new(capacity));
-        let channels = self.channels(InboxWriter::new(Arc::clone(&inbox), names, self.backend()))?;
-        channels.subscribe_in_background(numbered);
+        let writer = InboxWriter::new(Arc::clone(&inbox), names, self.backend());
+        let listener = self.channels(writer)?;
+        listener.subscribe_in_background(numbered_channels);
+
         Ok(Subscription {
             inbox,
-            _channels: channels,
+            _channels: listener,
         })
     }
 }

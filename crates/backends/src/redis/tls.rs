@@ -55,20 +55,20 @@ mod with_rustls {
             host: &str,
             stream: TcpStream,
         ) -> Result<TlsStream<TcpStream>, Failure> {
-            let refused = |kind, retry, error: &dyn Display| {
+            let tls_failure = |kind, retry, error: &dyn Display| {
                 Failure::new(kind, retry, format!("no tls with {host}: {error}").to_lowercase())
             };
 
             let name = ServerName::try_from(self.name.as_deref().unwrap_or(host).to_owned())
-                .map_err(|error| refused(ErrorKind::Config, Retry::Never, &error))?;
+                .map_err(|error| tls_failure(ErrorKind::Config, Retry::Never, &error))?;
 
             self.connector
                 .connect(name, stream)
                 .await
                 .map_err(|error| match error.kind() {
                     // A certificate that is not trusted will not be trusted next time.
-                    std::io::ErrorKind::InvalidData => refused(ErrorKind::Config, Retry::Never, &error),
-                    _ => refused(ErrorKind::Unavailable, Retry::Safe, &error),
+                    std::io::ErrorKind::InvalidData => tls_failure(ErrorKind::Config, Retry::Never, &error),
+                    _ => tls_failure(ErrorKind::Unavailable, Retry::Safe, &error),
                 })
         }
     }

@@ -8,19 +8,28 @@ use std::sync::Arc;
 use redis::Value;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{endpoint::Address, error::Failure, node::Node, packed::command, resp::Reply, route::SLOTS};
+use super::{
+    endpoint::Address, error::Failure, node::Node, packed::write_command, resp::Reply, route::SLOTS,
+};
 use crate::{ErrorKind, Retry};
 
 /// Sent by a cluster in place of a missing host name.
-pub(super) const NAMELESS: &str = "?";
+pub(super) const UNKNOWN_HOST: &str = "?";
 
 /// A range of slots and the node that serves it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Range {
+pub(super) struct SlotRange {
     pub(super) first: u16,
     pub(super) last: u16,
     pub(super) master: Address,
     pub(super) replicas: Vec<Address>,
+}
+
+/// What one node knows about the cluster.
+struct NodeView {
+    ranges: Vec<SlotRange>,
+    /// Whether it reports that the cluster is down. It may have lost contact with the other nodes.
+    is_cluster_down: bool,
 }
 
 /// The slot map of the first node that replies, or the most useful error. A node that has lost its cluster
@@ -28,7 +37,7 @@ pub(super) struct Range {
 pub(super) async fn fetch_slot_ranges(
     nodes: Vec<Arc<Node>>,
     deadline: Instant,
-) -> Result<Vec<Range>, Failure> {
+) -> Result<Vec<SlotRange>, Failure> {
     let mut requests = JoinSet::new();
     for node in nodes {
         requests.spawn(async move { fetch_from_node(&node, deadline).await });
@@ -37,50 +46,56 @@ pub(super) async fn fetch_slot_ranges(
     let mut outdated = None;
     let mut best_failure: Option<Failure> = None;
     while let Some(result) = requests.join_next().await {
-        // The flag says whether the node is in contact with its cluster.
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
-            Ok((ranges, true)) => return Ok(ranges),
-            Ok((ranges, false)) => outdated = Some(ranges),
-            Err(failure) => {
-                // A wrong password is more useful to report than a node that is down.
-                if best_failure
-                    .as_ref()
-                    .is_none_or(|best| best.retry() != Retry::Never)
-                {
-                    best_failure = Some(failure);
-                }
-            }
+            Ok(view) if view.is_cluster_down => outdated = Some(view.ranges),
+            Ok(view) => return Ok(view.ranges),
+            Err(failure) => best_failure = Some(failure.or_more_useful(best_failure)),
         }
     }
 
-    outdated.ok_or_else(|| best_failure.unwrap_or_else(|| Failure::down("no node of the cluster is known")))
+    match (outdated, best_failure) {
+        (Some(ranges), _) => Ok(ranges),
+        (None, Some(failure)) => Err(failure),
+        (None, None) => Err(Failure::down("no node of the cluster is known")),
+    }
 }
 
-/// The slot map of one node, and whether that node is in contact with the cluster.
-async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<(Vec<Range>, bool), Failure> {
-    let replies = node.request(2, deadline, |out| {
-        command(out, &[b"CLUSTER", b"INFO"]);
-        command(out, &[b"CLUSTER", b"SLOTS"]);
-    });
-    let mut replies = replies.await?.into_iter().map(Reply::into_value);
-    let is_cluster_down = |info: &[u8]| info.windows(18).any(|part| part == b"cluster_state:fail");
-    let is_in_contact = !matches!(replies.next(), Some(Value::BulkString(info)) if is_cluster_down(&info));
+/// Whether this reply to `CLUSTER INFO` says that slots have no master, or that the node has lost the others.
+pub(super) fn reports_cluster_down(info: &[u8]) -> bool {
+    const FAILED: &[u8] = b"cluster_state:fail";
+    info.windows(FAILED.len()).any(|part| part == FAILED)
+}
 
-    match replies.next().unwrap_or(Value::Nil) {
-        Value::ServerError(error) => Err(match Failure::from_server(&error.into()) {
-            failure if failure.kind() == ErrorKind::Invalid => Failure::new(
+async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView, Failure> {
+    let request = node.request(2, deadline, |out| {
+        write_command(out, &[b"CLUSTER", b"INFO"]);
+        write_command(out, &[b"CLUSTER", b"SLOTS"]);
+    });
+
+    let mut replies = request.await?.into_iter().map(Reply::into_value);
+    let info_reply = replies.next();
+    let slots_reply = replies.next().unwrap_or(Value::Nil);
+
+    if let Value::ServerError(error) = slots_reply {
+        let failure = Failure::from_server(&error.into());
+        return Err(match failure.kind() {
+            ErrorKind::Invalid => Failure::new(
                 ErrorKind::Config,
                 Retry::Never,
                 "the server is not part of a cluster",
             ),
-            failure => failure,
-        }),
-        reply => Ok((parse(&reply, &node.address)?, is_in_contact)),
+            _ => failure,
+        });
     }
+
+    Ok(NodeView {
+        ranges: parse(&slots_reply, &node.address)?,
+        is_cluster_down: matches!(info_reply, Some(Value::BulkString(info)) if reports_cluster_down(&info)),
+    })
 }
 
 /// Parses the reply of the node at `source`.
-fn parse(reply: &Value, source: &Address) -> Result<Vec<Range>, Failure> {
+fn parse(reply: &Value, source: &Address) -> Result<Vec<SlotRange>, Failure> {
     let Value::Array(ranges) = reply else {
         return Err(malformed_reply());
     };
@@ -95,33 +110,43 @@ fn parse(reply: &Value, source: &Address) -> Result<Vec<Range>, Failure> {
         .collect()
 }
 
-fn parse_range(range: &Value, source: &Address) -> Option<Range> {
+fn parse_range(range: &Value, source: &Address) -> Option<SlotRange> {
     let Value::Array(fields) = range else { return None };
-    let [Value::Int(first), Value::Int(last), nodes @ ..] = fields.as_slice() else {
+    let [Value::Int(first), Value::Int(last), master, replicas @ ..] = fields.as_slice() else {
         return None;
     };
 
-    let mut nodes = nodes.iter().map(|node| parse_node(node, source));
-    let range = Range {
-        first: u16::try_from(*first).ok()?,
-        last: u16::try_from(*last).ok().filter(|last| *last < SLOTS)?,
-        master: nodes.next()??,
-        replicas: nodes.collect::<Option<_>>()?,
-    };
-    (range.first <= range.last).then_some(range)
+    let first = u16::try_from(*first).ok()?;
+    let last = u16::try_from(*last).ok()?;
+    if first > last || last >= SLOTS {
+        return None;
+    }
+
+    Some(SlotRange {
+        first,
+        last,
+        master: parse_node(master, source)?,
+        replicas: replicas
+            .iter()
+            .map(|replica| parse_node(replica, source))
+            .collect::<Option<_>>()?,
+    })
 }
 
 fn parse_node(node: &Value, source: &Address) -> Option<Address> {
     let Value::Array(fields) = node else { return None };
-    let [host, Value::Int(port), rest @ ..] = fields.as_slice() else {
+    let [host, Value::Int(port), id_and_metadata @ ..] = fields.as_slice() else {
         return None;
     };
 
     let host = match host {
-        // The cluster uses host names, and this node has none: its other addresses follow after its id.
-        Value::BulkString(host) if host == NAMELESS.as_bytes() => {
-            let address = rest.get(1).and_then(ip_of).filter(|address| !address.is_empty());
-            address.map_or_else(|| Arc::clone(&source.host), Arc::from)
+        // The cluster uses host names, and this node has none. Its metadata may have an IP address.
+        Value::BulkString(host) if host == UNKNOWN_HOST.as_bytes() => {
+            let metadata = id_and_metadata.get(1);
+            match metadata.and_then(find_ip) {
+                Some(ip) if !ip.is_empty() => Arc::from(ip),
+                _ => Arc::clone(&source.host),
+            }
         }
         Value::BulkString(host) if !host.is_empty() => Arc::from(str::from_utf8(host).ok()?),
         // The node does not know its own host name, so that of the node that sent the reply is used.
@@ -135,9 +160,11 @@ fn parse_node(node: &Value, source: &Address) -> Option<Address> {
 }
 
 /// The value of `ip` in a list of names and values.
-fn ip_of(known: &Value) -> Option<&str> {
-    let Value::Array(known) = known else { return None };
-    known.chunks_exact(2).find_map(|pair| match pair {
+fn find_ip(metadata: &Value) -> Option<&str> {
+    let Value::Array(items) = metadata else {
+        return None;
+    };
+    items.chunks_exact(2).find_map(|pair| match pair {
         [Value::BulkString(name), Value::BulkString(value)] if name == b"ip" => str::from_utf8(value).ok(),
         _ => None,
     })
@@ -147,7 +174,7 @@ fn malformed_reply() -> Failure {
     Failure::new(
         ErrorKind::Corrupt,
         Retry::Safe,
-        "the answer to CLUSTER SLOTS cannot be read".to_owned(),
+        "the reply to CLUSTER SLOTS cannot be read".to_owned(),
     )
 }
 
@@ -193,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_map_of_slots_is_told() {
+    fn an_invalid_slot_map_is_an_error() {
         let source = at("asked", 1);
         for reply in [
             "+OK\r\n",

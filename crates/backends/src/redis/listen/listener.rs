@@ -1,14 +1,11 @@
 //! The background task of [`Channels`](super::Channels): keeps the subscriptions alive, and passes their
 //! messages to the sink.
 //!
-//! A subscription goes through the stages `Unassigned` (it has no connection), `Requested` (the server has
-//! not replied), `Confirmed` (the server has not replied to all that were sent with it) and `Live`. It starts
-//! again when its connection breaks or its slot moves to another node. A waiter is a caller of `subscribe`
-//! that waits until its channels are live. The fence is a dummy request whose reply proves that the server
-//! has processed all earlier ones.
+//! A subscription goes through the stages `Unassigned` (it has no connection), `Requested`, `Confirmed` (the
+//! server has not yet replied to all that were sent with it) and `Live`. It starts again when its connection
+//! breaks, or when a cluster moves its channel to another node.
 //!
-//! `index` is always a position in `connections`, which changes when one is closed; `id` names a connection
-//! for good.
+//! The [`FENCE`] is a dummy request. Its reply proves that the server has processed all earlier ones.
 
 use std::{
     future::poll_fn,
@@ -27,28 +24,27 @@ use tokio::{
 
 use super::{
     super::{
-        cluster::refusal,
+        cluster::Refusal,
         endpoint::{Address, Settings},
         error::Failure,
         node::{BACKOFF, MAX_RECONNECT_PAUSE},
+        topology::reports_cluster_down,
     },
     Channel, ChannelSink, Command, CommandReceiver, OP,
-    node_connection::{
-        FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies, is_cluster_down, is_replica,
-    },
+    node_connection::{FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies, is_replica},
     router::ChannelRouter,
     socket::BufferedSocket,
-    subscriptions::{ActivationWaiter, Stage, Subscriptions},
+    subscriptions::{ActivationWaiter, ConnectionId, Stage, Subscriptions},
     wire::Frame,
 };
-use crate::Backoff;
+use crate::{Backoff, Error};
 
 /// How many redirects in a row a channel follows.
 const MAX_REDIRECTS: usize = 5;
 /// The pauses before unserved channels are retried on a cluster. It elects a new master by itself, so they
 /// can be short.
 const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
-/// The task wakes up after this time at the latest.
+/// The task deadlines up after this time at the latest.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 pub(super) struct Listener {
@@ -57,15 +53,16 @@ pub(super) struct Listener {
     backend: &'static str,
     router: ChannelRouter,
     subscriptions: Subscriptions,
+    /// `index` always means a position in this list. It changes when a connection is closed; an id does not.
     connections: Vec<NodeConnection>,
     /// The id of the newest connection.
-    last_id: u64,
+    last_id: ConnectionId,
     /// The index of the connection that is polled first in the next round. It may be past the end.
     next_to_read: usize,
     /// A reusable buffer for messages.
     frames: Vec<Frame>,
     /// The running attempts to connect. Each returns the id of its entry in `connections`.
-    opening: JoinSet<(u64, Result<BufferedSocket, Failure>)>,
+    connect_attempts: JoinSet<(ConnectionId, Result<BufferedSocket, Failure>)>,
     /// Channels without a connection.
     unserved: Vec<Channel>,
     /// When the channels in `unserved` are assigned again.
@@ -80,7 +77,7 @@ impl Listener {
         router: ChannelRouter,
         backend: &'static str,
     ) -> Self {
-        let backoff = backoff(&router);
+        let backoff = initial_backoff(&router);
         Self {
             sink,
             settings,
@@ -91,7 +88,7 @@ impl Listener {
             last_id: 0,
             next_to_read: 0,
             frames: Vec::new(),
-            opening: JoinSet::new(),
+            connect_attempts: JoinSet::new(),
             unserved: Vec::new(),
             retry_at: None,
             backoff,
@@ -106,23 +103,18 @@ impl Listener {
                 self.handle_command(command);
             }
 
-            let wake = self.run_due(Instant::now());
-            let read = poll_fn(|context| poll_any(&mut self.connections, self.next_to_read, context));
+            let wake_at = self.run_scheduled_work(Instant::now());
+            let next_read = poll_fn(|context| poll_any(&mut self.connections, self.next_to_read, context));
 
             select! {
                 biased;
-                Some(opened) = self.opening.join_next() => if let Ok((id, socket)) = opened {
+                Some(opened) = self.connect_attempts.join_next() => if let Ok((id, socket)) = opened {
                     self.handle_opened(id, socket);
                 },
-                (index, read) = read => {
-                    self.next_to_read = index + 1;
-                    if let Err(failure) = read.and_then(|()| self.handle_frames(index)) {
-                        self.close_connection(index, &failure);
-                    }
-                }
-                () = commands.filled() => {}
+                (index, result) = next_read => self.handle_read(index, result),
+                () = commands.wait_for_command() => {}
                 // Timeouts come last. If this task was late itself, the replies may be waiting to be read.
-                () = sleep_until(wake) => self.expire(Instant::now()),
+                () = sleep_until(wake_at) => self.handle_timeouts(Instant::now()),
             }
         }
     }
@@ -131,8 +123,8 @@ impl Listener {
         match command {
             Command::Subscribe(channels, sender) => {
                 let waiter = sender.map(|sender| ActivationWaiter::new(channels.len(), sender));
-                for channel in channels {
-                    self.subscribe(channel, waiter.as_ref());
+                for (channel, number) in channels {
+                    self.subscribe(channel, number, waiter.as_ref());
                 }
             }
             Command::Unsubscribe(channels) => {
@@ -143,20 +135,20 @@ impl Listener {
         }
     }
 
-    fn subscribe(&mut self, (channel, number): (Channel, u64), waiter: Option<&Arc<ActivationWaiter>>) {
+    fn subscribe(&mut self, channel: Channel, number: u64, waiter: Option<&Arc<ActivationWaiter>>) {
         let subscription = self.subscriptions.add(channel.clone(), number);
-        match (subscription.stage, waiter) {
-            (Stage::Live(id), Some(waiter)) => {
-                // The channel is live already. The caller only waits for a fence, so that messages from
-                // before its call reach the sink first.
-                match self.connections.iter_mut().find(|connection| connection.id == id) {
-                    Some(connection) => connection.fence_waiters.push(Arc::clone(waiter)),
-                    None => waiter.channel_live(),
+
+        if let Some(waiter) = waiter {
+            if let Stage::Live(id) = subscription.stage {
+                // The caller only waits for a fence, so that messages from before its call reach the sink
+                // first.
+                match self.index_of(id) {
+                    Some(index) => self.connections[index].fence_waiters.push(Arc::clone(waiter)),
+                    None => waiter.mark_channel_live(),
                 }
                 return;
             }
-            (_, Some(waiter)) => subscription.waiters.push(Arc::clone(waiter)),
-            (_, None) => {}
+            subscription.waiters.push(Arc::clone(waiter));
         }
 
         if subscription.stage == Stage::Unassigned {
@@ -165,18 +157,16 @@ impl Listener {
     }
 
     fn unsubscribe(&mut self, channel: &Channel) {
-        let connection = self
-            .subscriptions
-            .remove(channel)
-            .and_then(|subscription| subscription.stage.connection());
-
-        if let Some(connection) = self
-            .connections
-            .iter_mut()
-            .find(|known| Some(known.id) == connection)
+        if let Some(subscription) = self.subscriptions.remove(channel)
+            && let Some(id) = subscription.stage.connection()
+            && let Some(index) = self.index_of(id)
         {
-            connection.to_unsubscribe.push(channel.clone());
+            self.connections[index].to_unsubscribe.push(channel.clone());
         }
+    }
+
+    fn index_of(&self, id: ConnectionId) -> Option<usize> {
+        self.connections.iter().position(|connection| connection.id == id)
     }
 
     /// Assigns a channel to the connection of its server.
@@ -196,11 +186,11 @@ impl Listener {
             return;
         }
 
-        let known = self
+        let existing = self
             .connections
             .iter()
             .position(|connection| connection.address == address);
-        let index = known.unwrap_or_else(|| self.open_connection(address));
+        let index = existing.unwrap_or_else(|| self.open_connection(address));
 
         if let Some(subscription) = self.subscriptions.get_mut(&channel) {
             subscription.stage = Stage::Requested(self.connections[index].id);
@@ -216,7 +206,7 @@ impl Listener {
 
         let settings = Arc::clone(&self.settings);
         let target = address.clone();
-        self.opening
+        self.connect_attempts
             .spawn(async move { (id, BufferedSocket::open(&settings, &target).await) });
 
         let health_check = HealthCheck::new(self.settings.request_timeout, self.router.is_cluster());
@@ -230,46 +220,46 @@ impl Listener {
         self.connections.len() - 1
     }
 
-    fn handle_opened(&mut self, id: u64, socket: Result<BufferedSocket, Failure>) {
-        let Some(index) = self.connections.iter().position(|connection| connection.id == id) else {
+    fn handle_opened(&mut self, id: ConnectionId, socket: Result<BufferedSocket, Failure>) {
+        let Some(index) = self.index_of(id) else {
             return;
         };
 
         match socket {
-            Ok(socket) => self.connections[index].connected(socket, Instant::now()),
+            Ok(socket) => self.connections[index].set_connected(socket, Instant::now()),
             Err(failure) => self.close_connection(index, &failure),
         }
     }
 
     /// Runs the actions that are due, and returns the time of the next one.
-    fn run_due(&mut self, now: Instant) -> Instant {
+    fn run_scheduled_work(&mut self, now: Instant) -> Instant {
         if self.retry_at.is_some_and(|retry_at| now >= retry_at) {
             self.retry_at = None;
             for channel in mem::take(&mut self.unserved) {
-                let subscription = self.subscriptions.get(channel.kind, &channel.name);
-                if subscription.is_some_and(|subscription| subscription.stage == Stage::Unassigned) {
+                if self.subscriptions.stage(&channel) == Some(Stage::Unassigned) {
                     self.assign(channel);
                 }
             }
         }
 
         // A connection without channels is closed when its next health check is due.
-        self.connections
-            .retain(|connection| now < connection.next_check || self.subscriptions.has_any_on(connection.id));
+        self.connections.retain(|connection| {
+            now < connection.next_check_at || self.subscriptions.has_any_on(connection.id)
+        });
         for connection in &mut self.connections {
-            connection.run_due(&self.subscriptions, &self.settings, now);
+            connection.send_next_requests(&self.subscriptions, &self.settings, now);
         }
 
-        let wakes = self
+        let deadlines = self
             .connections
             .iter()
             .map(NodeConnection::next_deadline)
             .chain(self.retry_at);
-        wakes.min().unwrap_or(now + MAX_SLEEP)
+        deadlines.min().unwrap_or(now + MAX_SLEEP)
     }
 
     /// Closes connections to silent servers, and ends attempts to connect that have become pointless.
-    fn expire(&mut self, now: Instant) {
+    fn handle_timeouts(&mut self, now: Instant) {
         // Backwards, because closing a connection moves the last one into its place.
         for index in (0..self.connections.len()).rev() {
             let connection = &mut self.connections[index];
@@ -277,9 +267,9 @@ impl Listener {
                 if connection.is_overdue(now) {
                     self.close_connection(index, &Failure::timed_out());
                 }
-            } else if now >= connection.next_check {
+            } else if now >= connection.next_check_at {
                 // A replica may have been promoted while its master does not reply.
-                if let Err(failure) = self.check_owner(index) {
+                if let Err(failure) = self.check_node_is_usable(index) {
                     self.close_connection(index, &failure);
                 }
             }
@@ -289,21 +279,22 @@ impl Listener {
     /// Decides whether to give up a connection that is slow to connect, or whose node reports that the
     /// cluster is down. An error means that the caller has to close it. Otherwise this schedules the next
     /// check and a refresh of the slot map.
-    fn check_owner(&mut self, index: usize) -> Result<(), Failure> {
+    fn check_node_is_usable(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
-        connection.next_check = Instant::now() + OWNER_CHECK_INTERVAL;
+        connection.next_check_at = Instant::now() + OWNER_CHECK_INTERVAL;
         let owner = self
             .subscriptions
-            .sharded_on(connection.id)
+            .any_sharded_on(connection.id)
             .and_then(|channel| self.router.server_for(&channel));
 
         if owner.is_some_and(|owner| owner != connection.address) {
             return Err(Failure::down("the slot has another master"));
         }
 
-        if connection.socket.is_some() && connection.is_new && self.router.is_home(&connection.address) {
-            // The home node is the one from which channels that are not sharded are read. This one reports a
-            // broken cluster before its first subscription, so messages from other nodes may not reach it.
+        // Channels that are not sharded are all read from one node, the home node. If it reports a broken
+        // cluster before its first subscription, messages from other nodes may not reach it.
+        let is_connected_but_unused = connection.socket.is_some() && connection.is_new;
+        if is_connected_but_unused && self.router.is_home(&connection.address) {
             return Err(Failure::down("the node disagrees with its cluster"));
         }
 
@@ -311,12 +302,19 @@ impl Listener {
         Ok(())
     }
 
+    fn handle_read(&mut self, index: usize, result: Result<(), Failure>) {
+        self.next_to_read = index + 1;
+        if let Err(failure) = result.and_then(|()| self.handle_frames(index)) {
+            self.close_connection(index, &failure);
+        }
+    }
+
     /// Parses what a connection has read, and handles each complete message or reply in order.
     fn handle_frames(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
         let id = connection.id;
         let mut frames = mem::take(&mut self.frames);
-        // Channels that the server has unsubscribed by itself. Consecutive ones are handled together.
+        // Channels that the server has unsubscribed by itself. A series of them is handled together.
         let mut moved = Vec::new();
         connection.record_activity(Instant::now());
 
@@ -324,9 +322,10 @@ impl Listener {
             return Ok(());
         };
 
-        let bytes = socket.take(&mut frames)?;
+        let bytes = socket.take_frames(&mut frames)?;
         for frame in frames.drain(..) {
-            if !matches!(frame, Frame::Unsubscribed(..)) && !moved.is_empty() {
+            let ends_series = !matches!(frame, Frame::Unsubscribed(..));
+            if ends_series && !moved.is_empty() {
                 self.handle_moved(index, mem::take(&mut moved));
             }
 
@@ -344,7 +343,7 @@ impl Listener {
                             .message(subscription.number, &bytes[channel], bytes.slice(payload));
                     }
                 }
-                Frame::Subscribed(..) => self.handle_confirmation(index, None),
+                Frame::Subscribed(..) => self.handle_subscribe_reply(index, Ok(())),
                 Frame::Unsubscribed(kind, name) => {
                     let channel = Channel {
                         kind,
@@ -353,9 +352,7 @@ impl Listener {
 
                     if channel == FENCE {
                         self.handle_fence(index);
-                    } else if let Some(subscription) = self.subscriptions.get(kind, &channel.name)
-                        && [Stage::Live(id), Stage::Confirmed(id)].contains(&subscription.stage)
-                    {
+                    } else if self.is_confirmed_on(id, &channel) {
                         moved.push(channel);
                     }
                 }
@@ -368,33 +365,40 @@ impl Listener {
         Ok(())
     }
 
+    fn is_confirmed_on(&self, id: ConnectionId, channel: &Channel) -> bool {
+        let stage = self.subscriptions.stage(channel);
+        stage == Some(Stage::Confirmed(id)) || stage == Some(Stage::Live(id))
+    }
+
     /// Handles an ordinary reply: one to a health check, or the refusal of a subscription.
     fn handle_reply(&mut self, index: usize, reply: &[u8]) -> Result<(), Failure> {
         match &mut self.connections[index].pending {
-            PendingReplies::HealthCheck(remaining) => {
-                *remaining -= 1;
-                if *remaining == 0 {
+            PendingReplies::HealthCheck { missing_replies } => {
+                *missing_replies -= 1;
+                if *missing_replies == 0 {
                     self.connections[index].pending = PendingReplies::Nothing;
                 }
 
                 if is_replica(reply) {
                     return Err(Failure::down("the node is a replica"));
                 }
-                if is_cluster_down(reply) {
-                    self.check_owner(index)?;
+                if reports_cluster_down(reply) {
+                    self.check_node_is_usable(index)?;
                 }
             }
             // After the fence, an ordinary reply is the refusal of the next subscription.
-            PendingReplies::Change { is_fenced: false, .. } => self.handle_confirmation(index, Some(reply)),
+            PendingReplies::Change {
+                awaits_fence: false, ..
+            } => self.handle_subscribe_reply(index, Err(reply)),
             // Before the fence, it is the refusal of an unsubscription, which does no harm.
             PendingReplies::Change { .. } | PendingReplies::Nothing => {}
         }
         Ok(())
     }
 
-    /// Handles the server's answer to the next requested subscription. `refused` is its error reply, or
-    /// `None` for a confirmation.
-    fn handle_confirmation(&mut self, index: usize, refused: Option<&[u8]>) {
+    /// Handles the server's reply to the next requested subscription. `outcome` has the bytes of an error
+    /// reply.
+    fn handle_subscribe_reply(&mut self, index: usize, outcome: Result<(), &[u8]>) {
         let connection = &mut self.connections[index];
         let PendingReplies::Change {
             requested,
@@ -415,9 +419,9 @@ impl Listener {
         if let Some(subscription) = self.subscriptions.get_mut(&channel)
             && subscription.stage == Stage::Requested(id)
         {
-            match refused {
-                None => subscription.stage = Stage::Confirmed(id),
-                Some(reply) => self.handle_refusal(index, channel, reply),
+            match outcome {
+                Ok(()) => subscription.stage = Stage::Confirmed(id),
+                Err(reply) => self.handle_refusal(index, channel, reply),
             }
         }
 
@@ -428,14 +432,14 @@ impl Listener {
     /// subscriptions.
     fn handle_fence(&mut self, index: usize) {
         if let PendingReplies::Change {
-            is_fenced,
+            awaits_fence,
             fence_waiters,
             ..
         } = &mut self.connections[index].pending
         {
-            *is_fenced = false;
+            *awaits_fence = false;
             for waiter in fence_waiters.drain(..) {
-                waiter.channel_live();
+                waiter.mark_channel_live();
             }
         }
         self.activate_if_complete(index);
@@ -445,7 +449,7 @@ impl Listener {
     fn activate_if_complete(&mut self, index: usize) {
         let connection = &mut self.connections[index];
         let PendingReplies::Change {
-            is_fenced: false,
+            awaits_fence: false,
             requested,
             reply_count,
             ..
@@ -479,7 +483,7 @@ impl Listener {
             self.sink.linked(&numbers);
         }
         for waiter in &waiters {
-            waiter.channel_live();
+            waiter.mark_channel_live();
         }
     }
 
@@ -489,18 +493,16 @@ impl Listener {
             return;
         };
 
-        let refusal = refusal(&reply);
-        let next = refusal.and_then(|refusal| {
-            self.router
-                .redirect_target(refusal, &channel, &self.connections[index].address)
-        });
+        let refused_by = &self.connections[index].address;
+        let next_server = Refusal::parse(&reply)
+            .and_then(|refusal| self.router.redirect_target(refusal, &channel, refused_by));
 
         if let Some(subscription) = self.subscriptions.get_mut(&channel)
-            && let Some(next) = next
+            && let Some(next_server) = next_server
             && subscription.redirects < MAX_REDIRECTS
         {
             subscription.redirects += 1;
-            return self.assign_to(channel, next);
+            return self.assign_to(channel, next_server);
         }
 
         if let Value::ServerError(error) = reply {
@@ -515,7 +517,7 @@ impl Listener {
         }
 
         // The server may no longer be a master. A health check that is due is sent before any subscription.
-        self.connections[index].next_check = Instant::now();
+        self.connections[index].next_check_at = Instant::now();
         self.router.refresh_slot_map();
         self.report_lost(&channels, None);
 
@@ -530,15 +532,14 @@ impl Listener {
     /// attempt.
     fn close_connection(&mut self, index: usize, failure: &Failure) {
         let mut connection = self.connections.swap_remove(index);
-        let error = || failure.clone().into_error(self.backend, OP).mark_idempotent();
         for waiter in connection.take_fence_waiters() {
-            waiter.end(Err(error()));
+            waiter.finish(Err(to_error(failure, self.backend)));
         }
         self.router.connection_closed(&connection.address);
 
         // Only a connection that has lasted is restored at once: a server may close every new one.
         if connection.socket.is_some() && connection.connected_at.elapsed() > MAX_RECONNECT_PAUSE {
-            self.backoff = backoff(&self.router);
+            self.backoff = initial_backoff(&self.router);
             self.retry_at = Some(Instant::now());
         }
         self.retry_later(self.subscriptions.channels_on(connection.id), failure);
@@ -561,24 +562,22 @@ impl Listener {
     /// Reports interrupted channels to the sink. Without a failure, they are only moving, and callers
     /// continue to wait for them.
     fn report_lost(&mut self, channels: &[Channel], failure: Option<&Failure>) {
-        let backend = self.backend;
-        let error = || failure.map(|failure| failure.clone().into_error(backend, OP).mark_idempotent());
-
         let mut numbers = Vec::with_capacity(channels.len());
         for channel in channels {
             if let Some(subscription) = self.subscriptions.get_mut(channel) {
                 subscription.stage = Stage::Unassigned;
                 numbers.push(subscription.number);
 
-                if failure.is_some() {
+                if let Some(failure) = failure {
                     for waiter in subscription.waiters.drain(..) {
-                        waiter.end(error().map_or(Ok(()), Err));
+                        waiter.finish(Err(to_error(failure, self.backend)));
                     }
                 }
             }
         }
 
-        self.sink.lost(&numbers, error());
+        let cause = failure.map(|failure| to_error(failure, self.backend));
+        self.sink.lost(&numbers, cause);
     }
 }
 
@@ -600,10 +599,14 @@ fn poll_any(
     Poll::Pending
 }
 
-fn backoff(router: &ChannelRouter) -> Backoff {
+fn initial_backoff(router: &ChannelRouter) -> Backoff {
     if router.is_cluster() {
         CLUSTER_BACKOFF
     } else {
         BACKOFF
     }
+}
+
+fn to_error(failure: &Failure, backend: &'static str) -> Error {
+    failure.clone().into_error(backend, OP).mark_idempotent()
 }

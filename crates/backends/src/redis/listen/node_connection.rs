@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::{
     super::{
         endpoint::{self, Address, Settings},
-        packed::command,
+        packed::write_command,
     },
     Channel, ChannelKind,
     socket::BufferedSocket,
-    subscriptions::{ActivationWaiter, Stage, Subscriptions},
+    subscriptions::{ActivationWaiter, ConnectionId, Stage, Subscriptions},
 };
 
 /// A health check is sent after this time of silence, or after the request timeout if that is shorter.
@@ -29,7 +29,7 @@ const MIN_SILENCE: Duration = Duration::from_millis(250);
 
 /// The connection to one server, or an attempt to connect.
 pub(super) struct NodeConnection {
-    pub(super) id: u64,
+    pub(super) id: ConnectionId,
     pub(super) address: Address,
     /// `None` while it connects.
     pub(super) socket: Option<BufferedSocket>,
@@ -37,18 +37,18 @@ pub(super) struct NodeConnection {
     pub(super) connected_at: Instant,
     /// Whether no change of subscriptions has been sent on it yet.
     pub(super) is_new: bool,
-    /// Channels to subscribe to, and to unsubscribe from.
+    /// Changes that were not sent yet.
     pub(super) to_subscribe: Vec<Channel>,
     pub(super) to_unsubscribe: Vec<Channel>,
     /// Callers that subscribed to a channel which was live already. They wait for the next fence, so that
-    /// earlier messages reach the sink first.
+    /// earlier messages reach the user first.
     pub(super) fence_waiters: Vec<Arc<ActivationWaiter>>,
     pub(super) pending: PendingReplies,
     pub(super) health_check: HealthCheck,
     /// How often the login had changed when the connection logged in.
     login_version: u64,
     /// The time of the next health check.
-    pub(super) next_check: Instant,
+    pub(super) next_check_at: Instant,
     /// When the connection is closed for silence, if replies are outstanding.
     reply_deadline: Instant,
 }
@@ -56,13 +56,15 @@ pub(super) struct NodeConnection {
 /// The outstanding replies.
 pub(super) enum PendingReplies {
     Nothing,
-    /// A health check, with the number of replies that are still missing.
-    HealthCheck(usize),
+    /// A health check.
+    HealthCheck {
+        missing_replies: usize,
+    },
     /// A change of subscriptions.
     Change {
         /// Whether the reply to the fence is outstanding. The fence follows the unsubscriptions. A node may
         /// refuse some of those without saying which, so their replies are not counted.
-        is_fenced: bool,
+        awaits_fence: bool,
         /// Requested channels, with one reply each, in this order.
         requested: Vec<Channel>,
         /// How many of `requested` the server has confirmed or refused so far.
@@ -82,7 +84,7 @@ pub(super) struct HealthCheck {
 
 impl NodeConnection {
     pub(super) fn new(
-        id: u64,
+        id: ConnectionId,
         address: Address,
         health_check: HealthCheck,
         login_version: u64,
@@ -100,17 +102,17 @@ impl NodeConnection {
             pending: PendingReplies::Nothing,
             health_check,
             login_version,
-            next_check: now + health_check.interval,
+            next_check_at: now + health_check.interval,
             reply_deadline: now,
         }
     }
 
-    pub(super) fn connected(&mut self, socket: BufferedSocket, now: Instant) {
+    pub(super) fn set_connected(&mut self, socket: BufferedSocket, now: Instant) {
         self.socket = Some(socket);
         self.connected_at = now;
 
         // A node of a cluster gets a health check before any subscription, because it may be a replica.
-        self.next_check = if self.health_check.is_cluster {
+        self.next_check_at = if self.health_check.is_cluster {
             now
         } else {
             now + self.health_check.interval
@@ -130,22 +132,27 @@ impl NodeConnection {
     }
 
     /// Sends the next requests, if no replies are outstanding.
-    pub(super) fn run_due(&mut self, subscriptions: &Subscriptions, settings: &Settings, now: Instant) {
+    pub(super) fn send_next_requests(
+        &mut self,
+        subscriptions: &Subscriptions,
+        settings: &Settings,
+        now: Instant,
+    ) {
         if self.socket.is_none() || self.awaits_replies() {
             return;
         }
 
         let login_version = settings.login_version();
-        if now >= self.next_check || login_version != self.login_version {
-            self.next_check = now + self.health_check.interval;
-            // A refusal of the new login is ignored here: `Redis::renew_login` reports it.
-            let new_login = settings.login().filter(|_| login_version != self.login_version);
+        let has_new_login = login_version != self.login_version;
+
+        if now >= self.next_check_at || has_new_login {
+            self.next_check_at = now + self.health_check.interval;
             self.login_version = login_version;
+
+            // A refusal of the new login is ignored here: `Redis::renew_login` reports it.
+            let new_login = if has_new_login { settings.login() } else { None };
             self.send_health_check(new_login.as_ref());
-        } else if !self.to_subscribe.is_empty()
-            || !self.to_unsubscribe.is_empty()
-            || !self.fence_waiters.is_empty()
-        {
+        } else if self.has_queued_changes() {
             self.drop_outdated_changes(subscriptions);
             self.send_changes();
         }
@@ -159,17 +166,19 @@ impl NodeConnection {
 
         // One reply for each command below.
         let checks = if self.health_check.is_cluster { 2 } else { 1 };
-        self.pending = PendingReplies::HealthCheck(checks + usize::from(new_login.is_some()));
+        self.pending = PendingReplies::HealthCheck {
+            missing_replies: checks + usize::from(new_login.is_some()),
+        };
 
         socket.send(|out| {
             if let Some((user, password)) = new_login {
-                endpoint::login(user, password).write_packed_command(out);
+                endpoint::auth_command(user, password).write_packed_command(out);
             }
             if self.health_check.is_cluster {
-                command(out, &[b"CLUSTER", b"INFO"]);
-                command(out, &[b"INFO", b"replication"]);
+                write_command(out, &[b"CLUSTER", b"INFO"]);
+                write_command(out, &[b"INFO", b"replication"]);
             } else {
-                command(out, &[b"PING"]);
+                write_command(out, &[b"PING"]);
             }
         });
     }
@@ -184,25 +193,25 @@ impl NodeConnection {
 
     /// Sends the unsubscriptions, then the fence if anything waits for it, then the subscriptions.
     fn send_changes(&mut self) {
+        let awaits_fence = self.needs_fence();
         let Some(socket) = &mut self.socket else { return };
 
-        let is_fenced = !self.to_unsubscribe.is_empty() || !self.fence_waiters.is_empty();
         socket.send(|out| {
             for channel in &self.to_unsubscribe {
-                command(out, &[unsubscribe_command(channel.kind), &channel.name]);
+                write_command(out, &[unsubscribe_command(channel.kind), &channel.name]);
             }
-            if is_fenced {
-                command(out, &[unsubscribe_command(FENCE.kind), &FENCE.name]);
+            if awaits_fence {
+                write_command(out, &[unsubscribe_command(FENCE.kind), &FENCE.name]);
             }
             for channel in &self.to_subscribe {
-                command(out, &[subscribe_command(channel.kind), &channel.name]);
+                write_command(out, &[subscribe_command(channel.kind), &channel.name]);
             }
         });
         self.to_unsubscribe.clear();
 
-        if is_fenced || !self.to_subscribe.is_empty() {
+        if awaits_fence || !self.to_subscribe.is_empty() {
             self.pending = PendingReplies::Change {
-                is_fenced,
+                awaits_fence,
                 requested: mem::take(&mut self.to_subscribe),
                 reply_count: 0,
                 fence_waiters: mem::take(&mut self.fence_waiters),
@@ -216,7 +225,7 @@ impl NodeConnection {
         self.reply_deadline = now + self.health_check.reply_timeout;
         // Any data proves that a single server is alive. A node of a cluster is still asked for its role.
         if !self.health_check.is_cluster {
-            self.next_check = now + self.health_check.interval;
+            self.next_check_at = now + self.health_check.interval;
         }
     }
 
@@ -225,13 +234,21 @@ impl NodeConnection {
         if self.awaits_replies() {
             self.reply_deadline
         } else {
-            self.next_check
+            self.next_check_at
         }
     }
 
     /// Whether the server has exceeded its time for a reply.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.awaits_replies() && now >= self.reply_deadline
+    }
+
+    fn has_queued_changes(&self) -> bool {
+        !self.to_subscribe.is_empty() || self.needs_fence()
+    }
+
+    fn needs_fence(&self) -> bool {
+        !self.to_unsubscribe.is_empty() || !self.fence_waiters.is_empty()
     }
 
     fn awaits_replies(&self) -> bool {
@@ -243,14 +260,15 @@ impl HealthCheck {
     /// The intervals for a request timeout.
     pub(super) fn new(timeout: Duration, is_cluster: bool) -> Self {
         let reply_timeout = timeout.max(MIN_SILENCE);
+        let interval = if is_cluster {
+            CLUSTER_CHECK_INTERVAL
+        } else {
+            IDLE_CHECK_INTERVAL
+        };
+
         Self {
             is_cluster,
-            interval: if is_cluster {
-                CLUSTER_CHECK_INTERVAL
-            } else {
-                IDLE_CHECK_INTERVAL
-            }
-            .min(reply_timeout),
+            interval: interval.min(reply_timeout),
             reply_timeout,
         }
     }
@@ -265,12 +283,8 @@ pub(super) const FENCE: Channel = Channel {
 
 /// Whether the node reports that it is a replica.
 pub(super) fn is_replica(reply: &[u8]) -> bool {
-    reply.windows(10).any(|part| part == b"role:slave")
-}
-
-/// Whether the node reports that the cluster is down: slots have no master, or the node has lost the others.
-pub(super) fn is_cluster_down(reply: &[u8]) -> bool {
-    reply.windows(18).any(|part| part == b"cluster_state:fail")
+    const REPLICA: &[u8] = b"role:slave";
+    reply.windows(REPLICA.len()).any(|part| part == REPLICA)
 }
 
 fn subscribe_command(kind: ChannelKind) -> &'static [u8] {

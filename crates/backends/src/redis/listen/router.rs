@@ -10,7 +10,7 @@ use std::sync::{
 
 use super::{
     super::{
-        cluster::{Cluster, Refusal},
+        cluster::{Cluster, Refusal, Target},
         endpoint::Address,
         route::{SLOTS, hash_slot},
     },
@@ -46,7 +46,8 @@ impl ChannelRouter {
         self.cluster.is_some()
     }
 
-    /// The server for a channel, if it is known.
+    /// The server for a channel, if it is known. Chooses a home node if the channel needs one and there is
+    /// none.
     pub(super) fn server_for(&mut self, channel: &Channel) -> Option<Address> {
         if channel.kind == ChannelKind::Sharded
             && let Some(cluster) = &self.cluster
@@ -74,9 +75,9 @@ impl ChannelRouter {
         source: &Address,
     ) -> Option<Address> {
         let cluster = self.cluster.as_ref()?.upgrade()?;
-        let node = cluster.node(source.clone());
-        let (next, _) = cluster.target(refusal, hash_slot(&channel.name), &node, false)?;
-        Some(next.address.clone())
+        let refused_by = Target::new(cluster.get_or_add_node(source.clone()));
+        let next_target = cluster.apply_refusal(refusal, hash_slot(&channel.name), &refused_by)?;
+        Some(next_target.node.address.clone())
     }
 
     /// Notes that the connection to this server ended, or that it no longer has its channels.
@@ -95,24 +96,27 @@ impl ChannelRouter {
 
     /// Selects in turn the masters of the cluster, and then the nodes of the configuration.
     fn next_home(&mut self) -> Address {
-        let mut known: Vec<Address> = Vec::new();
+        let mut candidates: Vec<Address> = Vec::new();
         if let Some(cluster) = self.cluster.as_ref().and_then(Weak::upgrade) {
             for slot in 0..SLOTS {
                 // A slot without a master adds no address.
                 let Ok(owner) = cluster.owner(slot) else { continue };
-                if known.last() != Some(&owner.address) && !known.contains(&owner.address) {
-                    known.push(owner.address.clone());
+
+                // Neighbouring slots mostly have the same master, which saves the search.
+                let is_previous = candidates.last() == Some(&owner.address);
+                if !is_previous && !candidates.contains(&owner.address) {
+                    candidates.push(owner.address.clone());
                 }
             }
         }
 
         for seed in &self.seeds {
-            if !known.contains(seed) {
-                known.push(seed.clone());
+            if !candidates.contains(seed) {
+                candidates.push(seed.clone());
             }
         }
 
         self.rotation = self.rotation.wrapping_add(1);
-        known.swap_remove(self.rotation % known.len())
+        candidates.swap_remove(self.rotation % candidates.len())
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     pin::pin,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -21,7 +21,6 @@ use super::{
     },
     wire::{Frame, ParseError, parse},
 };
-use crate::{ErrorKind, Retry};
 
 /// Size of a read buffer. Messages are slices of it, and keep all of it allocated.
 const READ_BYTES: usize = 32 << 10;
@@ -35,7 +34,7 @@ pub(super) struct BufferedSocket {
     socket: Box<dyn Socket>,
     input: BytesMut,
     /// `input` contains no complete message until it has this many bytes.
-    needed: usize,
+    needed_len: usize,
     /// Data that still has to be written.
     output: BytesMut,
     /// Whether the socket was flushed after the last write.
@@ -49,7 +48,7 @@ impl BufferedSocket {
         let socket: Box<dyn Socket> = match settings.dial(address, deadline).await? {
             Stream::Plain(stream) => Box::new(stream),
             #[cfg(unix)]
-            Stream::Socket(stream) => Box::new(stream),
+            Stream::Unix(stream) => Box::new(stream),
             #[cfg(feature = "redis-tls")]
             Stream::Tls(stream) => stream,
         };
@@ -57,7 +56,7 @@ impl BufferedSocket {
         let mut socket = Self {
             socket,
             input: BytesMut::new(),
-            needed: 1,
+            needed_len: 1,
             output: BytesMut::new(),
             is_flushed: true,
         };
@@ -83,23 +82,30 @@ impl BufferedSocket {
 
         let mut decoder = Decoder::default();
         for (step, _) in greeting {
-            let reply = loop {
-                match decoder.decode(&self.input) {
-                    Ok(Some((reply, len))) => {
-                        self.input.advance(len);
-                        break reply.into_value();
-                    }
-                    Ok(None) => self.read_more().await?,
-                    Err(_) => return Err(protocol_error()),
-                }
-            };
-
+            let reply = self.read_resp2_reply(&mut decoder).await?;
             check_greeting_reply(step, reply)?;
         }
 
+        self.read_hello_reply().await
+    }
+
+    async fn read_resp2_reply(&mut self, decoder: &mut Decoder) -> Result<Value, Failure> {
         loop {
-            // The reply to `HELLO` is in RESP3, which only the driver parses. Nothing follows it, so a parse
-            // error means that it is incomplete.
+            match decoder.decode(&self.input) {
+                Ok(Some((reply, len))) => {
+                    self.input.advance(len);
+                    return Ok(reply.into_value());
+                }
+                Ok(None) => self.read_more().await?,
+                Err(_) => return Err(Failure::invalid_protocol()),
+            }
+        }
+    }
+
+    async fn read_hello_reply(&mut self) -> Result<(), Failure> {
+        loop {
+            // The reply to `HELLO` is in RESP3, which only the `redis` crate parses. Nothing follows it, so a
+            // parse error means that it is incomplete.
             match redis::parse_redis_value(&self.input) {
                 Ok(Value::ServerError(error)) => return Err(Failure::from_server(&RedisError::from(error))),
                 Ok(_) => break,
@@ -125,61 +131,64 @@ impl BufferedSocket {
         self.output.extend_from_slice(&out);
     }
 
-    /// Writes as much as possible. Ready once data was read.
+    /// Writes as much as possible, and reads. Ready once data was read.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        self.write_without_waiting(context)?;
+        self.reserve_input();
+        pin!(self.read_more()).poll(context)
+    }
+
+    fn write_without_waiting(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
         while !self.output.is_empty() {
             match pin!(self.socket.write(&self.output)).poll(context) {
                 Poll::Ready(Ok(len @ 1..)) => {
                     self.output.advance(len);
                     self.is_flushed = false;
                 }
-                Poll::Ready(_) => return Poll::Ready(Err(Failure::broken())),
+                Poll::Ready(_) => return Err(Failure::broken()),
                 Poll::Pending => break,
             }
         }
 
-        // With TLS, written data may not have been sent yet.
+        // With TLS, written data is not sent until it is flushed.
         if !self.is_flushed {
             match pin!(self.socket.flush()).poll(context) {
                 Poll::Ready(Ok(())) => self.is_flushed = true,
-                Poll::Ready(Err(_)) => return Poll::Ready(Err(Failure::broken())),
+                Poll::Ready(Err(_)) => return Err(Failure::broken()),
                 Poll::Pending => {}
             }
         }
+        Ok(())
+    }
 
-        // Make room for the rest of the current message. Its length comes from the server and may be wrong,
-        // so at most as much is reserved for it as has arrived already.
-        let missing = self.needed.saturating_sub(self.input.len()).min(self.input.len());
-        if self.input.capacity() - self.input.len() < missing.max(MIN_SPARE_BYTES) {
-            self.input.reserve(missing.max(READ_BYTES));
+    /// Reserves space for the missing part of the current message.
+    fn reserve_input(&mut self) {
+        // Its length comes from the server and may be wrong, so the buffer at most doubles for it.
+        let missing_len = self.needed_len.saturating_sub(self.input.len());
+        let wanted_len = missing_len.min(self.input.len());
+
+        let spare_len = self.input.capacity() - self.input.len();
+        if spare_len < wanted_len.max(MIN_SPARE_BYTES) {
+            self.input.reserve(wanted_len.max(READ_BYTES));
         }
-        Poll::Ready(ready!(pin!(self.read_more()).poll(context)))
     }
 
     /// Appends all complete messages to `frames`, removes their bytes from `input`, and returns those bytes.
     /// The ranges in the frames refer to them.
-    pub(super) fn take(&mut self, frames: &mut Vec<Frame>) -> Result<Bytes, Failure> {
+    pub(super) fn take_frames(&mut self, frames: &mut Vec<Frame>) -> Result<Bytes, Failure> {
         let mut offset = 0;
-        while self.needed <= self.input.len() - offset {
+        while self.needed_len <= self.input.len() - offset {
             match parse(&self.input, offset) {
                 Ok((frame, end)) => {
                     frames.push(frame);
                     offset = end;
-                    self.needed = 1;
+                    self.needed_len = 1;
                 }
-                Err(ParseError::Incomplete(end)) => self.needed = end - offset,
-                Err(ParseError::Invalid) => return Err(protocol_error()),
+                Err(ParseError::Incomplete(end)) => self.needed_len = end - offset,
+                Err(ParseError::Invalid) => return Err(Failure::invalid_protocol()),
             }
         }
 
         Ok(self.input.split_to(offset).freeze())
     }
-}
-
-fn protocol_error() -> Failure {
-    Failure::new(
-        ErrorKind::Corrupt,
-        Retry::Ambiguous,
-        "the answer is not redis protocol",
-    )
 }

@@ -19,10 +19,12 @@ const KINDS: [ChannelKind; 3] = [ChannelKind::Named, ChannelKind::Pattern, Chann
 
 /// One map for each kind of channel, from its name to its state.
 #[derive(Default)]
-pub(super) struct Subscriptions([HashMap<Bytes, ChannelState>; KINDS.len()]);
+pub(super) struct Subscriptions {
+    by_kind: [HashMap<Bytes, ChannelState>; KINDS.len()],
+}
 
 pub(super) struct ChannelState {
-    /// The number under which the sink knows the channel.
+    /// The number that the user has given the channel. It accompanies each message.
     pub(super) number: u64,
     pub(super) stage: Stage,
     /// Number of redirects in a row.
@@ -30,29 +32,32 @@ pub(super) struct ChannelState {
     pub(super) waiters: Vec<Arc<ActivationWaiter>>,
 }
 
-/// The state of a subscription, with the id of its connection.
+/// Identifies a connection. No id is used twice.
+pub(super) type ConnectionId = u64;
+
+/// How far a subscription has come, and on which connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// It has no connection.
     Unassigned,
     /// Requested from the server, and not confirmed yet.
-    Requested(u64),
+    Requested(ConnectionId),
     /// Confirmed, while other subscriptions of the same request are not.
-    Confirmed(u64),
-    /// Active: messages are passed on.
-    Live(u64),
+    Confirmed(ConnectionId),
+    /// Messages are passed on.
+    Live(ConnectionId),
 }
 
-/// A caller that waits until its channels are active.
+/// A caller that waits until its channels are live.
 pub(super) struct ActivationWaiter {
-    /// How many of its channels are not active yet.
+    /// How many of its channels are not live yet.
     remaining: AtomicUsize,
     sender: Mutex<Option<oneshot::Sender<Result<()>>>>,
 }
 
 impl Subscriptions {
     pub(super) fn get(&self, kind: ChannelKind, name: &[u8]) -> Option<&ChannelState> {
-        self.0[kind as usize].get(name)
+        self.by_kind[kind as usize].get(name)
     }
 
     pub(super) fn stage(&self, channel: &Channel) -> Option<Stage> {
@@ -61,7 +66,7 @@ impl Subscriptions {
     }
 
     pub(super) fn get_mut(&mut self, channel: &Channel) -> Option<&mut ChannelState> {
-        self.0[channel.kind as usize].get_mut(&channel.name)
+        self.by_kind[channel.kind as usize].get_mut(&channel.name)
     }
 
     /// Returns the state of a channel, and adds the channel if it is new. A known channel keeps its number.
@@ -73,21 +78,21 @@ impl Subscriptions {
             waiters: Vec::new(),
         };
 
-        self.0[channel.kind as usize]
+        self.by_kind[channel.kind as usize]
             .entry(channel.name)
             .or_insert_with(new)
     }
 
     pub(super) fn remove(&mut self, channel: &Channel) -> Option<ChannelState> {
-        self.0[channel.kind as usize].remove(&channel.name)
+        self.by_kind[channel.kind as usize].remove(&channel.name)
     }
 
     /// A sharded channel on the connection, if there is one.
-    pub(super) fn sharded_on(&self, connection: u64) -> Option<Channel> {
+    pub(super) fn any_sharded_on(&self, connection: ConnectionId) -> Option<Channel> {
         let kind = ChannelKind::Sharded;
-        let (name, _) = self.0[kind as usize]
+        let (name, _) = self.by_kind[kind as usize]
             .iter()
-            .find(|(_, subscription)| subscription.stage.connection() == Some(connection))?;
+            .find(|(_, subscription)| subscription.is_on(connection))?;
         Some(Channel {
             kind,
             name: name.clone(),
@@ -95,33 +100,37 @@ impl Subscriptions {
     }
 
     /// Whether the connection has any channels.
-    pub(super) fn has_any_on(&self, connection: u64) -> bool {
-        self.0.iter().any(|subscriptions| {
-            subscriptions
-                .values()
-                .any(|subscription| subscription.stage.connection() == Some(connection))
-        })
+    pub(super) fn has_any_on(&self, connection: ConnectionId) -> bool {
+        let mut subscriptions = self.by_kind.iter().flat_map(HashMap::values);
+        subscriptions.any(|subscription| subscription.is_on(connection))
     }
 
     /// All channels of the connection.
-    pub(super) fn channels_on(&self, connection: u64) -> Vec<Channel> {
+    pub(super) fn channels_on(&self, connection: ConnectionId) -> Vec<Channel> {
         let mut channels = Vec::new();
         for kind in KINDS {
-            let on_connection = self.0[kind as usize]
-                .iter()
-                .filter(|(_, subscription)| subscription.stage.connection() == Some(connection));
-            channels.extend(on_connection.map(|(name, _)| Channel {
-                kind,
-                name: name.clone(),
-            }));
+            for (name, subscription) in &self.by_kind[kind as usize] {
+                if subscription.is_on(connection) {
+                    channels.push(Channel {
+                        kind,
+                        name: name.clone(),
+                    });
+                }
+            }
         }
 
         channels
     }
 }
 
+impl ChannelState {
+    fn is_on(&self, connection: ConnectionId) -> bool {
+        self.stage.connection() == Some(connection)
+    }
+}
+
 impl Stage {
-    pub(super) fn connection(self) -> Option<u64> {
+    pub(super) fn connection(self) -> Option<ConnectionId> {
         match self {
             Self::Unassigned => None,
             Self::Requested(connection) | Self::Confirmed(connection) | Self::Live(connection) => {
@@ -139,15 +148,16 @@ impl ActivationWaiter {
         })
     }
 
-    /// Notes that another channel of the caller is active.
-    pub(super) fn channel_live(&self) {
-        if self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.end(Ok(()));
+    /// Notes that another channel of the caller is live.
+    pub(super) fn mark_channel_live(&self) {
+        let was_last = self.remaining.fetch_sub(1, Ordering::Relaxed) == 1;
+        if was_last {
+            self.finish(Ok(()));
         }
     }
 
     /// Sends the result to the caller. Only the first call has an effect.
-    pub(super) fn end(&self, result: Result<()>) {
+    pub(super) fn finish(&self, result: Result<()>) {
         let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(sender) = sender {
             // The caller may no longer wait.

@@ -14,6 +14,7 @@ use std::ops::Range;
 
 /// The maximum length of a string: the limit of the server's `proto-max-bulk-len`.
 const MAX_LEN: usize = 512 << 20;
+const CRLF: &[u8] = b"\r\n";
 
 /// The kind of a subscription. On a cluster, messages of sharded channels are sent by `SPUBLISH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,32 +56,22 @@ pub(crate) enum ParseError {
 
 /// Parses the message at `start`, and returns its end.
 pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseError> {
-    let mut reader = Reader { bytes, at: start };
+    let mut reader = Reader { bytes, offset: start };
     if bytes.get(start) != Some(&b'>') {
-        reader.reply()?;
-        return Ok((Frame::Reply(start..reader.at), reader.at));
+        reader.skip_reply()?;
+        return Ok((Frame::Reply(start..reader.offset), reader.offset));
     }
 
-    reader.number(b'>')?;
-    let push_type = reader.string()?;
-
-    let name = reader.string()?;
-    let message = |kind, name: &Range<usize>, payload| {
-        let name = name.clone();
-        Frame::Message {
-            kind,
-            channel: name.clone(),
-            name,
-            payload,
-        }
-    };
+    let _item_count = reader.read_number(b'>')?;
+    let push_type = reader.read_string()?;
+    let name = reader.read_string()?;
 
     let frame = match &bytes[push_type] {
-        b"message" => message(ChannelKind::Named, &name, reader.string()?),
-        b"smessage" => message(ChannelKind::Sharded, &name, reader.string()?),
+        b"message" => direct_message(ChannelKind::Named, name, reader.read_string()?),
+        b"smessage" => direct_message(ChannelKind::Sharded, name, reader.read_string()?),
         b"pmessage" => {
-            let channel = reader.string()?;
-            let payload = reader.string()?;
+            let channel = reader.read_string()?;
+            let payload = reader.read_string()?;
 
             Frame::Message {
                 kind: ChannelKind::Pattern,
@@ -90,8 +81,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
             }
         }
         change => {
-            // Skips the last item, which is the current number of subscriptions.
-            reader.number(b':')?;
+            let _subscription_count = reader.read_number(b':')?;
 
             match change {
                 b"subscribe" => Frame::Subscribed(ChannelKind::Named, name),
@@ -105,81 +95,92 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
         }
     };
 
-    Ok((frame, reader.at))
+    Ok((frame, reader.offset))
+}
+
+/// A message for a subscription without a pattern, whose name is that of the channel.
+fn direct_message(kind: ChannelKind, name: Range<usize>, payload: Range<usize>) -> Frame {
+    Frame::Message {
+        kind,
+        channel: name.clone(),
+        name,
+        payload,
+    }
 }
 
 struct Reader<'a> {
     bytes: &'a [u8],
     /// The offset of the next byte to read.
-    at: usize,
+    offset: usize,
 }
 
 impl Reader<'_> {
-    /// The number in a line that begins with `kind`.
-    fn number(&mut self, kind: u8) -> Result<usize, ParseError> {
+    /// Reads the number in a line that begins with `type_byte`.
+    fn read_number(&mut self, type_byte: u8) -> Result<usize, ParseError> {
         // The digits follow the type byte. That byte is checked below, once it is known to be in the buffer.
-        let mut at = self.at + 1;
+        let mut cursor = self.offset + 1;
         let mut number = 0;
         loop {
-            let Some(&byte) = self.bytes.get(at) else {
-                // At least the CRLF is missing.
-                return Err(ParseError::Incomplete(at + 2));
-            };
-
-            at += 1;
-
-            match byte {
-                b'0'..=b'9' if number <= MAX_LEN => number = number * 10 + usize::from(byte - b'0'),
-                b'\r' => break,
-                _ => return Err(ParseError::Invalid),
+            match self.bytes.get(cursor) {
+                Some(digit @ b'0'..=b'9') if number <= MAX_LEN => {
+                    number = number * 10 + usize::from(digit - b'0');
+                }
+                Some(b'\r') => break,
+                Some(_) => return Err(ParseError::Invalid),
+                None => return Err(ParseError::Incomplete(cursor + CRLF.len())),
             }
+            cursor += 1;
         }
 
-        if self.bytes[self.at] != kind {
+        if self.bytes[self.offset] != type_byte {
             return Err(ParseError::Invalid);
         }
 
-        self.at = at + 1;
-
-        match self.bytes.get(at) {
+        self.offset = cursor + CRLF.len();
+        match self.bytes.get(cursor + 1) {
             Some(b'\n') => Ok(number),
             Some(_) => Err(ParseError::Invalid),
-            None => Err(ParseError::Incomplete(self.at)),
+            None => Err(ParseError::Incomplete(self.offset)),
         }
     }
 
-    fn string(&mut self) -> Result<Range<usize>, ParseError> {
-        let len = self.number(b'$')?;
-        self.body(len)
+    fn read_string(&mut self) -> Result<Range<usize>, ParseError> {
+        let len = self.read_number(b'$')?;
+        self.read_body(len)
     }
 
     /// Takes `len` bytes and the CRLF after them.
-    fn body(&mut self, len: usize) -> Result<Range<usize>, ParseError> {
+    fn read_body(&mut self, len: usize) -> Result<Range<usize>, ParseError> {
         if len > MAX_LEN {
             return Err(ParseError::Invalid);
         }
 
-        let start = self.at;
-        self.at += len + 2;
+        let start = self.offset;
+        self.offset += len + CRLF.len();
 
-        match self.bytes.get(start + len..self.at) {
-            Some(b"\r\n") => Ok(start..start + len),
+        match self.bytes.get(start + len..self.offset) {
+            Some(CRLF) => Ok(start..start + len),
             Some(_) => Err(ParseError::Invalid),
-            None => Err(ParseError::Incomplete(self.at)),
+            None => Err(ParseError::Incomplete(self.offset)),
         }
     }
 
     /// Skips a line or a string. Other replies are never requested.
-    fn reply(&mut self) -> Result<(), ParseError> {
-        match self.bytes.get(self.at) {
-            None => Err(ParseError::Incomplete(self.at + 1)),
-            Some(&kind @ (b'$' | b'=')) => {
-                let len = self.number(kind)?;
-                self.body(len).map(drop)
+    fn skip_reply(&mut self) -> Result<(), ParseError> {
+        match self.bytes.get(self.offset) {
+            None => Err(ParseError::Incomplete(self.offset + 1)),
+            // `=` begins a verbatim string, such as the reply to `INFO`.
+            Some(&type_byte @ (b'$' | b'=')) => {
+                let len = self.read_number(type_byte)?;
+                self.read_body(len).map(drop)
             }
-            Some(b'+' | b'-') => match self.bytes[self.at..].windows(2).position(|pair| pair == b"\r\n") {
+            // A status or an error.
+            Some(b'+' | b'-') => match self.bytes[self.offset..]
+                .windows(CRLF.len())
+                .position(|pair| pair == CRLF)
+            {
                 Some(end) => {
-                    self.at += end + 2;
+                    self.offset += end + CRLF.len();
                     Ok(())
                 }
                 None => Err(ParseError::Incomplete(self.bytes.len() + 1)),
@@ -193,22 +194,22 @@ impl Reader<'_> {
 mod tests {
     use super::*;
 
-    const SAID: &[u8] = b">3\r\n$7\r\nmessage\r\n$3\r\nfoo\r\n$2\r\n\r\n\r\n\
+    const FRAMES: &[u8] = b">3\r\n$7\r\nmessage\r\n$3\r\nfoo\r\n$2\r\n\r\n\r\n\
         >4\r\n$8\r\npmessage\r\n$2\r\nf*\r\n$3\r\nfoo\r\n$0\r\n\r\n>3\r\n$8\r\nsmessage\r\n$0\r\n\r\n$1\r\nx\r\n\
         >3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:12\r\n>3\r\n$12\r\nsunsubscribe\r\n$1\r\nc\r\n:0\r\n\
         +PONG\r\n-MOVED 3 h:1\r\n=8\r\ntxt:a\r\nb\r\n$1\r\na\r\n";
 
-    /// Parses `SAID`, which arrives in pieces of this size.
+    /// Parses `FRAMES`, which arrives in pieces of this size.
     fn read(piece: usize) -> Vec<String> {
         let mut out = Vec::new();
         let mut at = 0;
 
         let mut needed = 0;
-        for arrived in (0..SAID.len())
+        for arrived in (0..FRAMES.len())
             .step_by(piece)
-            .map(|start| SAID.len().min(start + piece))
+            .map(|start| FRAMES.len().min(start + piece))
         {
-            let bytes = &SAID[..arrived];
+            let bytes = &FRAMES[..arrived];
             while at < arrived {
                 let (parse, end) = match parse(bytes, at) {
                     Ok(read) => read,
@@ -240,7 +241,7 @@ mod tests {
             }
         }
 
-        assert_eq!(at, SAID.len());
+        assert_eq!(at, FRAMES.len());
         out
     }
 
@@ -258,13 +259,13 @@ mod tests {
             r#""$1\r\na\r\n""#,
         ];
 
-        for piece in 1..=SAID.len() {
+        for piece in 1..=FRAMES.len() {
             assert_eq!(read(piece), expected, "in pieces of {piece}");
         }
     }
 
     #[test]
-    fn garbage_is_told() {
+    fn garbage_is_invalid() {
         for bytes in [
             "HTTP/1.1 400\r\n",
             ">x\r\n",

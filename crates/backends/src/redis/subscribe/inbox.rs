@@ -41,7 +41,7 @@ pub enum SubscriptionEvent {
 #[derive(Debug)]
 pub(super) struct Inbox {
     queue: Mutex<Queue>,
-    filled: Notify,
+    changed: Notify,
     /// Maximum number of waiting messages.
     capacity: usize,
 }
@@ -52,9 +52,9 @@ struct Queue {
     /// there are at most twice as many of them as messages, plus two.
     events: VecDeque<SubscriptionEvent>,
     /// Number of messages in `events`.
-    messages: usize,
+    message_count: usize,
     /// The total size of their payloads.
-    bytes: usize,
+    payload_bytes: usize,
     /// The last state that was reported to the reader.
     reported: Reported,
     /// Whether the connection is established.
@@ -78,24 +78,35 @@ enum Reported {
 /// Fills the inbox with what the connection receives. It reports `Linked` only when every channel is linked.
 pub(super) struct InboxWriter {
     inbox: Arc<Inbox>,
-    /// The channels by number, and whether each is linked.
-    channels: Vec<(Arc<str>, bool)>,
+    /// The number of a channel is its index.
+    channels: Vec<ChannelStatus>,
     backend: &'static str,
 }
 
+struct ChannelStatus {
+    name: Arc<str>,
+    is_linked: bool,
+}
+
 impl InboxWriter {
-    pub(super) fn new(inbox: Arc<Inbox>, channels: Vec<Arc<str>>, backend: &'static str) -> Self {
+    pub(super) fn new(inbox: Arc<Inbox>, names: Vec<Arc<str>>, backend: &'static str) -> Self {
         Self {
             inbox,
-            channels: channels.into_iter().map(|channel| (channel, false)).collect(),
+            channels: names
+                .into_iter()
+                .map(|name| ChannelStatus {
+                    name,
+                    is_linked: false,
+                })
+                .collect(),
             backend,
         }
     }
 
-    fn set_linked(&mut self, numbers: &[u64], is_linked: bool) {
+    fn mark_channels(&mut self, numbers: &[u64], is_linked: bool) {
         for (number, channel) in (0..).zip(&mut self.channels) {
             if numbers.contains(&number) {
-                channel.1 = is_linked;
+                channel.is_linked = is_linked;
             }
         }
     }
@@ -107,14 +118,15 @@ impl ChannelSink for InboxWriter {
             .ok()
             .and_then(|number| self.channels.get(number));
 
-        if let Some((channel, _)) = channel {
+        if let Some(channel) = channel {
             // Copied, so that a message that waits for long does not keep a whole read buffer allocated.
-            self.inbox.message(self.backend, channel, payload.to_vec());
+            self.inbox
+                .push_message(self.backend, &channel.name, payload.to_vec());
         }
     }
 
     fn lost(&mut self, numbers: &[u64], cause: Option<Error>) {
-        self.set_linked(numbers, false);
+        self.mark_channels(numbers, false);
 
         let moved = || {
             Error::new(
@@ -125,13 +137,13 @@ impl ChannelSink for InboxWriter {
             )
         };
 
-        self.inbox.lost(|| cause.unwrap_or_else(moved));
+        self.inbox.set_lost(|| cause.unwrap_or_else(moved));
     }
 
     fn linked(&mut self, numbers: &[u64]) {
-        self.set_linked(numbers, true);
-        if self.channels.iter().all(|(_, is_linked)| *is_linked) {
-            self.inbox.linked();
+        self.mark_channels(numbers, true);
+        if self.channels.iter().all(|channel| channel.is_linked) {
+            self.inbox.set_linked();
         }
     }
 }
@@ -140,7 +152,7 @@ impl ChannelSink for InboxWriter {
 impl Drop for InboxWriter {
     fn drop(&mut self) {
         self.inbox.queue().has_ended = true;
-        self.inbox.filled.notify_one();
+        self.inbox.changed.notify_one();
     }
 }
 
@@ -148,13 +160,13 @@ impl Inbox {
     pub(super) fn new(capacity: usize) -> Self {
         Self {
             queue: Mutex::default(),
-            filled: Notify::new(),
+            changed: Notify::new(),
             capacity,
         }
     }
 
     /// Notes that the connection is established.
-    pub(super) fn linked(&self) {
+    pub(super) fn set_linked(&self) {
         let mut queue = self.queue();
         queue.is_linked = true;
 
@@ -163,32 +175,29 @@ impl Inbox {
         }
 
         drop(queue);
-        self.filled.notify_one();
+        self.changed.notify_one();
     }
 
     /// Notes that the connection was lost, or could not be established.
-    pub(super) fn lost(&self, cause: impl FnOnce() -> Error) {
+    pub(super) fn set_lost(&self, cause: impl FnOnce() -> Error) {
         let mut queue = self.queue();
         queue.is_linked = false;
         queue.push_lost(cause);
         drop(queue);
-        self.filled.notify_one();
+        self.changed.notify_one();
     }
 
     /// Queues a message, or drops it and queues `Lost` if the inbox is full.
-    pub(super) fn message(&self, backend: &'static str, channel: &Arc<str>, payload: Vec<u8>) {
+    pub(super) fn push_message(&self, backend: &'static str, channel: &Arc<str>, payload: Vec<u8>) {
         let mut queue = self.queue();
         if !queue.is_linked {
             // Messages before `Linked` have no meaning for the reader.
             return;
         }
 
-        let bytes = queue.bytes + payload.len();
-        // A single message that exceeds the limit is accepted if it is alone.
-        let has_capacity = queue.messages == 0 || queue.messages < self.capacity && bytes <= MAX_BYTES;
-        if has_capacity && !queue.is_full {
-            queue.messages += 1;
-            queue.bytes = bytes;
+        if !queue.is_full && self.has_space(&queue, payload.len()) {
+            queue.message_count += 1;
+            queue.payload_bytes += payload.len();
             let channel = Arc::clone(channel);
             queue
                 .events
@@ -203,7 +212,7 @@ impl Inbox {
         }
 
         drop(queue);
-        self.filled.notify_one();
+        self.changed.notify_one();
     }
 
     /// Waits for the next event. Returns `None` once the writer is gone and all events were taken. Cancel
@@ -218,12 +227,20 @@ impl Inbox {
                 }
             }
 
-            self.filled.notified().await;
+            self.changed.notified().await;
         }
     }
 
     pub(super) fn dropped(&self) -> u64 {
         self.queue().dropped
+    }
+
+    fn has_space(&self, queue: &Queue, payload_len: usize) -> bool {
+        // A single message that exceeds the limit is accepted if it is alone.
+        if queue.message_count == 0 {
+            return true;
+        }
+        queue.message_count < self.capacity && queue.payload_bytes + payload_len <= MAX_BYTES
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -239,7 +256,12 @@ impl Queue {
             self.events.pop_back();
         }
 
-        if self.events.back().map_or(self.reported, reported) != Reported::Lost {
+        let state_after_queue = match self.events.back() {
+            Some(last_event) => state_after(last_event),
+            None => self.reported,
+        };
+
+        if state_after_queue != Reported::Lost {
             self.events.push_back(SubscriptionEvent::Lost(cause()));
         }
     }
@@ -247,11 +269,11 @@ impl Queue {
     fn pop(&mut self) -> Option<SubscriptionEvent> {
         let event = self.events.pop_front()?;
         if let SubscriptionEvent::Message { payload, .. } = &event {
-            self.messages -= 1;
-            self.bytes -= payload.len();
+            self.message_count -= 1;
+            self.payload_bytes -= payload.len();
         }
 
-        self.reported = reported(&event);
+        self.reported = state_after(&event);
         // After an overflow, the reader has now taken everything up to the `Lost`, so messages are accepted
         // again.
         if self.events.is_empty() && self.is_full {
@@ -266,7 +288,7 @@ impl Queue {
 }
 
 /// The state that the reader knows after it has seen `event`. A message implies `Linked`.
-fn reported(event: &SubscriptionEvent) -> Reported {
+fn state_after(event: &SubscriptionEvent) -> Reported {
     match event {
         SubscriptionEvent::Lost(_) => Reported::Lost,
         SubscriptionEvent::Linked | SubscriptionEvent::Message { .. } => Reported::Linked,
@@ -278,11 +300,11 @@ mod tests {
     use super::*;
 
     fn message(inbox: &Inbox, text: &str) {
-        inbox.message("redis", &Arc::from("c"), text.as_bytes().to_vec());
+        inbox.push_message("redis", &Arc::from("c"), text.as_bytes().to_vec());
     }
 
     fn cut(inbox: &Inbox) {
-        inbox.lost(|| Error::new(ErrorKind::Unavailable, "redis", "subscribe", "cut"));
+        inbox.set_lost(|| Error::new(ErrorKind::Unavailable, "redis", "subscribe", "cut"));
     }
 
     /// The waiting events: `+` for a link, `-` for a loss, `!` for a loss by a slow reader, and messages.
@@ -298,14 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_told_where_it_is() {
+    fn a_gap_is_reported_in_order() {
         let inbox = Inbox::new(2);
         cut(&inbox);
         cut(&inbox);
-        inbox.linked();
+        inbox.set_linked();
         message(&inbox, "a");
         cut(&inbox);
-        inbox.linked();
+        inbox.set_linked();
         message(&inbox, "b");
         assert_eq!(read(&inbox, 9), "-+a-+b");
         assert_eq!(read(&inbox, 9), "");
@@ -316,7 +338,7 @@ mod tests {
     #[test]
     fn messages_come_again_only_when_what_waited_was_read() {
         let inbox = Inbox::new(2);
-        inbox.linked();
+        inbox.set_linked();
         ["a", "b", "c", "d"]
             .into_iter()
             .for_each(|text| message(&inbox, text));
@@ -333,15 +355,15 @@ mod tests {
     #[test]
     fn a_connection_that_breaks_while_the_reader_is_slow_is_linked_when_it_is() {
         let inbox = Inbox::new(1);
-        inbox.linked();
+        inbox.set_linked();
         ["a", "b"].into_iter().for_each(|text| message(&inbox, text));
         cut(&inbox);
         assert_eq!(read(&inbox, 9), "+a!");
-        inbox.linked();
+        inbox.set_linked();
         assert_eq!(read(&inbox, 9), "+");
         ["c", "d"].into_iter().for_each(|text| message(&inbox, text));
         cut(&inbox);
-        inbox.linked();
+        inbox.set_linked();
         message(&inbox, "e");
         assert_eq!(read(&inbox, 9), "c!+");
     }
@@ -350,18 +372,18 @@ mod tests {
     fn what_waits_is_bounded() {
         let inbox = Inbox::new(3);
         for _ in 0..1_000 {
-            inbox.linked();
+            inbox.set_linked();
             message(&inbox, "a");
             cut(&inbox);
         }
 
         assert_eq!(read(&inbox, 9_999), "+a-+a-+a-");
-        inbox.linked();
+        inbox.set_linked();
         let large = "x".repeat(MAX_BYTES / 2 + 1);
         ["", &large, &large]
             .into_iter()
             .for_each(|text| message(&inbox, text));
-        assert_eq!(inbox.queue().messages, 2);
+        assert_eq!(inbox.queue().message_count, 2);
         assert_eq!(read(&inbox, 9_999).len(), large.len() + 3);
     }
 }
