@@ -10,28 +10,32 @@
 
 -- A key without a state looks for one of an earlier release, which rarely exists. One command checks that for all keys.
 local function any_former_key_exists()
-  local names, count, sub = {}, 0, string.sub
-  for n = 1, #KEYS do
-    local name = KEYS[n]
-    if string.byte(name, -1) == 43 then
-      -- Without the "+", it is the key of release 0.1.0; see get_named.lua.
-      name, count = sub(name, 1, -2), count + 1
-      names[count] = name
-    end
-    count = count + 1
-    names[count] = sub(name, prefix + 1, -18)
+  local keys, names, sub = KEYS, {}, string.sub
+  local count = #keys
+  -- Without the "+" at its end, a key is that of release 0.1.0; see get_named.lua.
+  local has_slots = sub(keys[1], -1) == '+'
+  local last = has_slots and -19 or -18
+  for n = 1, count do
+    names[n] = sub(keys[n], prefix + 1, last)
+  end
+  for n = 1, has_slots and count or 0 do
+    names[count + n] = sub(keys[n], 1, -2)
   end
   -- `unpack` takes a limited number of values. Beyond it, or after an error, each key is checked by itself.
-  return count > 1000 or redis.pcall('EXISTS', unpack(names)) ~= 0
+  return #names > 1000 or redis.pcall('EXISTS', unpack(names)) ~= 0
 end
 
-local holds_state_itself, has_former_keys = holds_state, nil
-holds_state = function(name)
-  if has_former_keys == nil then
-    has_former_keys = any_former_key_exists()
+-- Returns a function that calls `lookup` only if a former key exists.
+local has_former_keys = nil
+local function if_former_keys(lookup)
+  return function(name)
+    if has_former_keys == nil then
+      has_former_keys = prefix > 0 and any_former_key_exists()
+    end
+    return has_former_keys and lookup(name)
   end
-  return has_former_keys and holds_state_itself(name)
 end
+holds_state, adopt = if_former_keys(holds_state), if_former_keys(adopt)
 
 local asked, replies, length = cost, { now }, 1
 local function decide_on_each()
