@@ -12,6 +12,8 @@ use crate::{BoxFuture, Config, Error, ErrorKind, Result, Scheme};
 
 mod batch;
 mod cluster;
+#[cfg(feature = "redis-1")]
+mod coalesce;
 mod connection;
 mod durable;
 mod endpoint;
@@ -134,12 +136,13 @@ impl Redis {
         let mut connection = redis.open("connect")?;
         let deadline = Instant::now() + config.effective_connect_timeout();
 
-        let reached = match connection.server() {
+        let result = match connection.server() {
             Server::Single(node) => node.connection(deadline).await.map(drop),
             Server::Cluster(cluster) => cluster.ensure_slot_map(deadline).await,
         };
 
-        reached.map_err(|failure| failure.into_error(backend, "connect").mark_idempotent())?;
+        result.map_err(|failure| failure.into_error(backend, "connect").mark_idempotent())?;
+
         // On a cluster, every master has to reply.
         if let Err(error) = ping(&mut connection).await
             // A server that cannot save its data still serves reads.
@@ -349,7 +352,7 @@ fn addresses(config: &Config) -> Vec<Address> {
 
 /// The nodes in the URL.
 fn nodes_of(config: &Config) -> Vec<Address> {
-    let address = |(host, port): &(String, u16)| {
+    let to_address = |(host, port): &(String, u16)| {
         // The URL contains IPv6 addresses in brackets.
         Address {
             host: host.trim_matches(['[', ']']).into(),
@@ -357,5 +360,5 @@ fn nodes_of(config: &Config) -> Vec<Address> {
         }
     };
 
-    config.nodes().iter().map(address).collect()
+    config.nodes().iter().map(to_address).collect()
 }

@@ -32,19 +32,22 @@
 
 use std::{
     marker::PhantomData,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use ::redis::{Cmd, Value};
 use backends::{
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, KeyedCommand, Reply, Wait, redis_error},
+    redis_1::{Batch, KeyedCommand, Reply, Wait, kit::Coalescer, redis_error},
 };
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use self::{call::driver_error, coalesce::Coalescer, script::Script};
+use self::{call::driver_error, coalesce::SharedRead, script::Script};
 use crate::{
     Ack, Acks, Capability, Codec, Entry, Fill, FillResponse, Floor, Key, LeaseRequest, LeaseResponse,
     LeaseToken, Raw, Refusal, Store, Version,
@@ -83,6 +86,13 @@ struct Undecodable {
     fresh_until: Option<u64>,
 }
 
+/// A reply of `lease.lua`.
+enum LeaseReply<V> {
+    Decoded(LeaseResponse<Entry<V>>),
+    /// The key has content, which this cache cannot decode.
+    Undecodable(Undecodable),
+}
+
 /// A store on a Redis server of version 7.2 or later, a Valkey server, or a cluster.
 ///
 /// ```no_run
@@ -101,11 +111,12 @@ pub struct RedisStore<K, V, C = Raw> {
     prefix: Box<[u8]>,
     /// Whether the user has set the prefix.
     is_named: bool,
+    /// Where invalidations are published.
     channel: Box<[u8]>,
-    publishes: bool,
+    publishes_invalidations: bool,
     /// Whether `put` is published like an invalidation.
     publishes_puts: bool,
-    max_value: usize,
+    max_value_len: usize,
     ack_timeout: Duration,
     /// Whether the servers wait for their disks, as verified by a probe or stated by the user.
     supports_fsync: bool,
@@ -114,7 +125,10 @@ pub struct RedisStore<K, V, C = Raw> {
     /// Whether `clock` also replaces the clock of the server.
     overrides_server_clock: bool,
     script_hashes: [String; Script::ALL.len()],
-    coalescer: Coalescer,
+    /// Lets concurrent reads share a command.
+    coalescer: Coalescer<SharedRead>,
+    /// Whether that command is `MGET`, rather than a pipeline of `GET`s.
+    uses_mget: Arc<AtomicBool>,
     undecodable: AtomicU64,
     types: PhantomData<fn(&K) -> V>,
 }
@@ -176,7 +190,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     /// Keeps the content of `key` for another `idle`, but not beyond the time at which it becomes stale.
     pub(crate) async fn touch(&self, key: &K, idle: Duration) -> Result<()> {
         let arguments = |command: &mut Cmd| {
-            command.arg(ms_down(idle));
+            command.arg(millis_rounded_down(idle));
         };
         self.run(Script::Touch, &self.key_name(key), arguments)
             .await
@@ -196,7 +210,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         match envelope::read(Bytes::from(bytes), &self.codec) {
             Envelope::Bare => Ok(None),
             Envelope::Content(content) if content.expires_at <= now => Ok(None),
-            Envelope::Content(content) => Ok(Some(entry(content, now))),
+            Envelope::Content(content) => Ok(Some(into_entry(content, now))),
             Envelope::Undecodable { fresh_until } => {
                 self.undecodable.fetch_add(1, Ordering::Relaxed);
                 Err(Undecodable { fresh_until })
@@ -208,7 +222,11 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     fn decode_get_reply(&self, reply: Result<Value>) -> Result<Option<Entry<V>>> {
         match reply {
             Ok(Value::Nil) => Ok(None),
-            Ok(Value::BulkString(bytes)) => Ok(self.decode_entry(bytes, (self.clock)()).unwrap_or_default()),
+            Ok(Value::BulkString(bytes)) => {
+                let now = (self.clock)();
+                // Content that cannot be decoded is a miss.
+                Ok(self.decode_entry(bytes, now).unwrap_or_default())
+            }
             Ok(reply) => Err(self.unexpected_reply("get", &reply)),
             Err(error) if driver_error(&error).is_some_and(script::is_wrong_type) => {
                 self.undecodable.fetch_add(1, Ordering::Relaxed);
@@ -219,14 +237,18 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     }
 
     /// Encodes the value to store.
-    fn payload(&self, op: &'static str, fill: &Fill<V>) -> Result<Vec<u8>> {
+    fn encode_payload(&self, op: &'static str, fill: &Fill<V>) -> Result<Vec<u8>> {
         let mut payload = Vec::new();
         if let Some(value) = &fill.value {
             self.codec.encode(value, &mut payload)?;
         }
 
-        if payload.len() > self.max_value {
-            let message = format!("a value of {} bytes: at most {}", payload.len(), self.max_value);
+        if payload.len() > self.max_value_len {
+            let message = format!(
+                "a value of {} bytes: at most {}",
+                payload.len(),
+                self.max_value_len
+            );
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), op, message));
         }
         Ok(payload)
@@ -241,24 +263,21 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         };
         let load_ms = u32::try_from(fill.load_time.as_millis()).unwrap_or(u32::MAX);
         command.arg(kind).arg(load_ms).arg(fill.version.get());
-        command.arg(ms_down(fill.fresh)).arg(ms_down(fill.keep));
+        command
+            .arg(millis_rounded_down(fill.fresh))
+            .arg(millis_rounded_down(fill.keep));
         command
             .arg(&self.codec.fingerprint().to_be_bytes()[..])
             .arg(payload);
     }
 
-    /// Runs the script for a lease. The outer error is one of the server or the connection. The inner one
-    /// means that the key has content which cannot be decoded.
-    async fn lease_once(
-        &self,
-        name: &[u8],
-        request: LeaseRequest,
-    ) -> Result<Result<LeaseResponse<Entry<V>>, Undecodable>> {
+    /// Runs the script for a lease.
+    async fn lease_once(&self, name: &[u8], request: LeaseRequest) -> Result<LeaseReply<V>> {
         let fingerprint = self.codec.fingerprint().to_be_bytes();
         let arguments = |command: &mut Cmd| {
             command
-                .arg(&request.token.0.get().to_be_bytes()[..])
-                .arg(ms_up(request.ttl));
+                .arg(&token_bytes(request.token))
+                .arg(millis_rounded_up(request.ttl));
 
             match request.seen {
                 Some(fresh_until) => command.arg(fresh_until),
@@ -269,17 +288,19 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         };
 
         let mut reply = self.run(Script::Lease, name, arguments).await?;
-        let unexpected_reply = |reply: &Value| Err(self.unexpected_reply("lease", reply));
+        self.decode_lease_reply(&mut reply)
+            .ok_or_else(|| self.unexpected_reply("lease", &reply))
+    }
 
-        let Value::Array(items) = &mut reply else {
-            return unexpected_reply(&reply);
-        };
+    /// Returns `None` if the script never replies like this.
+    fn decode_lease_reply(&self, reply: &mut Value) -> Option<LeaseReply<V>> {
+        let Value::Array(items) = reply else { return None };
 
-        match items.as_mut_slice() {
-            [Value::Int(LEASE_HELD), Value::Int(_), Value::Int(for_ms)] => Ok(Ok(LeaseResponse::Held {
+        let response = match items.as_mut_slice() {
+            [Value::Int(LEASE_HELD), Value::Int(_), Value::Int(for_ms)] => LeaseResponse::Held {
                 for_ms: u64::try_from(*for_ms).unwrap_or_default(),
-            })),
-            [Value::Int(LEASE_GRANTED), Value::Int(_)] => Ok(Ok(LeaseResponse::Granted)),
+            },
+            [Value::Int(LEASE_GRANTED), Value::Int(_)] => LeaseResponse::Granted,
             [
                 Value::Int(LEASE_FILLED),
                 Value::Int(now),
@@ -287,13 +308,14 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
             ] => {
                 let now = u64::try_from(*now).unwrap_or_default();
                 match self.decode_entry(std::mem::take(bytes), now) {
-                    Ok(Some(entry)) => Ok(Ok(LeaseResponse::Filled(entry))),
-                    Ok(None) => unexpected_reply(&reply),
-                    Err(undecodable) => Ok(Err(undecodable)),
+                    Ok(entry) => LeaseResponse::Filled(entry?),
+                    Err(undecodable) => return Some(LeaseReply::Undecodable(undecodable)),
                 }
             }
-            _ => unexpected_reply(&reply),
-        }
+            _ => return None,
+        };
+
+        Some(LeaseReply::Decoded(response))
     }
 }
 
@@ -311,12 +333,15 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         let mut connection = self.redis.connection()?;
         let name = self.key_name(key);
 
-        let read = self.coalescer.begin_read();
-        if read.should_share(&name)
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let reply = self.coalescer.join(&runtime, &connection, name).await;
-            return match reply {
+        let guard = self.coalescer.begin_request();
+        if guard.should_share(&name) && Handle::try_current().is_ok() {
+            let new_read = || SharedRead {
+                connection,
+                uses_mget: Arc::clone(&self.uses_mget),
+            };
+
+            // Any two reads can share a command.
+            return match guard.join(&name, |_| true, new_read).await {
                 Ok(reply) => self.decode_get_reply(reply),
                 Err(_) => Err(runtime_ended(self.redis.backend())),
             };
@@ -354,25 +379,28 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
         let name = self.key_name(key);
         let fresh_until = match self.lease_once(&name, request).await? {
-            Ok(leased) => return Ok(leased),
-            Err(undecodable) => undecodable.fresh_until,
+            LeaseReply::Decoded(response) => return Ok(response),
+            LeaseReply::Undecodable(undecodable) => undecodable.fresh_until,
         };
 
-        // The codec wrote this content but cannot read it. Treat it as seen, so that it is replaced.
+        // The codec wrote this content but cannot read it. With `seen`, the script grants a lease to replace
+        // it.
         let request = LeaseRequest {
             seen: fresh_until,
             ..request
         };
-        let leased = self.lease_once(&name, request).await?;
 
-        // Another process has replaced it by content that also cannot be read. The caller tries again.
-        Ok(leased.unwrap_or(LeaseResponse::Held { for_ms: 0 }))
+        match self.lease_once(&name, request).await? {
+            LeaseReply::Decoded(response) => Ok(response),
+            // Another process has replaced it by content that also cannot be read. The caller tries again.
+            LeaseReply::Undecodable(_) => Ok(LeaseResponse::Held { for_ms: 0 }),
+        }
     }
 
     async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
-        let payload = self.payload("fill", &fill)?;
+        let payload = self.encode_payload("fill", &fill)?;
         let arguments = |command: &mut Cmd| {
-            command.arg(&token.0.get().to_be_bytes()[..]);
+            command.arg(&token_bytes(token));
             self.append_content(&fill, &payload, command);
         };
 
@@ -387,7 +415,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
     async fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> Result<bool> {
         let arguments = |command: &mut Cmd| {
-            command.arg(&token.0.get().to_be_bytes()[..]).arg(ms_up(ttl));
+            command.arg(&token_bytes(token)).arg(millis_rounded_up(ttl));
         };
 
         match self.run(Script::Renew, &self.key_name(key), arguments).await? {
@@ -396,15 +424,21 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         }
     }
 
+    /// The URL of the servers, if the store has the default prefix.
     fn unnamed(&self) -> Option<String> {
         (!self.is_named).then(|| self.redis.url())
     }
 
+    /// The namespace of the entries of this store.
     fn place(&self) -> Option<String> {
-        // Entries of another codec are misses, so the fingerprint is part of the namespace. Keys that may
-        // contain colons also reach every longer prefix. For other keys, a line break ends the namespace, so
-        // that no other begins with it.
-        let end = if K::decode(b"a:0").is_some() { "" } else { "\n" };
+        // A namespace contains all others that begin with it. Entries of another codec are
+        // misses, so its fingerprint is part of the namespace.
+        //
+        // With colons in keys, the prefix `a:` also reaches the keys of `a:b:`. Without them it does not, so
+        // a line break keeps other namespaces from beginning with this one.
+        let keys_may_have_colons = K::decode(b"a:0").is_some();
+        let end = if keys_may_have_colons { "" } else { "\n" };
+
         Some(format!(
             "{} {} {}{end}",
             self.redis.url(),
@@ -415,7 +449,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
     async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {
         let arguments = |command: &mut Cmd| {
-            command.arg(&token.0.get().to_be_bytes()[..]);
+            command.arg(&token_bytes(token));
         };
         self.run(Script::Release, &self.key_name(key), arguments)
             .await
@@ -427,11 +461,16 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             return Err(builder::fsync_unverified(self.redis.backend()));
         }
 
-        let channel = if self.publishes { &*self.channel } else { &[] };
+        // The script publishes nothing if the channel is empty.
+        let channel = if self.publishes_invalidations {
+            &*self.channel
+        } else {
+            &[]
+        };
         let arguments = |command: &mut Cmd| {
             command
                 .arg(floor.version().get())
-                .arg(ms_up(keep))
+                .arg(millis_rounded_up(keep))
                 .arg(channel)
                 .arg(self.prefix.len());
         };
@@ -447,7 +486,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     }
 
     async fn put(&self, key: &K, fill: Fill<V>) -> Result<()> {
-        let payload = self.payload("put", &fill)?;
+        let payload = self.encode_payload("put", &fill)?;
         let arguments = |command: &mut Cmd| {
             self.append_content(&fill, &payload, command);
             if self.publishes_puts {
@@ -481,7 +520,11 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     }
 }
 
-fn entry<V>(content: Content<V>, now: u64) -> Entry<V> {
+fn token_bytes(LeaseToken(token): LeaseToken) -> [u8; 8] {
+    token.get().to_be_bytes()
+}
+
+fn into_entry<V>(content: Content<V>, now: u64) -> Entry<V> {
     let Content {
         value,
         version,
@@ -526,13 +569,14 @@ fn closed_error(error: &Error) -> Error {
 const MAX_MS: u64 = 1 << 51;
 
 /// Rounds down to whole milliseconds, so that content is never kept longer than requested.
-fn ms_down(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).map_or(MAX_MS, |millis| millis.min(MAX_MS))
+fn millis_rounded_down(duration: Duration) -> u64 {
+    let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    millis.min(MAX_MS)
 }
 
 /// Rounds up to whole milliseconds, so that leases and floors never end earlier than requested.
-fn ms_up(duration: Duration) -> u64 {
-    ms_down(duration.saturating_add(Duration::from_nanos(999_999)))
+fn millis_rounded_up(duration: Duration) -> u64 {
+    millis_rounded_down(duration.saturating_add(Duration::from_nanos(999_999)))
 }
 
 backends::impl_debug!(<K, V, C> RedisStore { redis });
@@ -544,16 +588,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_cut_for_content_and_filled_up_for_leases_and_floors() {
+    fn durations_are_rounded_down_for_content_and_up_for_leases_and_floors() {
         let us = Duration::from_micros;
         for (duration, down, up) in [(0, 0, 0), (1, 0, 1), (1_000, 1, 1), (1_001, 1, 2), (1_999, 1, 2)] {
             assert_eq!(
-                (ms_down(us(duration)), ms_up(us(duration))),
+                (millis_rounded_down(us(duration)), millis_rounded_up(us(duration))),
                 (down, up),
                 "{duration}"
             );
         }
 
-        assert_eq!((ms_down(Duration::MAX), ms_up(Duration::MAX)), (MAX_MS, MAX_MS));
+        assert_eq!(
+            (
+                millis_rounded_down(Duration::MAX),
+                millis_rounded_up(Duration::MAX)
+            ),
+            (MAX_MS, MAX_MS)
+        );
     }
 }

@@ -42,7 +42,7 @@ mod memory;
 mod open;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(any(feature = "postgres", feature = "redis"))]
+#[cfg(feature = "postgres")]
 mod queue;
 mod quota;
 #[cfg(feature = "redis")]

@@ -1,6 +1,6 @@
 //! Hands a request to a background task, which sends several of them to a server together.
 //!
-//! The stores on Redis and PostgreSQL use it. The task belongs to no caller, so a caller that is dropped
+//! The store on PostgreSQL uses it. The task belongs to no caller, so a caller that is dropped
 //! does not affect the others.
 
 use backends::{Error, ErrorKind, Result, Retry};

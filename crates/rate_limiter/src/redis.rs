@@ -21,11 +21,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Error, ErrorKind, Redis, Result, Retry, redis_1::Wait};
+use backends::{
+    Error, ErrorKind, Redis, Result, Retry,
+    redis_1::{Wait, kit::Coalescer},
+};
 
 use self::{
     client::{Client, TimeSource},
-    coalesce::Coalescer,
+    coalesce::SharedDecision,
     proxy::Probe,
     script::Operation,
 };
@@ -56,18 +59,25 @@ pub struct RedisStore {
     redis: Redis,
     client: Arc<Client>,
     /// How each decision waits for replicas, if it does.
-    wait: Option<(Wait, OnUnderReplicated)>,
+    replication: Option<Replication>,
     /// Tells a single server from a proxy over several.
     probe: Arc<Probe>,
     /// Lets concurrent requests share a call of the script.
-    coalescer: Coalescer,
+    coalescer: Coalescer<SharedDecision>,
 }
 
 /// Settings of a [`RedisStore`].
 pub struct Builder {
     prefix: Box<[u8]>,
-    wait: Option<(Wait, OnUnderReplicated)>,
+    replication: Option<Replication>,
     now: Option<TimeSource>,
+}
+
+/// The arguments of [`Builder::wait`].
+#[derive(Clone, Copy, Debug)]
+struct Replication {
+    wait: Wait,
+    on_under_replicated: OnUnderReplicated,
 }
 
 /// How a grant is treated if too few replicas have acknowledged it.
@@ -110,7 +120,10 @@ impl Builder {
     #[must_use]
     pub fn wait(self, replicas: u32, timeout: Duration, on_under_replicated: OnUnderReplicated) -> Self {
         Self {
-            wait: Some((Wait::for_replicas(replicas, timeout), on_under_replicated)),
+            replication: Some(Replication {
+                wait: Wait::for_replicas(replicas, timeout),
+                on_under_replicated,
+            }),
             ..self
         }
     }
@@ -134,7 +147,7 @@ impl Builder {
                 self.now,
                 redis.backend() == "redis-cluster",
             )),
-            wait: self.wait,
+            replication: self.replication,
             probe: Arc::default(),
             coalescer: Coalescer::default(),
             redis,
@@ -154,7 +167,7 @@ impl RedisStore {
     pub fn builder() -> Builder {
         Builder {
             prefix: b"rl:"[..].into(),
-            wait: None,
+            replication: None,
             now: None,
         }
     }
@@ -194,7 +207,7 @@ impl Store for RedisStore {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        if let Some((wait, _)) = self.wait {
+        if let Some(Replication { wait, .. }) = self.replication {
             let acknowledged = self.decide_and_wait(key, limit, request, wait).await?;
             return self.require_replicas(acknowledged.answer, acknowledged.replicas);
         }
@@ -206,15 +219,14 @@ impl Store for RedisStore {
             return self.client.decide(&connection, key, limit, request).await;
         }
 
-        let call = self.coalescer.begin_call();
-        if call.should_share(key)
+        let guard = self.coalescer.begin_request();
+        let shares_call = guard.should_share(key)
             && self
                 .probe
-                .is_known_as_one_server(&connection, &self.client.prefix)
-        {
-            self.coalescer
-                .decide(&self.client, connection, key, limit, request)
-                .await
+                .is_known_as_one_server(&connection, &self.client.prefix);
+
+        if shares_call {
+            coalesce::decide(&guard, &self.client, connection, key, limit, request).await
         } else {
             self.client.decide(&connection, key, limit, request).await
         }
@@ -243,19 +255,20 @@ impl BatchStore for RedisStore {
         let Ok(connection) = self.redis.connection() else {
             return requests
                 .iter()
-                .map(|_| Err(closed(self.redis.backend())))
+                .map(|_| Err(closed_error(self.redis.backend())))
                 .collect();
         };
 
-        let shares_calls = requests.len() > 1
-            && !self.client.is_cluster
-            && self.probe.is_one_server(&connection, &self.client.prefix).await;
+        let could_share = requests.len() > 1 && !self.client.is_cluster;
+        let shares_calls = could_share && self.probe.is_one_server(&connection, &self.client.prefix).await;
 
-        match (self.wait, shares_calls) {
-            (None, true) => many::decide(&self.client, &connection, limit, requests).await,
-            (None, false) => self.client.decide_each(&connection, limit, requests).await,
-            (Some((wait, _)), true) => self.decide_many_and_wait(limit, requests, wait).await,
-            (Some(_), false) => self.decide_in_turn(limit, requests).await,
+        match self.replication {
+            None if shares_calls => many::decide(&self.client, &connection, limit, requests).await,
+            None => self.client.decide_each(&connection, limit, requests).await,
+            Some(Replication { wait, .. }) if shares_calls => {
+                self.decide_many_and_wait(limit, requests, wait).await
+            }
+            Some(_) => self.decide_in_turn(limit, requests).await,
         }
     }
 }
@@ -345,7 +358,11 @@ impl RedisStore {
 
     /// Applies [`Builder::wait`] to a response that `replicas` have acknowledged.
     fn require_replicas(&self, response: Response, replicas: u32) -> Result<Response> {
-        let Some((wait, on_under_replicated)) = self.wait else {
+        let Some(Replication {
+            wait,
+            on_under_replicated,
+        }) = self.replication
+        else {
             return Ok(response);
         };
 
@@ -365,10 +382,10 @@ impl RedisStore {
     }
 }
 
-fn closed(backend: &'static str) -> Error {
+fn closed_error(backend: &'static str) -> Error {
     Error::new(ErrorKind::Closed, backend, "acquire", "the connection was closed")
 }
 
 backends::impl_debug!(RedisStore { redis });
 
-backends::impl_debug!(Builder { wait });
+backends::impl_debug!(Builder { replication });

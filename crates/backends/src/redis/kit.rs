@@ -1,8 +1,9 @@
-//! Helpers for the Redis stores of this workspace: scripts in batches, and parsers of replies. They may
-//! change with any release.
+//! Helpers for the Redis stores of this workspace: calls that concurrent requests share, scripts in batches,
+//! and parsers of replies. They may change with any release.
 
 use redis::{ToRedisArgs, Value};
 
+pub use super::coalesce::{Coalescer, RequestGuard, SharedCall};
 use super::{Batch, Redis, RedisConnection, Script, connection::Server, is_unknown_script};
 use crate::Result;
 

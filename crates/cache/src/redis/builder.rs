@@ -2,13 +2,16 @@
 
 use std::{
     marker::PhantomData,
-    sync::atomic::AtomicU64,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backends::{Error, ErrorKind, Redis, Result};
+use backends::{Error, ErrorKind, Redis, Result, Scheme, redis_1::kit::Coalescer};
 
-use super::{RedisStore, coalesce::Coalescer, script::Script};
+use super::{RedisStore, script::Script};
 use crate::{Codec, Raw};
 
 /// Builds a [`RedisStore`].
@@ -166,16 +169,19 @@ impl<C> RedisBuilder<C> {
     where
         C: Codec<V>,
     {
+        let is_cluster = redis.backend() == Scheme::RedisCluster.as_str();
+
         RedisStore {
-            coalescer: Coalescer::new(&redis),
+            coalescer: Coalescer::default(),
+            uses_mget: Arc::new(AtomicBool::new(!is_cluster)),
             redis,
             codec: self.codec,
             channel: [&*self.prefix, b":invalidated"].concat().into(),
             prefix: [&*self.prefix, b":"].concat().into(),
             is_named: self.is_named,
-            publishes: self.publishes,
+            publishes_invalidations: self.publishes,
             publishes_puts: false,
-            max_value: self.max_value,
+            max_value_len: self.max_value,
             ack_timeout: self.ack_timeout,
             supports_fsync: self.is_fsync_trusted,
             clock: self.clock.unwrap_or_else(|| Box::new(system_time_ms)),
@@ -192,8 +198,8 @@ impl<C> RedisBuilder<C> {
     reason = "entries expire by the time of the server, so a monotonic clock cannot be used"
 )]
 fn system_time_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 backends::impl_debug!(<C> RedisBuilder { publishes, max_value, ack_timeout, is_fsync_trusted });

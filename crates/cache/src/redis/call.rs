@@ -15,7 +15,7 @@ use crate::Acks;
 
 impl<K, V, C> RedisStore<K, V, C> {
     /// Returns the time for a script; 0 selects the clock of the server.
-    fn now(&self) -> u64 {
+    fn time_argument(&self) -> u64 {
         if self.overrides_server_clock {
             (self.clock)()
         } else {
@@ -28,13 +28,13 @@ impl<K, V, C> RedisStore<K, V, C> {
             "EVALSHA",
             &self.script_hashes[script as usize],
             key,
-            self.now(),
+            self.time_argument(),
             arguments,
         )
     }
 
     fn by_text(&self, script: Script, key: &[u8], arguments: impl Fn(&mut Cmd)) -> Cmd {
-        script::command("EVAL", script.text(), key, self.now(), arguments)
+        script::command("EVAL", script.text(), key, self.time_argument(), arguments)
     }
 
     /// Runs `script` on `key`. `arguments` appends the script's own arguments.
@@ -62,39 +62,32 @@ impl<K, V, C> RedisStore<K, V, C> {
     pub(super) async fn run_each(
         &self,
         script: Script,
-        keys: Vec<Vec<u8>>,
+        keys: &[Vec<u8>],
         arguments: impl Fn(&mut Cmd) + Send + Sync,
     ) -> Result<()> {
         let connection = self.redis.connection()?;
-        let mut pending = keys;
+
+        let mut by_hash = Batch::with_capacity(keys.len());
+        for key in keys {
+            by_hash.push(&self.by_hash(script, key, &arguments));
+        }
+        let replies = connection.send(script.op(), &by_hash).await;
 
         // A server that does not have the script receives its text.
-        for use_hash in [true, false] {
-            let mut batch = Batch::with_capacity(pending.len());
-            for key in &pending {
-                let command = if use_hash {
-                    self.by_hash(script, key, &arguments)
-                } else {
-                    self.by_text(script, key, &arguments)
-                };
-                batch.push(&command);
-            }
-
-            let replies = connection.send(script.op(), &batch).await;
-            let mut unknown = Vec::new();
-            for (key, reply) in pending.into_iter().zip(replies) {
-                match reply {
-                    Err(error) if use_hash && is_unknown_script(&error) => unknown.push(key),
-                    reply => drop(reply?),
+        let mut by_text = Batch::default();
+        for (key, reply) in keys.iter().zip(replies) {
+            match reply {
+                Ok(_) => {}
+                Err(error) if is_unknown_script(&error) => {
+                    by_text.push(&self.by_text(script, key, &arguments));
                 }
+                Err(error) => return Err(error),
             }
-
-            if unknown.is_empty() {
-                break;
-            }
-            pending = unknown;
         }
 
+        for reply in connection.send(script.op(), &by_text).await {
+            reply?;
+        }
         Ok(())
     }
 
@@ -137,7 +130,7 @@ impl<K, V, C> RedisStore<K, V, C> {
     }
 }
 
-/// Returns the error of the driver.
+/// Returns the error of the `redis` crate that has caused `error`, if there is one.
 pub(super) fn driver_error(error: &Error) -> Option<&RedisError> {
     std::error::Error::source(error)?.downcast_ref()
 }

@@ -9,7 +9,8 @@ use crate::Floor;
 impl<K, V, C> RedisStore<K, V, C> {
     /// Drops all content of this cache, and revokes all leases, so that the results of running loads are not
     /// stored. Use this after an import, or after a backup was restored. Copies in the memory of processes,
-    /// including this one, disappear a moment later. Floors remain. Returns the number of keys.
+    /// including this one, disappear a moment later. Floors remain: they are the versions that a later value
+    /// of an invalidated key must exceed. Returns the number of keys.
     ///
     /// This reads all keys of the servers in batches, while they continue to serve requests. On a cluster,
     /// repeat the call if slots have moved in the meantime.
@@ -27,7 +28,7 @@ impl<K, V, C> RedisStore<K, V, C> {
         while let Some(keys) = scan.next().await? {
             cleared += keys.len() as u64;
 
-            self.run_each(Script::Invalidate, keys, |command| {
+            self.run_each(Script::Invalidate, &keys, |command| {
                 // The arguments are the floor, its duration, the channel and the length of the prefix. These
                 // add no floor, and publish no message for each key.
                 command
@@ -39,7 +40,7 @@ impl<K, V, C> RedisStore<K, V, C> {
             .await?;
         }
 
-        if self.publishes {
+        if self.publishes_invalidations {
             // The message names no key, so receivers discard all of their copies.
             let mut connection = self.redis.connection()?;
             let published = cmd("PUBLISH")

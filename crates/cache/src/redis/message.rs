@@ -1,4 +1,6 @@
 //! The format of the messages by which a store on Redis publishes its invalidations.
+//!
+//! A *floor* is the version that a value must exceed to be cached after the invalidation.
 
 use crate::{Floor, Key, Version};
 
@@ -14,10 +16,10 @@ const FORMAT: u8 = 1;
 /// was invalidated, so discard all copies.
 #[must_use]
 pub fn decode_invalidation<K: Key>(message: &[u8]) -> Option<(K, Floor)> {
-    let (&FORMAT, rest) = message.split_first()? else {
+    let (&FORMAT, body) = message.split_first()? else {
         return None;
     };
-    let (floor, key) = rest.split_first_chunk()?;
+    let (floor, key) = body.split_first_chunk()?;
     let floor = Floor::at(Version::new(u64::from_be_bytes(*floor))?);
     Some((K::decode(key)?, floor))
 }

@@ -1,4 +1,7 @@
 //! Subscribes to the invalidations that a store on Redis publishes, so that copies in memory can be dropped.
+//!
+//! The event `Lost` means that invalidations may be missing from now on, and `Linked` that all of them
+//! arrive.
 
 use backends::{Error, ErrorKind, Result, Subscription, SubscriptionEvent};
 
@@ -19,7 +22,7 @@ struct RedisInvalidations {
 
 impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> InvalidationSource<K> for RedisStore<K, V, C> {
     fn listen(&self) -> Result<Box<dyn InvalidationStream<K>>> {
-        if !self.publishes {
+        if !self.publishes_invalidations {
             let message = "local copies need a store that publishes its invalidations: see RedisBuilder::publish_invalidations";
             return Err(Error::new(
                 ErrorKind::Config,

@@ -12,6 +12,9 @@ use backends::{
 use super::script::{self, Operation, Source, Sources};
 use crate::{Limit, Request, Response};
 
+/// The number of hexadecimal digits of the hash of a name.
+const NAME_DIGITS: usize = 16;
+
 /// Returns the time in microseconds.
 pub(super) type TimeSource = Box<dyn Fn() -> u64 + Send + Sync>;
 
@@ -62,10 +65,10 @@ impl Client {
         let arguments = self.arguments(limit, operation)?;
         let key = self.redis_key(key, limit);
 
-        let by_hash = command("EVALSHA", &script.hash, &arguments);
+        let by_hash = eval_command("EVALSHA", &script.hash, &arguments);
         match send_one(connection, op, &by_hash, &key).await {
             Err(error) if is_unknown_script(&error) => {
-                let by_text = command("EVAL", script.text, &arguments);
+                let by_text = eval_command("EVAL", script.text, &arguments);
                 send_one(connection, op, &by_text, &key).await
             }
             reply => reply,
@@ -85,21 +88,24 @@ impl Client {
         let mut invalid = Vec::new();
 
         // Most requests equal their predecessor, whose command is then used again.
-        let mut previous: Option<(Request, KeyedCommand)> = None;
+        let mut cached: Option<(Request, KeyedCommand)> = None;
         let mut redis_key = Vec::new();
+
         for (index, &(key, request)) in requests.iter().enumerate() {
-            let command = match &mut previous {
-                Some((previous, command)) if *previous == request => command,
-                previous => match self.arguments(limit, Operation::Ask(request)) {
-                    Ok(arguments) => {
-                        let (_, command) = previous.insert((request, command("EVALSHA", hash, &arguments)));
-                        command
-                    }
-                    Err(error) => {
-                        invalid.push((index, error));
-                        continue;
-                    }
-                },
+            let command = match &cached {
+                Some((cached_request, command)) if *cached_request == request => command,
+                _ => {
+                    let arguments = match self.arguments(limit, Operation::Ask(request)) {
+                        Ok(arguments) => arguments,
+                        Err(error) => {
+                            invalid.push((index, error));
+                            continue;
+                        }
+                    };
+
+                    let (_, command) = cached.insert((request, eval_command("EVALSHA", hash, &arguments)));
+                    command
+                }
             };
 
             self.write_redis_key(&mut redis_key, key, limit);
@@ -135,37 +141,49 @@ impl Client {
         // How many requests carry the text of the script in the next round. A single server gets it with the
         // first request, because a proxy may close the connection at `SCRIPT LOAD`. A cluster starts with 0,
         // and gets `SCRIPT LOAD` instead.
-        let mut with_text = usize::from(!self.is_cluster);
+        let mut text_count = if self.is_cluster { 0 } else { 1 };
         loop {
             let unknown = unknown_script_indices(&replies);
             if unknown.is_empty() {
                 return replies;
             }
 
-            if with_text == 0 {
+            if text_count == 0 {
                 // Load the script on every master at once, rather than sending the text with each request.
-                load(connection, text).await;
+                load_script(connection, text).await;
             }
 
-            let (first, rest) = unknown.split_at(with_text.min(unknown.len()));
-            let mut by_text = Batch::with_capacity(first.len());
-            for (key, request) in first.iter().map(|index| sent[*index]) {
-                // These arguments were valid the first time.
-                let arguments = self.arguments(limit, Operation::Ask(request)).unwrap_or_default();
-                by_text.push_keyed(&command("EVAL", text, &arguments), &self.redis_key(key, limit));
-            }
+            let (first_indices, other_indices) = unknown.split_at(text_count.min(unknown.len()));
+            let by_text = self.encode_with_text(limit, first_indices.iter().map(|index| sent[*index]));
+            let by_hash = batch.select(other_indices);
 
-            for (indices, batch) in [(first, by_text), (rest, batch.select(rest))] {
-                let new_replies = connection.send("acquire", &batch).await;
-                for (index, reply) in indices.iter().zip(new_replies) {
-                    replies[*index] = reply;
-                }
-            }
+            resend(connection, &by_text, first_indices, &mut replies).await;
+            resend(connection, &by_hash, other_indices, &mut replies).await;
 
             // A node that has just become a master, or is about to, gets the script only with a request. The
             // number of these grows, so that the loop ends even if the scripts are flushed meanwhile.
-            with_text = (4 * with_text).max(1);
+            text_count = (4 * text_count).max(1);
         }
+    }
+
+    /// Encodes requests that were sent before, this time with the text of the script.
+    fn encode_with_text<'a>(
+        &self,
+        limit: &Limit,
+        requests: impl ExactSizeIterator<Item = (&'a [u8], Request)>,
+    ) -> Batch {
+        let text = self.scripts.for_one(limit).text;
+        let mut batch = Batch::with_capacity(requests.len());
+
+        for (key, request) in requests {
+            // These arguments were valid the first time.
+            let arguments = self.arguments(limit, Operation::Ask(request)).unwrap_or_default();
+            batch.push_keyed(
+                &eval_command("EVAL", text, &arguments),
+                &self.redis_key(key, limit),
+            );
+        }
+        batch
     }
 
     /// The arguments of the script, as [`script`] describes them.
@@ -178,17 +196,18 @@ impl Client {
         };
 
         if limit.name() != 0 {
-            // The first argument is the operation, from 1 to 4. Its higher digits carry the length of the
-            // prefix plus 1, from which the script derives the key that the limit had without a name.
-            arguments[0] += 10 * (self.prefix.len() as u64 + 1);
+            // The script also looks for a state under the key in braces, which the limit had without a name.
+            // The first argument carries both the operation, in its last digit, and the offset of that key.
+            let unnamed_key_offset = self.prefix.len() + "{".len();
+            arguments[0] += 10 * unnamed_key_offset as u64;
         }
         Ok(arguments)
     }
 
     /// The key in Redis under which the state of `key` is stored.
     pub(super) fn redis_key(&self, key: &[u8], limit: &Limit) -> Vec<u8> {
-        // The braces, 16 digits and `+` take 19 bytes.
-        let mut out = Vec::with_capacity(2 * self.prefix.len() + key.len() + 19);
+        let max_len = 2 * self.prefix.len() + key.len() + NAME_DIGITS + "{}+".len();
+        let mut out = Vec::with_capacity(max_len);
         self.write_redis_key(&mut out, key, limit);
         out
     }
@@ -204,6 +223,7 @@ impl Client {
         out.clear();
         out.extend_from_slice(&self.prefix);
 
+        // `name` returns the hash of the name, or 0 if there is none.
         if limit.name() == 0 {
             out.extend_from_slice(key);
             return;
@@ -214,10 +234,7 @@ impl Client {
         out.extend_from_slice(key);
         out.push(b'}');
 
-        let digits = (0..16)
-            .rev()
-            .map(|index| (limit.name() >> (4 * index) & 15) as usize);
-        out.extend(digits.map(|digit| b"0123456789abcdef"[digit]));
+        out.extend_from_slice(&to_hex(limit.name()));
 
         if limit.has_slots() {
             out.push(b'+');
@@ -234,23 +251,34 @@ pub(super) async fn run_and_wait(
     arguments: &[u64],
     wait: Wait,
 ) -> Result<(Vec<i64>, u32)> {
-    let command = |name, script: &str| {
+    let eval = |name, script: &str| {
         let mut command = ::redis::cmd(name);
         command.arg(script).arg(keys.len()).arg(keys).arg(arguments);
         command
     };
 
     let mut result = redis
-        .durable("acquire", &command("EVALSHA", &script.hash), wait)
+        .durable("acquire", &eval("EVALSHA", &script.hash), wait)
         .await;
     if result.as_ref().is_err_and(is_unknown_script) {
-        result = redis
-            .durable("acquire", &command("EVAL", script.text), wait)
-            .await;
+        result = redis.durable("acquire", &eval("EVAL", script.text), wait).await;
     }
 
     let acknowledged = result?;
-    Ok((integers(&acknowledged.value)?, acknowledged.replicas))
+    Ok((to_integers(&acknowledged.value)?, acknowledged.replicas))
+}
+
+/// Sends `batch`, and stores its replies at these `indices` of `replies`.
+pub(super) async fn resend(
+    connection: &RedisConnection,
+    batch: &Batch,
+    indices: &[usize],
+    replies: &mut [Result<Reply>],
+) {
+    let new_replies = connection.send("acquire", batch).await;
+    for (index, reply) in indices.iter().zip(new_replies) {
+        replies[*index] = reply;
+    }
 }
 
 /// Applies `parser` to a reply that is a list of integers.
@@ -258,7 +286,7 @@ pub(super) fn parse<T>(reply: &Reply, parser: fn(&[i64]) -> Result<T>) -> Result
     match reply {
         Reply::Integers(integers) => parser(integers),
         // A list that is too long for the compact form.
-        Reply::Value(value) => parser(&integers(value)?),
+        Reply::Value(value) => parser(&to_integers(value)?),
         _ => Err(unexpected_reply()),
     }
 }
@@ -276,8 +304,16 @@ pub(super) fn unexpected_reply() -> Error {
     Error::new(ErrorKind::Corrupt, "redis", "acquire", message)
 }
 
+fn to_hex(number: u64) -> [u8; NAME_DIGITS] {
+    std::array::from_fn(|index| {
+        let shift = 4 * (NAME_DIGITS - 1 - index);
+        let digit = (number >> shift) & 0xf;
+        b"0123456789abcdef"[digit as usize]
+    })
+}
+
 /// `EVAL` or `EVALSHA` on one key, which is added later.
-fn command(name: &str, script: &str, arguments: &[u64]) -> KeyedCommand {
+fn eval_command(name: &str, script: &str, arguments: &[u64]) -> KeyedCommand {
     let mut command = KeyedCommand::new([name, script, "1"]);
     for argument in arguments {
         command.number(*argument);
@@ -300,7 +336,7 @@ async fn send_one(
         .ok_or_else(unexpected_reply)?
 }
 
-fn integers(value: &Value) -> Result<Vec<i64>> {
+fn to_integers(value: &Value) -> Result<Vec<i64>> {
     let Value::Array(items) = value else {
         return Err(unexpected_reply());
     };
@@ -313,7 +349,7 @@ fn integers(value: &Value) -> Result<Vec<i64>> {
 }
 
 /// Loads a script on every master. If that fails, the servers still reply that they do not know it.
-async fn load(connection: &RedisConnection, text: &str) {
+async fn load_script(connection: &RedisConnection, text: &str) {
     let mut load = ::redis::cmd("SCRIPT");
     load.arg("LOAD").arg(text);
     let _ = load.query_async::<Value>(&mut connection.clone()).await;

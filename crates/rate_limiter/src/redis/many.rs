@@ -9,7 +9,7 @@ use backends::{
 };
 
 use super::{
-    client::{Client, parse, unexpected_reply, unknown_script_indices},
+    client::{Client, parse, resend, unexpected_reply, unknown_script_indices},
     script::{self, Operation},
 };
 use crate::{Limit, Request, Response};
@@ -61,8 +61,8 @@ pub(super) async fn decide(
         // The server has changed nothing for these keys. Each gets a call of its own, so that only the faulty
         // ones fail.
         let remaining: Vec<_> = undecided.iter().map(|index| requests[*index]).collect();
-        let own_results = client.decide_each(connection, limit, &remaining).await;
-        for (index, result) in undecided.into_iter().zip(own_results) {
+        let single_results = client.decide_each(connection, limit, &remaining).await;
+        for (index, result) in undecided.into_iter().zip(single_results) {
             results[index] = result;
         }
     }
@@ -110,10 +110,7 @@ async fn resend_with_script(
 
     let calls: Vec<_> = unknown.iter().map(|index| calls[*index]).collect();
     if let Ok(batch) = encode(client, limit, &calls, SendScript::TextFirst) {
-        let new_replies = connection.send("acquire", &batch).await;
-        for (index, reply) in unknown.into_iter().zip(new_replies) {
-            replies[index] = reply;
-        }
+        resend(connection, &batch, &unknown, replies).await;
     }
 }
 
@@ -124,17 +121,17 @@ fn encode(client: &Client, limit: &Limit, calls: &[Call<'_>], send_script: SendS
     let mut redis_key = Vec::new();
 
     for (index, call) in calls.iter().enumerate() {
-        let [(first_key, request), others @ ..] = call else {
+        let [(first_key, request), other_requests @ ..] = call else {
             continue;
         };
 
         let key_count = call.len().to_string();
-        let mut command = match (send_script, index) {
-            (SendScript::TextFirst, 0) => KeyedCommand::new(["EVAL", script.text, &key_count]),
+        let mut command = match send_script {
+            SendScript::TextFirst if index == 0 => KeyedCommand::new(["EVAL", script.text, &key_count]),
             _ => KeyedCommand::new(["EVALSHA", &script.hash, &key_count]),
         };
 
-        for (key, _) in others {
+        for (key, _) in other_requests {
             client.write_redis_key(&mut redis_key, key, limit);
             command.arg(&redis_key);
         }

@@ -17,30 +17,32 @@ use parking_lot::Mutex;
 
 /// The number of keys of a probe. With two servers, all of them land on the same one with a probability of
 /// 2^-31.
-const KEYS: usize = 32;
+const KEY_COUNT: usize = 32;
 /// When the keys expire that the script did not reach, in milliseconds.
-const TTL: u64 = 10_000;
+const KEY_TTL_MS: u64 = 10_000;
 /// How long a result is used, in microseconds. A proxy may get more servers.
-const INTERVAL: u64 = 60_000_000;
+const PROBE_INTERVAL_MICROS: u64 = 60_000_000;
 
 /// Deletes its keys, and returns how many of them existed.
-const COUNT_KEYS: &str = "return { redis.call('DEL', unpack(KEYS)) }";
+const DELETE_KEYS: &str = "return { redis.call('DEL', unpack(KEYS)) }";
 
 /// Remembers the result of the latest probe.
 #[derive(Debug, Default)]
-pub(super) struct Probe(Mutex<Option<Latest>>);
+pub(super) struct Probe {
+    latest: Mutex<Option<ProbeResult>>,
+}
 
 #[derive(Clone, Copy, Debug)]
-struct Latest {
+struct ProbeResult {
     is_one_server: bool,
     /// When the probe began, in microseconds.
-    began: u64,
+    started_at: u64,
 }
 
 impl Probe {
     /// Whether one script reaches all keys that begin with `prefix`. Runs a probe first if one is due.
     pub(super) async fn is_one_server(&self, connection: &RedisConnection, prefix: &[u8]) -> bool {
-        match self.result_or_begin() {
+        match self.fresh_result_or_claim() {
             Some(is_one_server) => is_one_server,
             None => self.run(connection, prefix).await,
         }
@@ -53,7 +55,7 @@ impl Probe {
         connection: &RedisConnection,
         prefix: &[u8],
     ) -> bool {
-        if let Some(is_one_server) = self.result_or_begin() {
+        if let Some(is_one_server) = self.fresh_result_or_claim() {
             return is_one_server;
         }
 
@@ -64,27 +66,28 @@ impl Probe {
         false
     }
 
-    /// The latest result, or `None` if the caller has to run a probe. Until that ends, other callers get the
-    /// previous result, or `false` if there is none.
-    fn result_or_begin(&self) -> Option<bool> {
+    /// The latest result if it is fresh. `None` gives the caller the duty to run a probe. Until that ends,
+    /// other callers get the previous result, or `false` if there is none.
+    fn fresh_result_or_claim(&self) -> Option<bool> {
         let now = WallClock.now().as_micros();
+        let mut latest = self.latest.lock();
 
-        match &mut *self.0.lock() {
-            Some(latest) if now.abs_diff(latest.began) < INTERVAL => return Some(latest.is_one_server),
-            Some(latest) => latest.began = now,
-            latest @ None => {
-                *latest = Some(Latest {
-                    is_one_server: false,
-                    began: now,
-                });
-            }
+        if let Some(result) = *latest
+            && now.abs_diff(result.started_at) < PROBE_INTERVAL_MICROS
+        {
+            return Some(result.is_one_server);
         }
+
+        *latest = Some(ProbeResult {
+            is_one_server: latest.is_some_and(|result| result.is_one_server),
+            started_at: now,
+        });
         None
     }
 
     async fn run(&self, connection: &RedisConnection, prefix: &[u8]) -> bool {
         let is_one_server = script_finds_all_keys(connection, prefix).await;
-        if let Some(latest) = &mut *self.0.lock() {
+        if let Some(latest) = &mut *self.latest.lock() {
             latest.is_one_server = is_one_server;
         }
         is_one_server
@@ -95,26 +98,28 @@ impl Probe {
 /// permissions.
 async fn script_finds_all_keys(connection: &RedisConnection, prefix: &[u8]) -> bool {
     let random = RandomState::new();
-    let keys: [Vec<u8>; KEYS] = std::array::from_fn(|index| {
+    let keys: [Vec<u8>; KEY_COUNT] = std::array::from_fn(|index| {
+        // A proxy may hash only the part in braces, so that part is random.
         let name = format!("{{{:016x}}}probe", random.hash_one(index));
         [prefix, name.as_bytes()].concat()
     });
 
-    let mut batch = Batch::with_capacity(KEYS + 1);
+    let mut batch = Batch::with_capacity(KEY_COUNT + 1);
     let mut set = KeyedCommand::new(["SET"]);
-    set.arg("1").arg("PX").number(TTL);
+    set.arg("1").arg("PX").number(KEY_TTL_MS);
 
     for key in &keys {
         batch.push_keyed(&set, key);
     }
 
-    let mut count = KeyedCommand::new(["EVAL", COUNT_KEYS, &KEYS.to_string()]);
+    let mut delete = KeyedCommand::new(["EVAL", DELETE_KEYS, &KEY_COUNT.to_string()]);
     for key in &keys[1..] {
-        count.arg(key);
+        delete.arg(key);
     }
 
-    batch.push_keyed(&count, &keys[0]);
+    // The batch inserts the first key before the others.
+    batch.push_keyed(&delete, &keys[0]);
 
-    let found = connection.send("acquire", &batch).await.pop();
-    matches!(found, Some(Ok(Reply::Integers(found))) if found[..] == [KEYS as i64])
+    let reply = connection.send("acquire", &batch).await.pop();
+    matches!(reply, Some(Ok(Reply::Integers(deleted))) if deleted[..] == [KEY_COUNT as i64])
 }

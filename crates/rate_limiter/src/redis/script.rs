@@ -1,6 +1,7 @@
 //! The Lua scripts that decide on a Redis server: the choice of the script, its arguments, and its reply.
 //!
-//! A script receives one key, `KEYS[1]`, and whole numbers as decimal text:
+//! A limit consists of one or more *parts*, each a quota with its algorithm. A script receives one key,
+//! `KEYS[1]`, and whole numbers as decimal text:
 //!
 //! | `ARGV` | |
 //! |---|---|
@@ -39,11 +40,26 @@ pub const NEWER: &str = "RLFORMAT";
 pub const DAMAGED: &str = "RLCORRUPT";
 
 /// Numbers from here on are not exact in Lua.
-const EXACT: u64 = 1 << 53;
-/// The maximum number of tokens in a window. With more, adding a cost could exceed `EXACT`.
+const LUA_EXACT_LIMIT: u64 = 1 << 53;
+/// The maximum number of tokens in a window. With more, adding a cost could exceed `LUA_EXACT_LIMIT`.
 const MAX_TOKENS: u64 = 1 << 52;
 /// The state has one byte for the number of parts.
 const MAX_PARTS: usize = 255;
+
+const BACKEND: &str = "redis";
+
+// The first argument of a script.
+const TAKE: u64 = 1;
+const TAKE_UP_TO: u64 = 2;
+const PEEK: u64 = 3;
+const REFUND: u64 = 4;
+
+// The first argument of each part of a limit.
+const BUCKET: u64 = 1;
+const QUEUE: u64 = 2;
+const FIXED_WINDOW: u64 = 3;
+const SLIDING_COUNTER: u64 = 4;
+const SLIDING_LOG: u64 = 5;
 
 // The first number of a reply.
 const DENIED: i64 = 0;
@@ -75,14 +91,14 @@ macro_rules! lua {
 
 /// Builds a script for limits of one part, from the files behind the prelude. `$head` is the first two bytes
 /// of its state as a big-endian number: 12642 is `1b`, 12646 is `1f`, and 12643 is `1c`.
-macro_rules! one {
+macro_rules! single_part_script {
     ($head:literal $($file:literal)+) => {
         concat!(lua!("prelude"), "local head = ", $head, "\n", lua!($($file)+))
     };
 }
 
 /// Wraps the file of an algorithm in a Lua function of the same name, for limits of several parts (quotas).
-macro_rules! function {
+macro_rules! algorithm_function {
     ($file:literal) => {
         concat!(
             "local function ",
@@ -96,13 +112,13 @@ macro_rules! function {
 }
 
 /// The functions of all algorithms.
-macro_rules! functions {
+macro_rules! algorithm_functions {
     () => {
         concat!(
-            function!("token_bucket"),
-            function!("fixed_window"),
-            function!("sliding_window_counter"),
-            function!("sliding_window_log"),
+            algorithm_function!("token_bucket"),
+            algorithm_function!("fixed_window"),
+            algorithm_function!("sliding_window_counter"),
+            algorithm_function!("sliding_window_log"),
         )
     };
 }
@@ -110,22 +126,23 @@ macro_rules! functions {
 /// Builds a script for any number of parts. `$id_args` is the number of arguments that identify a part: 2 for
 /// a named limit, and otherwise 0. The two lists name the files before and after the functions of the
 /// algorithms.
-macro_rules! parts {
+macro_rules! multi_part_script {
     ($id_args:literal, $($before:literal)+, $($after:literal)+) => {
-        concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", functions!(), lua!($($after)+))
+        concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", algorithm_functions!(), lua!($($after)+))
     };
 }
 
-/// The scripts for a named limit, for one key and for many. They keep a *slot* for each part: its state,
-/// together with its `PartId`.
-const NAMED: [&str; 2] = [
-    concat!(
-        parts!("2", "log_entries", "one_named" "set" "reply"),
-        "end\n",
-        lua!("parts" "get_named" "all" "set_named" "reply"),
-    ),
-    parts!("2", "numbers" "log_entries", "parts" "each_key" "get_named" "all" "set_named" "next_key"),
-];
+/// The script for one key of a named limit. It stores the state of each part together with its `PartId`.
+///
+/// `one_named.lua` opens the `if` of a fast path, which `end` closes. The general path follows.
+const NAMED_FOR_ONE: &str = concat!(
+    multi_part_script!("2", "log_entries", "one_named" "set" "reply"),
+    "end\n",
+    lua!("parts" "get_named" "all" "set_named" "reply"),
+);
+
+/// The script for many keys of a named limit.
+const NAMED_FOR_MANY: &str = multi_part_script!("2", "numbers" "log_entries", "parts" "each_key" "get_named" "all" "set_named" "next_key");
 
 /// The text of a script, and the hash by which servers know it.
 pub(super) struct Source {
@@ -133,38 +150,59 @@ pub(super) struct Source {
     pub(super) hash: String,
 }
 
-/// All scripts of a store, each for one key and for many.
+/// All scripts of a store.
 pub(super) struct Sources {
-    unnamed: [[Source; 2]; Script::ALL.len()],
-    named: [Source; 2],
+    /// In the order of [`Script::ALL`].
+    unnamed: [SourcePair; Script::ALL.len()],
+    named: SourcePair,
+}
+
+/// The script for one key, and its twin for many.
+struct SourcePair {
+    for_one: Source,
+    for_many: Source,
 }
 
 impl Sources {
     pub(super) fn new() -> Self {
-        let source = |text| Source {
-            text,
-            hash: ::redis::Script::new(text).get_hash().to_owned(),
-        };
-
         Self {
-            unnamed: Script::ALL.map(|script| [script.text(), script.text_for_many()].map(source)),
-            named: NAMED.map(source),
+            unnamed: Script::ALL.map(|script| SourcePair::new(script.text(), script.text_for_many())),
+            named: SourcePair::new(NAMED_FOR_ONE, NAMED_FOR_MANY),
         }
     }
 
     pub(super) fn for_one(&self, limit: &Limit) -> &Source {
-        &self.of(limit)[0]
+        &self.pair_for(limit).for_one
     }
 
     pub(super) fn for_many(&self, limit: &Limit) -> &Source {
-        &self.of(limit)[1]
+        &self.pair_for(limit).for_many
     }
 
-    fn of(&self, limit: &Limit) -> &[Source; 2] {
+    fn pair_for(&self, limit: &Limit) -> &SourcePair {
+        // Only a limit that the user has named stores an id with each part.
         if limit.has_slots() {
             &self.named
         } else {
             &self.unnamed[Script::of(limit) as usize]
+        }
+    }
+}
+
+impl SourcePair {
+    fn new(text_for_one: &'static str, text_for_many: &'static str) -> Self {
+        Self {
+            for_one: Source::new(text_for_one),
+            for_many: Source::new(text_for_many),
+        }
+    }
+}
+
+impl Source {
+    fn new(text: &'static str) -> Self {
+        Self {
+            text,
+            hash: ::redis::Script::new(text).get_hash().to_owned(),
         }
     }
 }
@@ -177,12 +215,15 @@ impl Script {
     #[must_use]
     pub fn of(limit: &Limit) -> Self {
         let mut parts = limit.parts();
-        match (parts.next().map(Part::algorithm), parts.next()) {
-            (_, Some(_)) | (None, None) => Self::All,
-            (Some(Algorithm::FixedWindow), None) => Self::Window,
-            (Some(Algorithm::SlidingWindowCounter), None) => Self::Counter,
-            (Some(Algorithm::SlidingWindowLog), None) => Self::Log,
-            (Some(_), None) => Self::Bucket,
+        let (Some(only_part), None) = (parts.next(), parts.next()) else {
+            return Self::All;
+        };
+
+        match only_part.algorithm() {
+            Algorithm::FixedWindow => Self::Window,
+            Algorithm::SlidingWindowCounter => Self::Counter,
+            Algorithm::SlidingWindowLog => Self::Log,
+            _ => Self::Bucket,
         }
     }
 
@@ -190,11 +231,11 @@ impl Script {
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Bucket => one!("12642" "get" "token_bucket" "set" "reply"),
-            Self::Window => one!("12646" "get" "fixed_window" "set" "reply"),
-            Self::Counter => one!("12643" "get" "sliding_window_counter" "set" "reply"),
+            Self::Bucket => single_part_script!("12642" "get" "token_bucket" "set" "reply"),
+            Self::Window => single_part_script!("12646" "get" "fixed_window" "set" "reply"),
+            Self::Counter => single_part_script!("12643" "get" "sliding_window_counter" "set" "reply"),
             Self::Log => lua!("prelude" "log_entries" "get_log" "sliding_window_log" "set_log" "reply"),
-            Self::All => parts!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply"),
+            Self::All => multi_part_script!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply"),
         }
     }
 
@@ -204,16 +245,20 @@ impl Script {
     #[must_use]
     pub const fn text_for_many(self) -> &'static str {
         match self {
-            Self::Bucket => one!("12642" "numbers" "each_key" "get" "token_bucket" "set" "next_key"),
-            Self::Window => one!("12646" "numbers" "each_key" "get" "fixed_window" "set" "next_key"),
+            Self::Bucket => {
+                single_part_script!("12642" "numbers" "each_key" "get" "token_bucket" "set" "next_key")
+            }
+            Self::Window => {
+                single_part_script!("12646" "numbers" "each_key" "get" "fixed_window" "set" "next_key")
+            }
             Self::Counter => {
-                one!("12643" "numbers" "each_key" "get" "sliding_window_counter" "set" "next_key")
+                single_part_script!("12643" "numbers" "each_key" "get" "sliding_window_counter" "set" "next_key")
             }
             Self::Log => {
                 lua!("prelude" "numbers" "log_entries" "each_key" "get_log" "sliding_window_log" "set_log" "next_key")
             }
             Self::All => {
-                parts!("0", "numbers" "log_entries", "parts" "each_key" "get_all" "all" "set_all" "next_key")
+                multi_part_script!("0", "numbers" "log_entries", "parts" "each_key" "get_all" "all" "set_all" "next_key")
             }
         }
     }
@@ -252,11 +297,11 @@ pub(super) fn arguments_with_ids(
     mut ids: impl Iterator<Item = PartId>,
 ) -> Result<Vec<u64>> {
     let (op, cost, taken_at) = match operation {
-        Operation::Ask(TokenRequest::Take(cost)) => (1, cost, 0),
-        Operation::Ask(TokenRequest::TakeUpTo(cost)) => (2, cost, 0),
-        Operation::Ask(TokenRequest::Peek(cost)) => (3, cost, 0),
+        Operation::Ask(TokenRequest::Take(cost)) => (TAKE, cost, 0),
+        Operation::Ask(TokenRequest::TakeUpTo(cost)) => (TAKE_UP_TO, cost, 0),
+        Operation::Ask(TokenRequest::Peek(cost)) => (PEEK, cost, 0),
         // The cap keeps the time exact in Lua.
-        Operation::Refund { cost, taken_at } => (4, cost, taken_at.min(MAX_TOKENS)),
+        Operation::Refund { cost, taken_at } => (REFUND, cost, taken_at.min(MAX_TOKENS)),
     };
 
     if cost == 0 {
@@ -276,27 +321,7 @@ pub(super) fn arguments_with_ids(
     arguments.extend([op, u64::from(cost), now.unwrap_or(0), taken_at]);
 
     for part in parts {
-        let (numbers, count) = part.numbers();
-        let (algorithm_code, is_exact) = match part.algorithm() {
-            Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => {
-                (1, is_exact_in_lua(numbers))
-            }
-            Algorithm::LeakyBucketQueue => (2, is_exact_in_lua(numbers)),
-            Algorithm::FixedWindow => (3, numbers[0] <= MAX_TOKENS),
-            Algorithm::SlidingWindowCounter => (4, true),
-            Algorithm::SlidingWindowLog => (5, numbers[0] <= MAX_TOKENS),
-        };
-
-        if !is_exact {
-            return Err(uncountable(format!(
-                "{} cannot be counted exactly in Lua: use fewer tokens",
-                part.quota()
-            )));
-        }
-
-        arguments.push(algorithm_code);
-        arguments.extend(&numbers[..count]);
-
+        push_part(&mut arguments, part)?;
         if let Some(id) = ids.next() {
             arguments.extend([id.period, id.variant]);
         }
@@ -305,13 +330,55 @@ pub(super) fn arguments_with_ids(
     Ok(arguments)
 }
 
-/// Whether the ticks until a bucket is full, plus one period, stay below 2^53. Concurrent calls may put a
-/// state ahead by up to that period.
-fn is_exact_in_lua([burst, scale, inflow, _, period]: [u64; 5]) -> bool {
-    (burst * scale).div_ceil(inflow) + period < EXACT
+/// Appends the code of the algorithm of `part`, and its numbers.
+fn push_part(arguments: &mut Vec<u64>, part: &Part) -> Result<()> {
+    let (numbers, count) = part.numbers();
+    let code = match part.algorithm() {
+        Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => BUCKET,
+        Algorithm::LeakyBucketQueue => QUEUE,
+        Algorithm::FixedWindow => FIXED_WINDOW,
+        Algorithm::SlidingWindowCounter => SLIDING_COUNTER,
+        Algorithm::SlidingWindowLog => SLIDING_LOG,
+    };
+
+    let is_exact_in_lua = match code {
+        BUCKET | QUEUE => is_bucket_exact(numbers),
+        FIXED_WINDOW | SLIDING_LOG => {
+            let [tokens, ..] = numbers;
+            tokens <= MAX_TOKENS
+        }
+        _ => true,
+    };
+
+    if !is_exact_in_lua {
+        let message = format!(
+            "{} cannot be counted exactly in Lua: use fewer tokens",
+            part.quota()
+        );
+        return Err(uncountable(message));
+    }
+
+    arguments.push(code);
+    arguments.extend(&numbers[..count]);
+    Ok(())
 }
 
-/// Parses a reply to an [`Request`](crate::Request).
+/// Whether Lua counts the times of a bucket exactly. A bucket counts tokens in units, and time in ticks.
+fn is_bucket_exact(numbers: [u64; 5]) -> bool {
+    let [
+        burst,
+        units_per_token,
+        units_per_tick,
+        _micros_per_tick,
+        ticks_per_period,
+    ] = numbers;
+    let ticks_to_fill = (burst * units_per_token).div_ceil(units_per_tick);
+
+    // Concurrent calls may put a state ahead by up to one period.
+    ticks_to_fill + ticks_per_period < LUA_EXACT_LIMIT
+}
+
+/// Parses a reply to a [`Request`](crate::Request).
 ///
 /// # Errors
 ///
@@ -355,30 +422,30 @@ pub fn parse_response(reply: &[i64]) -> Result<Response> {
 /// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
 pub fn parse_responses(reply: &[i64]) -> Result<Vec<Response>> {
     // The reply begins with the time, which all keys share. Each key then has 5 numbers for a grant, or else 2.
-    let Some((&at, mut rest)) = reply.split_first() else {
+    let Some((&at, mut unread)) = reply.split_first() else {
         return Err(unexpected_reply(reply));
     };
 
-    let mut responses = Vec::with_capacity(rest.len() / 2);
-    while !rest.is_empty() {
-        let (response, after) = match *rest {
+    let mut responses = Vec::with_capacity(unread.len() / 2);
+    while !unread.is_empty() {
+        let (response, after_response) = match *unread {
             [ALLOWED, taken, remaining, reset, delay, ..] => (
                 parse_response(&[ALLOWED, taken, at, remaining, reset, delay])?,
-                &rest[5..],
+                &unread[5..],
             ),
             // A denial with its waiting time, or a cost that never fits with the burst.
-            [status, value, ..] => (parse_response(&[status, 0, at, value])?, &rest[2..]),
+            [status, value, ..] => (parse_response(&[status, 0, at, value])?, &unread[2..]),
             _ => return Err(unexpected_reply(reply)),
         };
 
         responses.push(response);
-        rest = after;
+        unread = after_response;
     }
 
     Ok(responses)
 }
 
-/// Parses a reply to a [`Operation::Refund`].
+/// Parses a reply to an [`Operation::Refund`].
 ///
 /// # Errors
 ///
@@ -389,8 +456,6 @@ pub fn parse_refund(reply: &[i64]) -> Result<()> {
         _ => Err(unexpected_reply(reply)),
     }
 }
-
-const BACKEND: &str = "redis";
 
 #[cold]
 fn unexpected_reply(reply: &[i64]) -> Error {
