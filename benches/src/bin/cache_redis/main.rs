@@ -1,4 +1,5 @@
-//! Compares cache hits on a Redis server with redis-benchmark and a plain loop with the driver. All of them read the same keys.
+//! Compares cache hits on a Redis server with redis-benchmark and a plain loop with the driver. All of them
+//! read the same keys.
 
 use std::process::ExitCode;
 
@@ -84,6 +85,9 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
             filled?;
         }
     }
+    // Entries of an earlier run may have been there already.
+    let misses_while_filling = cache.stats().misses;
+
     let client = redis::Client::open(args.url.as_str())?;
     let bare = client.get_multiplexed_async_connection().await?;
 
@@ -103,7 +107,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         }
     }
     let stats = cache.stats();
-    if stats.misses != KEYS || stats.store_errors > 0 {
+    if stats.misses != misses_while_filling || stats.store_errors > 0 {
         return Err(format!("not all were hits: {stats:?}").into());
     }
     let [single, bare, many, benchmark] = rounds;
