@@ -78,7 +78,7 @@ pub struct Stats {
     /// Entries that went to the dead letters.
     pub dead: u64,
     /// Entries that were deleted before they were handled, by another program or by the retention of a Kafka
-    /// topic.
+    /// topic. On Redis, only entries that a consumer of the group had fetched are counted.
     pub lost: u64,
     /// Calls of the backend that failed.
     #[doc(alias = "errors")]

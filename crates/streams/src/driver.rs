@@ -41,6 +41,9 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), MAX_BACKOFF);
 /// How often a member without partitions requests them, if the servers assign them.
 const ASSIGNMENT_POLL: Duration = Duration::from_millis(50);
+/// How often a member with partitions looks for a rebalance, if the servers assign them. Kafka delivers no
+/// records to it until it has followed the rebalance.
+const REBALANCE_POLL: Duration = Duration::from_millis(250);
 /// This many acknowledgements are stored without waiting for more.
 const MAX_UNSTORED_ACKS: usize = 4_096;
 /// The number of entries that are added to the queue before its lock is released.
@@ -255,8 +258,13 @@ impl Driver {
         self.lease_end = now + self.options.lease;
         self.next_heartbeat = now + self.options.lease / HEARTBEATS_PER_LEASE;
 
-        if assignment.partitions.is_empty() && !self.shared.has_leases {
-            self.next_heartbeat = self.next_heartbeat.min(now + ASSIGNMENT_POLL);
+        if !self.shared.has_leases {
+            let poll = if assignment.partitions.is_empty() {
+                ASSIGNMENT_POLL
+            } else {
+                REBALANCE_POLL
+            };
+            self.next_heartbeat = self.next_heartbeat.min(now + poll);
         }
 
         self.apply_assignment(assignment, now);

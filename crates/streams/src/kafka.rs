@@ -555,6 +555,30 @@ mod tests {
         assert_eq!(stream.waiting("billing").await.unwrap(), 0);
     }
 
+    /// Other members have the partitions already, so handlers and redrives must not go on with them.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_that_the_group_has_removed_loses_its_partitions_at_once() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("orders", 1, 1).unwrap();
+        let stream = KafkaStream(Arc::new(stream(
+            &brokers.bootstrap_servers(),
+            Duration::from_secs(6),
+        )));
+        let (mut member, _) = tokio::time::timeout(TIMEOUT, member_with_entry(&stream))
+            .await
+            .unwrap();
+
+        let removed = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID];
+        brokers.request_errors(RDKafkaApiKey::Heartbeat, &removed);
+
+        let loss = async {
+            while !member.beat(&[]).await.unwrap().partitions.is_empty() {
+                member.wait().await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, loss).await.unwrap();
+    }
+
     /// A broker that refused the first request to a partition may accept the second one, and then drop the
     /// first one when it is sent again. librdkafka reports both as stored.
     #[tokio::test(flavor = "multi_thread")]

@@ -512,6 +512,11 @@ fn error_code(error: &Error) -> Option<&str> {
         .code()
 }
 
+/// Whether a command has failed because its partition, or the group in it, was deleted.
+fn is_missing_group(error: &Error) -> bool {
+    error_code(error) == Some("NOGROUP")
+}
+
 /// Whether the server has refused a command because it has reached `maxmemory`.
 fn is_out_of_memory(error: &Error) -> bool {
     error_code(error) == Some("OOM")

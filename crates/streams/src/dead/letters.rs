@@ -14,7 +14,8 @@ const BATCH: usize = 256;
 ///
 /// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other
 /// groups read it. Letters of other streams in the same dead-letter stream are left alone. One call works on
-/// the letters at a time; others wait for it, for up to 30 s.
+/// the letters at a time; others wait for it, for up to 30 s. On Kafka, a waiting call can also make a long
+/// one stop with [`Conflict`](backends::ErrorKind::Conflict). The letters that it has not reached stay.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};

@@ -40,6 +40,8 @@ pub(super) struct Reader<'a> {
     /// How many of them were acknowledged.
     removed_count: u64,
     is_at_end: bool,
+    /// Another reader waits for partitions of this one.
+    is_contested: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -55,6 +57,7 @@ impl<'a> Reader<'a> {
             read_count: 0,
             removed_count: 0,
             is_at_end: false,
+            is_contested: false,
         };
 
         match reader.acquire_all_partitions().await {
@@ -116,6 +119,10 @@ impl<'a> Reader<'a> {
             if entries.is_empty() {
                 let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
                 self.is_at_end = last_entry_at.elapsed() >= IDLE_TIMEOUT;
+                // Kafka delivers nothing to a member that keeps revoked partitions, so letters may be left.
+                if self.is_at_end && self.is_contested {
+                    return Err(self.conflict());
+                }
                 continue;
             }
 
@@ -144,8 +151,11 @@ impl<'a> Reader<'a> {
             flush: true,
             ..FetchRequest::default()
         })
-        .await
-        .map(drop)
+        .await?;
+
+        // After a loss of partitions, the letters are still there, and another reader may send them back,
+        // too.
+        self.keep_all_partitions().await
     }
 
     /// Leaves the group, and returns `result` unless that fails.
@@ -161,10 +171,7 @@ impl<'a> Reader<'a> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if Instant::now() >= self.next_heartbeat {
-                let owned = self.heartbeat().await?;
-                if owned < self.stream.capability().partitions as usize {
-                    return Err(self.conflict());
-                }
+                self.keep_all_partitions().await?;
             }
 
             let error = match self.member.exchange(&request).await {
@@ -187,6 +194,15 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Renews the lease. Returns an error if the reader has lost a partition.
+    async fn keep_all_partitions(&mut self) -> Result<()> {
+        let owned = self.heartbeat().await?;
+        if owned < self.stream.capability().partitions as usize {
+            return Err(self.conflict());
+        }
+        Ok(())
+    }
+
     /// Renews the lease, and returns the number of partitions. None is given up, so another reader has to
     /// wait.
     async fn heartbeat(&mut self) -> Result<usize> {
@@ -194,7 +210,10 @@ impl<'a> Reader<'a> {
         loop {
             self.next_heartbeat = Instant::now() + LEASE / 10;
             match self.member.beat(&[]).await {
-                Ok(assignment) => return Ok(assignment.partitions.len()),
+                Ok(assignment) => {
+                    self.is_contested = !assignment.leaving.is_empty();
+                    return Ok(assignment.partitions.len());
+                }
                 Err(error) => pause_or_fail(error, deadline).await?,
             }
         }

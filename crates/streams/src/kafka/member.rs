@@ -6,7 +6,8 @@
 //!
 //! The brokers move partitions between members in a *rebalance*. The member takes over assigned partitions at
 //! once. It keeps revoked ones until the consumer has finished their entries, and the rebalance waits for
-//! that.
+//! that. A member that the brokers have removed from the group, because it was silent, drops its partitions
+//! at once.
 //!
 //! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
 //! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
@@ -29,7 +30,8 @@ use rdkafka::{
 };
 use tokio::{
     select,
-    time::{Instant, sleep},
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -51,6 +53,8 @@ use crate::{
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// A member without a notification looks for records after this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `leave` waits for the brokers to learn of it.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of records that are read before other tasks of this thread run.
 const MAX_READ: usize = 4_096;
 
@@ -177,8 +181,16 @@ impl KafkaMember {
             Some(Rebalance::Revoked(partitions)) if partitions.count() == 0 => {
                 self.unassign(Vec::new()).await?;
             }
+            // Other members may own these already, and the brokers accept no commit for them.
+            Some(Rebalance::Revoked(partitions)) if self.consumer()?.assignment_lost() => {
+                self.drop_partitions(partition_numbers(&partitions)).await?;
+            }
             // The next heartbeats report these as `leaving`, until the consumer gives them up.
-            Some(Rebalance::Revoked(partitions)) => self.revoked = partition_numbers(&partitions),
+            Some(Rebalance::Revoked(partitions)) => {
+                self.revoked = partition_numbers(&partitions);
+                self.buffered
+                    .retain(|entry| !self.revoked.contains(&(entry.place.partition as i32)));
+            }
             None => {}
         }
 
@@ -228,6 +240,11 @@ impl KafkaMember {
 
         // Commit synchronously. If other members own the partitions already, that fails, and is ignored.
         let _ = self.commit(CommitMode::Sync).await;
+        self.drop_partitions(partitions).await
+    }
+
+    /// Forgets partitions without a commit, and confirms their revocation to librdkafka.
+    async fn drop_partitions(&mut self, partitions: Vec<i32>) -> Result<()> {
         self.assigned
             .retain(|partition, _| !partitions.contains(partition));
         self.buffered
@@ -245,10 +262,8 @@ impl KafkaMember {
     /// Notes the acknowledgements and retries of a request in the progress of their partitions.
     fn update_progress(&mut self, request: &FetchRequest) {
         for acks in request.done.chunk_by(|one, next| one.partition == next.partition) {
-            if let Some(progress) = self.progress_mut(acks[0].partition) {
-                for id in acks {
-                    progress.mark_done(id.offset());
-                }
+            if let Some(state) = self.assigned.get_mut(&(acks[0].partition as i32)) {
+                state.acknowledge(acks);
             }
         }
 
@@ -310,6 +325,7 @@ impl KafkaMember {
 
         let records = state.records.take(max);
         let mut ids_and_tries = Vec::new();
+        let mut was_replaced = false;
 
         for record in records.iter() {
             if let Some(code) = record.error() {
@@ -325,6 +341,7 @@ impl KafkaMember {
                 Continuity::Replaced => {
                     self.truncation = Some(truncation_error(topic, partition, offset, state.next_offset()));
                     state.truncate(offset);
+                    was_replaced = true;
                     None
                 }
             };
@@ -342,6 +359,12 @@ impl KafkaMember {
             if self.batch.is_full() {
                 entries.extend(finish_batch(&mut self.batch, &mut ids_and_tries));
             }
+        }
+
+        if was_replaced {
+            // librdkafka remembers the highest offset that it has returned, and would resume there after the
+            // next rebalance. A failed partition is rewound, which makes it forget that offset.
+            state.reader.fail();
         }
 
         entries.extend(finish_batch(&mut self.batch, &mut ids_and_tries));
@@ -413,19 +436,22 @@ impl KafkaMember {
         }
     }
 
-    /// Leaves the group on a thread of its own, because that takes a while.
-    fn end(&mut self) {
+    /// Leaves the group on a thread of its own, because that takes a while. The returned channel closes when
+    /// that is done.
+    fn end(&mut self) -> oneshot::Receiver<()> {
+        let (in_progress, ended) = oneshot::channel();
         let Some(consumer) = self.consumer.take() else {
-            return;
+            return ended;
         };
 
         consumer.context().close(&consumer);
         let assigned = mem::take(&mut self.assigned);
 
-        // If no thread can be started, both are dropped here.
+        // The parts of a tuple are dropped in order. If no thread can be started, that happens here.
         let _ = thread::Builder::new()
             .name("streams-kafka-end".to_owned())
-            .spawn(move || drop((assigned, consumer)));
+            .spawn(move || drop((assigned, consumer, in_progress)));
+        ended
     }
 }
 
@@ -502,7 +528,9 @@ impl Member for KafkaMember {
             }
 
             let committed = self.commit(CommitMode::Sync).await;
-            self.end();
+            // If the process ended before the brokers know, the partitions would have no owner until the
+            // session has timed out.
+            let _ = timeout(LEAVE_TIMEOUT, self.end()).await;
 
             match committed? {
                 CommitOutcome::Accepted => Ok(()),
@@ -527,7 +555,7 @@ impl Member for KafkaMember {
 
 impl Drop for KafkaMember {
     fn drop(&mut self) {
-        self.end();
+        drop(self.end());
     }
 }
 

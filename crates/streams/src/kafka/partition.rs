@@ -17,7 +17,7 @@ use rdkafka::consumer::{BaseConsumer, base_consumer::PartitionQueue};
 use tokio::time::Instant;
 
 use super::BACKEND;
-use crate::{algorithm::progress::Progress, notifier::Notifier};
+use crate::{EntryId, algorithm::progress::Progress, notifier::Notifier};
 
 pub(super) type Consumer = BaseConsumer<Rebalances>;
 
@@ -139,6 +139,23 @@ impl AssignedPartition {
         let tries = progress.tries(offset);
         progress.mark_delivered(offset + 1);
         Some(tries)
+    }
+
+    /// Marks entries as handled.
+    pub(super) fn acknowledge(&mut self, ids: &[EntryId]) {
+        let next = self.next_offset();
+        let Some(progress) = &mut self.progress else {
+            return;
+        };
+
+        for id in ids {
+            // An offset that was not read yet is that of a record which the brokers have lost. A new record
+            // gets the offset, and must not be skipped.
+            if id.offset() < next {
+                progress.mark_done(id.offset());
+            }
+        }
+        self.is_dirty = true;
     }
 
     /// Returns `true` once, when the member has received its first entries. That has to be committed at once:

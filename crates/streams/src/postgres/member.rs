@@ -400,6 +400,8 @@ impl Member for PostgresMember {
 
             self.assigned
                 .retain(|partition, _| assignment.partitions.contains(partition));
+            self.buffered
+                .retain(|entry| self.assigned.contains_key(&entry.place.partition));
 
             let new_partitions: Vec<i32> = assignment
                 .partitions
@@ -448,7 +450,12 @@ impl Member for PostgresMember {
                 Vec::new()
             };
 
-            entries.retain(|entry| self.assigned.contains_key(&entry.place.partition));
+            // A failed call may have left entries of partitions that are revoked or released by now. Their
+            // next owner reads them again.
+            entries.retain(|entry| {
+                let partition = entry.place.partition;
+                self.assigned.contains_key(&partition) && !request.leaving.contains(&partition)
+            });
             Ok(FetchResponse {
                 entries,
                 ..FetchResponse::default()

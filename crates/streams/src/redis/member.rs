@@ -128,6 +128,9 @@ impl RedisMember {
         self.assigned
             .retain(|partition| partitions.contains(&partition.number));
         self.claiming.retain(|id| partitions.contains(&id.partition));
+        self.response
+            .entries
+            .retain(|entry| partitions.contains(&entry.place.partition));
 
         for &number in partitions {
             if self.partition(number).is_none() {
@@ -180,15 +183,17 @@ impl RedisMember {
         Ok(())
     }
 
-    /// Creates the stream and the group again after another program has deleted them. Nothing is pending
-    /// then.
-    async fn recreate_group(&mut self) -> Result<()> {
+    /// Creates the group again after another program has deleted it or the stream in these partitions.
+    /// Nothing is pending there. The other partitions keep their pending entries and their attempts.
+    async fn recreate_group(&mut self, without_group: &[u32]) -> Result<()> {
         self.shared.create_group(&self.group).await?;
 
-        for partition in &mut self.assigned {
-            partition.first_unclaimed = None;
-            partition.last_received = Some(Position::default());
-            partition.attempts.finish_takeover();
+        for &number in without_group {
+            if let Some(partition) = self.partition_mut(number) {
+                partition.first_unclaimed = None;
+                partition.last_received = Some(Position::default());
+                partition.attempts.finish_takeover();
+            }
         }
 
         Ok(())
@@ -267,11 +272,13 @@ impl Member for RedisMember {
             self.run_pipeline(request).await?;
             self.shared.check_open("take")?;
 
-            // Drop entries of partitions that another member owns by now.
+            // A failed exchange may have left entries of partitions that are revoked or released by now.
+            // Their next owner claims them.
             let mut response = mem::take(&mut self.response);
-            response
-                .entries
-                .retain(|entry| self.partition(entry.place.partition).is_some());
+            response.entries.retain(|entry| {
+                let number = entry.place.partition;
+                self.partition(number).is_some() && !request.leaving.contains(&number)
+            });
             Ok(response)
         })
     }

@@ -15,7 +15,7 @@ use crate::{
     EntryId, Position, Record,
     backend::{Entry, FetchRequest},
     redis::{
-        error_code,
+        is_missing_group,
         reply::{self, PendingEntry},
     },
 };
@@ -54,12 +54,17 @@ struct ClaimedEntry {
 #[derive(Default)]
 struct FailedPartitions {
     numbers: Vec<u32>,
+    /// Those among them in which the group does not exist.
+    without_group: Vec<u32>,
     last_error: Option<Error>,
 }
 
 impl FailedPartitions {
     fn add(&mut self, partition: u32, error: Error) {
         self.numbers.push(partition);
+        if is_missing_group(&error) {
+            self.without_group.push(partition);
+        }
         self.last_error = Some(error);
     }
 
@@ -91,13 +96,15 @@ impl RedisMember {
             self.accept_claimed(claimed, &page.cursors).await?;
         }
 
+        if !failed.without_group.is_empty() {
+            return self.recreate_group(&failed.without_group).await;
+        }
+
         let have_all_failed = self
             .assigned
             .iter()
             .all(|partition| failed.contains(partition.number));
         match failed.last_error {
-            // Another program has deleted the stream or the group.
-            Some(error) if error_code(&error) == Some("NOGROUP") => self.recreate_group().await,
             Some(error) if have_all_failed => Err(error),
             _ => Ok(()),
         }

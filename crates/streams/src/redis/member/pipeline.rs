@@ -18,7 +18,7 @@ use super::{MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, RedisMember};
 use crate::{
     EntryId,
     backend::{Entry, FetchRequest},
-    redis::{error_code, is_out_of_memory, reply},
+    redis::{is_missing_group, is_out_of_memory, reply},
 };
 
 /// A pipeline that reads at least this many entries has [`CHUNKS`] chunks.
@@ -35,7 +35,9 @@ struct Chunk {
 enum Purpose {
     Ack(Vec<EntryId>),
     /// Sets the server's count of deliveries for an entry that is retried.
-    CountRetry,
+    CountRetry {
+        partition: u32,
+    },
     SaveAttempts {
         partition: u32,
     },
@@ -58,6 +60,8 @@ struct Failures {
     last_error: Option<Error>,
     /// A retry was not stored, so it must not start.
     has_unstored_retry: bool,
+    /// The partitions in which the group does not exist.
+    without_group: Vec<u32>,
 }
 
 impl Chunk {
@@ -93,10 +97,12 @@ impl RedisMember {
             self.schedule_poll(was_read_empty);
         }
 
+        if !failures.without_group.is_empty() {
+            self.recreate_group(&failures.without_group).await?;
+        }
+
         let command_count: usize = chunks.iter().map(|chunk| chunk.purposes.len()).sum();
         match failures.last_error {
-            // Another program has deleted the stream or the group.
-            Some(error) if error_code(&error) == Some("NOGROUP") => self.recreate_group().await,
             Some(error) if failures.count == command_count || failures.has_unstored_retry => Err(error),
             // On a cluster, the other partitions continue.
             _ => Ok(()),
@@ -160,7 +166,10 @@ impl RedisMember {
         let mut chunks: Vec<Chunk> = (0..chunk_count).map(|_| Chunk::default()).collect();
 
         for (id, attempt) in &request.again {
-            chunks[0].push(&self.count_retry_command(*id, *attempt), Purpose::CountRetry);
+            let purpose = Purpose::CountRetry {
+                partition: id.partition,
+            };
+            chunks[0].push(&self.count_retry_command(*id, *attempt), purpose);
         }
 
         let mut acks = request.done.clone();
@@ -296,7 +305,7 @@ impl RedisMember {
                     assigned.attempts.mark_saved();
                 }
             }
-            Purpose::Ack(_) | Purpose::CountRetry | Purpose::DeleteAttempts => {}
+            Purpose::Ack(_) | Purpose::CountRetry { .. } | Purpose::DeleteAttempts => {}
         }
 
         Ok(())
@@ -310,9 +319,16 @@ impl RedisMember {
         request: &FetchRequest,
         failures: &mut Failures,
     ) {
+        if let Purpose::Read { partition } | Purpose::CountRetry { partition } = purpose
+            && error.as_ref().is_some_and(is_missing_group)
+        {
+            failures.without_group.push(*partition);
+            return;
+        }
+
         match purpose {
             Purpose::Ack(ids) => self.response.unsettled.extend(ids),
-            Purpose::CountRetry => failures.has_unstored_retry = true,
+            Purpose::CountRetry { .. } => failures.has_unstored_retry = true,
             // A server that is out of memory refuses the attempts, but still counts deliveries. Retries go
             // on, because only handled entries free memory.
             Purpose::SaveAttempts { .. } if error.as_ref().is_some_and(is_out_of_memory) => {}

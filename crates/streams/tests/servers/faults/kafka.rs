@@ -1,8 +1,9 @@
-//! Records that Kafka deletes or loses before a group has handled them.
+//! Rebalances on Kafka, and records that it deletes or loses before a group has handled them.
 
 use std::{
     fs::{self, File},
     path::Path,
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,7 +22,13 @@ use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 use super::Case;
 
 /// Cases for a shared broker.
-pub(crate) const CASES: [Case; 3] = [
+pub(crate) const CASES: [Case; 5] = [
+    ("records_of_a_recreated_topic_are_handled_once", |url| {
+        Box::pin(recreated(url))
+    }),
+    ("consumers_join_and_leave_at_once_whatever_their_lease", |url| {
+        Box::pin(long_lease(url))
+    }),
     (
         "records_that_are_deleted_before_they_are_read_are_counted",
         |url| Box::pin(deleted(url)),
@@ -80,6 +87,82 @@ async fn handle(consumer: &Consumer, count: usize) -> Result<Vec<u64>, Failed> {
     }
 
     Ok(handled)
+}
+
+/// Kafka has no leases, so the option must not delay a rebalance.
+async fn long_lease(url: String) -> Result<(), Failed> {
+    let kafka = Kafka::connect(&Config::parse(&url)?).await?;
+    let name = testkit::unique("streams");
+    let stream = KafkaStream::builder().partitions(2).open(kafka, &name).await?;
+    let options = || Options::new().lease(Duration::from_secs(3_600));
+
+    // Each partition gets two records, and the first consumer handles one of the four.
+    append(&stream, 0..4).await?;
+    let first = Consumer::join(&stream, GROUP, options()).await?;
+    handle(&first, 1).await?;
+    let second = Consumer::join(&stream, GROUP, options()).await?;
+    handle(&second, 1).await?;
+
+    // A process may end as soon as `close` returns, so the brokers have to know by then.
+    first.close().await?;
+    second.close().await?;
+    assert!(stream.remove_group(GROUP).await?);
+    Ok(stream.remove().await?)
+}
+
+/// A topic is deleted and created again while a consumer handles its records.
+async fn recreated(url: String) -> Result<(), Failed> {
+    let kafka = Arc::new(Kafka::connect(&Config::parse(&url)?).await?);
+    let name = testkit::unique("streams");
+    let builder = || KafkaStream::builder().partitions(2);
+    let stream = builder().open(Arc::clone(&kafka), &name).await?;
+
+    append(&stream, 0..100).await?;
+    let consumer = Consumer::join(&stream, GROUP, Options::new().ack_timeout(10 * TIMEOUT)).await?;
+    let mut old = Vec::new();
+    while old.len() < 100 {
+        old.extend(timeout(TIMEOUT, consumer.take(100)).await??);
+    }
+    consumer.flush().await?;
+
+    stream.remove().await?;
+    let topic = Topic {
+        kafka: &kafka,
+        op: "test",
+        name: &name,
+    };
+    let runtime = Handle::current();
+    let is_deleted = || matches!(runtime.block_on(topic.partitions()), Ok(None));
+    block_in_place(|| eventually(TIMEOUT, "the deletion", is_deleted));
+
+    let stream = builder().open(Arc::clone(&kafka), &name).await?;
+    append(&stream, 1_000..1_002).await?;
+    assert!(handle(&consumer, 2).await?.iter().all(|number| *number >= 1_000));
+
+    // Neither the offsets of the old records nor a rebalance may change where the consumer continues.
+    consumer.ack_all(&old);
+    join_and_leave(&stream).await?;
+
+    append(&stream, 2_000..2_200).await?;
+    let mut handled = handle(&consumer, 200).await?;
+    handled.sort_unstable();
+    assert_eq!(handled, (2_000..2_200).collect::<Vec<_>>());
+
+    consumer.close().await?;
+    Ok(stream.remove().await?)
+}
+
+/// Causes two rebalances: another member joins the group, gets partitions, and leaves.
+async fn join_and_leave(stream: &KafkaStream) -> Result<(), Failed> {
+    let mut member = stream.join(GROUP, TIMEOUT).await?;
+    let has_partitions = || {
+        Handle::current()
+            .block_on(member.beat(&[]))
+            .is_ok_and(|assignment| !assignment.partitions.is_empty())
+    };
+
+    block_in_place(|| eventually(TIMEOUT, "a rebalance", has_partitions));
+    Ok(member.leave().await?)
 }
 
 async fn deleted(url: String) -> Result<(), Failed> {
@@ -273,15 +356,7 @@ async fn forbidden(jars: String) -> Result<(), Failed> {
 
     block_in_place(|| eventually(TIMEOUT, "a refusal", is_refused));
 
-    let mut second = stream.join(GROUP, TIMEOUT).await?;
-    let has_partitions = || {
-        runtime
-            .block_on(second.beat(&[]))
-            .is_ok_and(|hold| !hold.partitions.is_empty())
-    };
-
-    block_in_place(|| eventually(TIMEOUT, "a rebalance", has_partitions));
-    second.leave().await?;
+    join_and_leave(&stream).await?;
 
     block_in_place(|| broker.allow_reading("orders"))?;
     let mut handled = handle(&first, 10).await?;

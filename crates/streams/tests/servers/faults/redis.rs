@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Redis, redis_1::Script};
 use redis::{FromRedisValue as _, Value};
 use streams::{
-    Consumer, ErrorKind, Options, Record, RedisStream, Stream as _, backend::Assignor, redis::RedisPermits,
+    Consumer, Delivery, ErrorKind, Options, Record, RedisStream, Stream as _,
+    backend::{Assignor, FetchRequest},
+    redis::RedisPermits,
     shaper::Permits as _,
 };
 use testkit::{Direction, Failed, FaultProxy, RedisServer, SplitMix64};
@@ -18,7 +20,14 @@ const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +
                       +get +set +pexpire +hget +hset +hsetnx +hdel +hgetall +xadd +xlen +xrange +xtrim +xgroup +xinfo \
                       +xreadgroup +xack +xclaim +xpending +unlink";
 
-pub(crate) const CASES: [Case; 7] = [
+pub(crate) const CASES: [Case; 9] = [
+    ("a_deleted_partition_repeats_no_record_of_another", |program| {
+        Box::pin(deleted_partition(program))
+    }),
+    (
+        "a_failed_fetch_leaves_no_records_of_revoked_partitions",
+        |program| Box::pin(revoked_after_failure(program)),
+    ),
     ("a_user_with_the_rights_of_a_stream_needs_no_others", |program| {
         Box::pin(narrow(program))
     }),
@@ -160,6 +169,76 @@ async fn outage(program: String) -> Result<(), Failed> {
 
     consumer.flush().await?;
     assert_eq!(stream.waiting("billing").await?, 0);
+    Ok(())
+}
+
+/// The server evicts one partition, while a record of the other one is being handled.
+async fn deleted_partition(program: String) -> Result<(), Failed> {
+    const KEYS: [&str; 2] = ["{orders:0}:streams1", "{orders:1}:streams1"];
+
+    let server = RedisServer::builder(program).start()?;
+    let redis = Redis::connect(&Config::parse(&server.url())?.request_timeout(TIMEOUT)).await?;
+    let stream = RedisStream::open_with_partitions(redis, "orders", 2).await?;
+    let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
+
+    let held = append_and_take(&server, &consumer, KEYS[0], "held").await?;
+    server.command(&["DEL", KEYS[1]])?;
+    consumer.ack_all(&append_and_take(&server, &consumer, KEYS[1], "after the deletion").await?);
+
+    // The member looks for missed records when it deletes the handled ones.
+    let length = || server.command(&["XLEN", KEYS[1]]).ok()?.integer();
+    eventually("the record is deleted", || length() == Some(0));
+    consumer.ack_all(&append_and_take(&server, &consumer, KEYS[0], "last").await?);
+
+    assert_eq!(consumer.ack_all(&held), 1);
+    Ok(consumer.close().await?)
+}
+
+/// Appends a record to the partition with this key, and expects it to be the only one that comes.
+async fn append_and_take(
+    server: &RedisServer,
+    consumer: &Consumer,
+    key: &str,
+    payload: &str,
+) -> Result<Vec<Delivery>, Failed> {
+    server.command(&["XADD", key, "*", "p", payload])?;
+    let taken = tokio::time::timeout(TIMEOUT, consumer.take(10)).await??;
+    assert!(taken.len() == 1 && taken[0].payload() == payload, "{taken:?}");
+    Ok(taken)
+}
+
+/// A member claims a record in a call that fails later, and then has to give up the partition.
+async fn revoked_after_failure(program: String) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let stream = open(&server.url(), TIMEOUT).await?;
+    append(&stream, ["paid".to_owned()]).await?;
+    let mut request = FetchRequest {
+        room: 10,
+        ..FetchRequest::default()
+    };
+
+    let mut first = stream.join("billing", TIMEOUT).await?;
+    first.beat(&[]).await?;
+    assert_eq!(first.exchange(&request).await?.entries.len(), 1);
+    first.leave().await?;
+
+    let mut second = stream.join("billing", TIMEOUT).await?;
+    second.beat(&[]).await?;
+    // This call loads the attempts. The next one claims the record, and then all its other commands fail.
+    second.exchange(&FetchRequest::default()).await?;
+    server.command(&["ACL", "SETUSER", "default", "-xreadgroup", "-hdel"])?;
+    second.exchange(&request).await.expect_err("the read is refused");
+    server.command(&["ACL", "SETUSER", "default", "+xreadgroup", "+hdel"])?;
+
+    request.leaving = vec![0];
+    assert_eq!(second.exchange(&request).await?.entries, []);
+    second.leave().await?;
+
+    let next = Consumer::join(&stream, "billing", Options::new()).await?;
+    assert_eq!(
+        tokio::time::timeout(TIMEOUT, next.take(1)).await??[0].attempt(),
+        1
+    );
     Ok(())
 }
 
