@@ -1,8 +1,8 @@
 //! The leaky bucket for consumers: entries arrive in bursts, and depart at a constant interval.
 //!
 //! A [`Shaper`] leases windows of time from its [`Permits`], and lets entries depart only within them.
-//! Shapers with the same permits get windows that do not overlap, and so share one rate. A task takes the
-//! entries and leases the windows; a thread keeps the time.
+//! Shapers with the same permits get windows that do not overlap, and so share one rate. A task, the *feeder*,
+//! takes the entries and leases the windows. A thread, the *pacer*, lets the entries depart on time.
 
 use std::{
     fmt,
@@ -19,7 +19,10 @@ use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use crate::{Consumer, Delivery, algorithm::pace::Timeline};
+use crate::{
+    Consumer, Delivery,
+    algorithm::pace::{Timeline, Window},
+};
 
 mod feeder;
 mod pacer;
@@ -27,11 +30,14 @@ mod pacer;
 use feeder::{Feeder, MAX_BATCHES};
 use pacer::Pacer;
 
+/// The channels between feeder and pacer hold several messages about each batch, so that neither side blocks.
+const CHANNEL_CAPACITY: usize = 4 * MAX_BATCHES;
+
 /// Leases windows of time in which entries may depart, one after the other. Shapers that share it share one
 /// rate.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
-    /// Leases the next free window of this length, as times of [`PreciseClock`]. Time that was not leased is
-    /// lost.
+    /// Leases the next free window of this length, and returns its start and end by [`PreciseClock`]. Time
+    /// that was not leased is lost.
     ///
     /// # Errors
     ///
@@ -56,7 +62,7 @@ pub struct LocalPermits(Arc<Mutex<Timeline>>);
 impl Permits for LocalPermits {
     async fn lease(&self, length: Duration) -> Result<(Time, Time)> {
         let now = PreciseClock::new().now().as_nanos();
-        let (start, end) = self.0.lock().lease(now, nanos(length));
+        let Window { start, end } = self.0.lock().lease(now, nanos(length));
         Ok((Time::from_nanos(start), Time::from_nanos(end)))
     }
 }
@@ -73,7 +79,8 @@ impl Permits for LocalPermits {
 /// set [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key): a single key can then use
 /// the whole rate.
 ///
-/// A dedicated thread sleeps until shortly before a departure and spins for the rest.
+/// A dedicated thread sleeps until shortly before a departure and spins for the rest. At intervals below
+/// 60 µs it takes a whole CPU, and the time that it waits for one is lost from the rate.
 ///
 /// ```
 /// use std::time::Duration;
@@ -100,12 +107,12 @@ impl Permits for LocalPermits {
 pub struct Shaper {
     consumer: Arc<Consumer>,
     feeder: JoinHandle<()>,
-    shared: Arc<Inner>,
+    shared: Arc<SharedState>,
 }
 
 /// The state that the shaper shares with its feeder and its pacer.
 #[derive(Debug, Default)]
-struct Inner {
+struct SharedState {
     /// No more entries are taken.
     is_stopping: AtomicBool,
     /// No more entries depart.
@@ -134,12 +141,16 @@ impl Shaper {
         }
 
         let consumer = Arc::new(consumer);
-        let shared = Arc::<Inner>::default();
-        // The capacity leaves room for several messages about each batch, so that neither side blocks.
-        let (commands, command_receiver) = mpsc::channel(4 * MAX_BATCHES);
-        let (reports, report_receiver) = mpsc::channel(4 * MAX_BATCHES);
-        let pacer = Pacer::new(Arc::clone(&shared), nanos(interval), command_receiver, reports);
+        let shared = Arc::<SharedState>::default();
+        let (command_sender, command_receiver) = mpsc::channel(CHANNEL_CAPACITY);
+        let (report_sender, report_receiver) = mpsc::channel(CHANNEL_CAPACITY);
 
+        let pacer = Pacer::new(
+            Arc::clone(&shared),
+            nanos(interval),
+            command_receiver,
+            report_sender,
+        );
         thread::Builder::new()
             .name("streams-shaper".to_owned())
             .spawn(move || pacer.run(sink))
@@ -158,7 +169,8 @@ impl Shaper {
             Arc::clone(&shared),
             permits,
             interval,
-            (commands, report_receiver),
+            command_sender,
+            report_receiver,
         );
 
         Ok(Self {
@@ -191,7 +203,7 @@ impl Shaper {
     /// If the call is dropped, the consumer leaves its group without waiting.
     pub async fn stop(mut self) -> Result<()> {
         self.shared.is_stopping.store(true, Ordering::Release);
-        // The feeder's task may have been aborted, which ends it as well.
+        // The feeder ends when all waiting entries have departed. The consumer is closed even if it failed.
         let _ = (&mut self.feeder).await;
         self.consumer.close().await
     }

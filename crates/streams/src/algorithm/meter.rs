@@ -20,10 +20,10 @@ use clock::Time;
 pub struct Meter {
     /// In nanoseconds, as the other fields.
     interval: u64,
-    /// How long before its due time an event still conforms.
+    /// How long before its expected time an event still conforms.
     tolerance: u64,
-    /// When the next event is due.
-    due: u64,
+    /// When the next event would come at the exact rate: the *theoretical arrival time* of the algorithm.
+    expected_time: u64,
 }
 
 impl Meter {
@@ -32,23 +32,26 @@ impl Meter {
     pub fn new(interval: Duration, burst: u32) -> Self {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
         // The first event of a burst is on time. Each further one is another interval early.
-        let tolerance = interval.saturating_mul(u64::from(burst.max(1)) - 1);
+        let early_events = u64::from(burst.saturating_sub(1));
+        let tolerance = interval.saturating_mul(early_events);
 
         Self {
             interval,
             tolerance,
-            due: 0,
+            expected_time: 0,
         }
     }
 
     /// Whether an event at this time conforms. An event that does not conform uses up nothing.
     pub fn conforms(&mut self, now: Time) -> bool {
         let now = now.as_nanos();
-        let due = self.due.max(now);
+        // Idle time is not saved up: a late event counts as being on time.
+        let expected_time = self.expected_time.max(now);
+        let early_by = expected_time - now;
 
-        let conforms = due - now <= self.tolerance;
+        let conforms = early_by <= self.tolerance;
         if conforms {
-            self.due = due.saturating_add(self.interval);
+            self.expected_time = expected_time.saturating_add(self.interval);
         }
         conforms
     }

@@ -5,20 +5,27 @@
 
 use std::collections::VecDeque;
 
+/// The time from `start` up to `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Window {
+    pub(crate) start: u64,
+    pub(crate) end: u64,
+}
+
 /// Leases windows of time, each to one consumer, so that all consumers together keep to one rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Timeline {
     /// The end of the last leased window.
-    next: u64,
+    leased_until: u64,
 }
 
 impl Timeline {
-    /// Leases the next window of this length, and returns its start and end. Time that was not leased is
-    /// lost.
-    pub(crate) fn lease(&mut self, now: u64, length: u64) -> (u64, u64) {
-        let start = self.next.max(now);
-        self.next = start.saturating_add(length);
-        (start, self.next)
+    /// Leases the next window of this length. Time that was not leased is lost.
+    pub(crate) fn lease(&mut self, now: u64, length: u64) -> Window {
+        let start = self.leased_until.max(now);
+        let end = start.saturating_add(length);
+        self.leased_until = end;
+        Window { start, end }
     }
 }
 
@@ -31,8 +38,8 @@ pub(crate) struct Slots {
     interval: u64,
     /// The earliest time of the next departure.
     earliest: u64,
-    /// The start and the end of each leased window.
-    windows: VecDeque<(u64, u64)>,
+    /// The leased windows, in the order of time.
+    windows: VecDeque<Window>,
 }
 
 impl Slots {
@@ -45,46 +52,55 @@ impl Slots {
     }
 
     /// Adds a leased window. One that continues the previous window extends it.
-    pub(crate) fn grant(&mut self, (start, end): (u64, u64)) {
+    pub(crate) fn add_window(&mut self, window: Window) {
         match self.windows.back_mut() {
-            Some((_, last_end)) if *last_end == start => *last_end = end,
-            _ => self.windows.push_back((start, end)),
+            Some(last) if last.end == window.start => last.end = window.end,
+            _ => self.windows.push_back(window),
         }
     }
 
-    /// When the next entry may depart: `now` or later; `None` if that needs another window.
-    pub(crate) fn next(&mut self, now: u64) -> Option<u64> {
+    /// When the next entry may depart: `now` or later; `None` if that needs another window. Windows that are
+    /// used up are dropped.
+    pub(crate) fn next_slot(&mut self, now: u64) -> Option<u64> {
         loop {
-            let (start, end) = *self.windows.front()?;
-            let at = start.max(now).max(self.earliest);
-            if at.saturating_add(self.interval) <= end {
-                return Some(at);
+            let window = *self.windows.front()?;
+            let slot = self.first_slot_in(window, now);
+            if slot.saturating_add(self.interval) <= window.end {
+                return Some(slot);
             }
             self.windows.pop_front();
         }
     }
 
-    /// How many departures the leased time has capacity for from now on.
+    /// How many departures fit into the leased time from now on.
     pub(crate) fn capacity(&self, now: u64) -> u64 {
         self.windows
             .iter()
-            .map(|window| self.capacity_of(now, window))
+            .map(|window| self.capacity_of(*window, now))
             .sum()
     }
 
-    /// The capacity of the first window, if a second one follows. Adjacent windows are merged, so the time
-    /// between the two may belong to other consumers.
-    pub(crate) fn capacity_until_others(&self, now: u64) -> Option<u64> {
-        let (first, _) = (self.windows.front()?, self.windows.get(1)?);
-        Some(self.capacity_of(now, first))
+    /// How many departures fit in before this consumer has to pause for a later window; `None` if it has no
+    /// later window. Adjacent windows are merged, so there is a pause between any two.
+    pub(crate) fn capacity_before_pause(&self, now: u64) -> Option<u64> {
+        if self.windows.len() < 2 {
+            return None;
+        }
+        Some(self.capacity_of(self.windows[0], now))
     }
 
-    fn capacity_of(&self, now: u64, (start, end): &(u64, u64)) -> u64 {
-        end.saturating_sub(self.earliest.max(now).max(*start)) / self.interval
+    fn capacity_of(&self, window: Window, now: u64) -> u64 {
+        let usable_time = window.end.saturating_sub(self.first_slot_in(window, now));
+        usable_time / self.interval
     }
 
-    /// Notes a departure.
-    pub(crate) fn depart(&mut self, now: u64) {
+    /// The earliest time of a departure in `window`. It may lie beyond its end.
+    fn first_slot_in(&self, window: Window, now: u64) -> u64 {
+        window.start.max(now).max(self.earliest)
+    }
+
+    /// Records a departure, so that the next one is an interval later.
+    pub(crate) fn record_departure(&mut self, now: u64) {
         self.earliest = now.saturating_add(self.interval);
     }
 }
@@ -107,12 +123,12 @@ mod tests {
             let (mut departures, mut now) = (Vec::new(), 0);
             for (consumer, count, late) in steps {
                 let slots = &mut consumers[consumer];
-                slots.grant(timeline.lease(now, count * INTERVAL + 20));
-                while let Some(at) = slots.next(now) {
+                slots.add_window(timeline.lease(now, count * INTERVAL + 20));
+                while let Some(at) = slots.next_slot(now) {
                     now = at + late;
                     // A late consumer asks again.
-                    if slots.next(now) == Some(now) {
-                        slots.depart(now);
+                    if slots.next_slot(now) == Some(now) {
+                        slots.record_departure(now);
                         departures.push(now);
                     }
                 }
@@ -124,16 +140,16 @@ mod tests {
     #[test]
     fn a_stall_is_not_made_up_for() {
         let mut slots = Slots::new(10);
-        slots.grant((0, 1_000));
-        slots.depart(0);
-        assert_eq!(slots.next(5), Some(10));
-        assert_eq!(slots.next(500), Some(500));
-        slots.depart(500);
-        assert_eq!(slots.next(500), Some(510));
+        slots.add_window(Window { start: 0, end: 1_000 });
+        slots.record_departure(0);
+        assert_eq!(slots.next_slot(5), Some(10));
+        assert_eq!(slots.next_slot(500), Some(500));
+        slots.record_departure(500);
+        assert_eq!(slots.next_slot(500), Some(510));
         assert_eq!(
             (slots.capacity(0), slots.capacity(600), slots.capacity(991)),
             (49, 40, 0)
         );
-        assert_eq!(slots.next(991), None);
+        assert_eq!(slots.next_slot(991), None);
     }
 }

@@ -22,33 +22,40 @@ use crate::{dead::check_name, shaper::Permits};
 /// of two processes may be closer to each other by that much.
 pub struct RedisPermits {
     redis: Arc<Redis>,
+    /// Has the end of the last leased window.
     key: String,
     /// Has the time of the last lease, by which the script notices a clock that was set back.
     time_key: String,
     script: Script,
-    offset: Mutex<Option<ClockOffset>>,
+    /// `None` before the first lease.
+    converter: Mutex<Option<WindowConverter>>,
 }
 
-/// The difference between the server's clock and the local one.
+/// One comparison of the server's clock with the local one.
 #[derive(Clone, Copy, Debug)]
-struct ClockOffset {
-    /// The fastest round trip, in nanoseconds.
-    round_trip: u64,
-    /// When it was measured.
-    at: Time,
+struct Measurement {
     /// Added to the server's time to get the local time, in nanoseconds.
-    shift: i128,
-    /// The server's time in microseconds from which `shift` applies.
-    from: u64,
-    /// The shift for windows that start earlier.
-    before: i128,
+    offset: i128,
+    /// The duration of the request, in nanoseconds. The shorter it is, the more exact is the offset.
+    round_trip: u64,
+    taken_at: Time,
+}
+
+/// Converts windows from the server's time to local time.
+#[derive(Clone, Copy, Debug)]
+struct WindowConverter {
+    /// The recent measurement with the fastest round trip.
+    best: Measurement,
+    /// The start of the first window to which `best` applies, in microseconds of the server's time.
+    best_since: u64,
+    /// The offset for earlier windows, whose replies may still be on their way.
+    previous_offset: i128,
 }
 
 /// Clocks drift, so the best measurement is replaced after this time.
 const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(10);
 
-/// Measurements that differ by more than this and their round trips show that a clock was set, in
-/// nanoseconds.
+/// If two offsets differ by more than this plus their round trips, a clock was set.
 const MAX_DRIFT_NANOS: u128 = 100_000_000;
 
 impl RedisPermits {
@@ -70,7 +77,7 @@ impl RedisPermits {
             key,
             time_key,
             script,
-            offset: Mutex::new(None),
+            converter: Mutex::new(None),
         })
     }
 }
@@ -79,76 +86,90 @@ impl Permits for RedisPermits {
     async fn lease(&self, length: Duration) -> Result<(Time, Time)> {
         let clock = PreciseClock::new();
         // Rounded up, so that the next window never starts too early.
-        let micros = u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
-        let before = clock.now();
-        let granted = self
-            .script
-            .run(&self.redis, &[&self.key, &self.time_key], &micros)
-            .await?;
-        let after = clock.now();
+        let length_micros = u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
 
-        // The reply has the server's time and the start of the window, both in microseconds.
-        let Some([now, start]) =
-            kit::numbers(&granted).and_then(|numbers| <[u64; 2]>::try_from(numbers).ok())
-        else {
+        let sent_at = clock.now();
+        let reply = self
+            .script
+            .run(&self.redis, &[&self.key, &self.time_key], &length_micros)
+            .await?;
+        let received_at = clock.now();
+
+        // The reply has the server's time and the start of the window.
+        let numbers = kit::numbers(&reply).unwrap_or_default();
+        let [server_micros, start_micros] = numbers[..] else {
             return Err(Error::unexpected_reply(self.redis.backend(), "lease"));
         };
+        let measurement = Measurement::new(sent_at, server_micros, received_at);
 
-        let round_trip = after.since(before).as_nanos() as u64;
-        // The server is assumed to have read its clock in the middle of the round trip.
-        let middle = i128::from(before.as_nanos()) + i128::from(round_trip / 2);
-        let shift = middle - i128::from(now) * 1_000;
-
-        let mut offset = self.offset.lock();
-        let offset = offset.get_or_insert(ClockOffset::new(round_trip, after, shift));
-        offset.update(round_trip, after, shift, start);
-        Ok(offset.local_window(start, micros))
+        let mut converter = self.converter.lock();
+        let converter = converter.get_or_insert(WindowConverter::new(measurement));
+        converter.update(measurement, start_micros);
+        Ok(converter.local_window(start_micros, length_micros))
     }
 }
 
-impl ClockOffset {
-    const fn new(round_trip: u64, at: Time, shift: i128) -> Self {
+impl Measurement {
+    /// Assumes that the server has read its clock in the middle of the round trip.
+    fn new(sent_at: Time, server_micros: u64, received_at: Time) -> Self {
+        let round_trip = received_at.since(sent_at).as_nanos() as u64;
+        let local_nanos = i128::from(sent_at.as_nanos()) + i128::from(round_trip / 2);
+        let server_nanos = i128::from(server_micros) * 1_000;
+
         Self {
+            offset: local_nanos - server_nanos,
             round_trip,
-            at,
-            shift,
-            from: 0,
-            before: shift,
+            taken_at: received_at,
+        }
+    }
+}
+
+impl WindowConverter {
+    const fn new(measurement: Measurement) -> Self {
+        Self {
+            best: measurement,
+            best_since: 0,
+            previous_offset: measurement.offset,
         }
     }
 
-    /// Replaces the measurement by a better one, for the window that begins at `start` and all later ones.
-    fn update(&mut self, round_trip: u64, at: Time, shift: i128, start: u64) {
-        // The shift has jumped, so a clock was set. Start anew.
-        if shift.abs_diff(self.shift) > u128::from(round_trip) + u128::from(self.round_trip) + MAX_DRIFT_NANOS
-        {
-            *self = Self::new(round_trip, at, shift);
-        } else if round_trip < self.round_trip || at.since(self.at) > MAX_MEASUREMENT_AGE {
-            *self = Self {
-                round_trip,
-                at,
-                shift,
-                from: start,
-                before: self.shift,
-            };
+    /// Adopts a measurement if it is better, for the window that begins at `start_micros` and all later ones.
+    fn update(&mut self, measurement: Measurement, start_micros: u64) {
+        let uncertainty = u128::from(measurement.round_trip) + u128::from(self.best.round_trip);
+        let was_clock_set = measurement.offset.abs_diff(self.best.offset) > uncertainty + MAX_DRIFT_NANOS;
+        if was_clock_set {
+            *self = Self::new(measurement);
+            return;
+        }
+
+        let is_more_exact = measurement.round_trip < self.best.round_trip;
+        let is_best_outdated = measurement.taken_at.since(self.best.taken_at) > MAX_MEASUREMENT_AGE;
+        if is_more_exact || is_best_outdated {
+            self.previous_offset = self.best.offset;
+            self.best = measurement;
+            self.best_since = start_micros;
         }
     }
 
-    /// Converts a window from microseconds of the server's time to local time. No window starts before the
-    /// previous one has ended, even if the shift has changed in between.
-    fn local_window(&self, start: u64, length: u64) -> (Time, Time) {
-        // The shifts for the start and for the end. The first window after a change starts by the larger one.
-        let (first, shift) = match start.cmp(&self.from) {
-            Ordering::Less => (self.before, self.before),
-            Ordering::Equal => (self.shift.max(self.before), self.shift),
-            Ordering::Greater => (self.shift, self.shift),
+    /// The start and the end of a window in local time.
+    fn local_window(&self, start_micros: u64, length_micros: u64) -> (Time, Time) {
+        let (start_offset, end_offset) = match start_micros.cmp(&self.best_since) {
+            Ordering::Less => (self.previous_offset, self.previous_offset),
+            // The first window with a new offset must not start before the previous one has ended.
+            Ordering::Equal => (self.best.offset.max(self.previous_offset), self.best.offset),
+            Ordering::Greater => (self.best.offset, self.best.offset),
         };
 
-        let time = |micros: u64, shift| u64::try_from(i128::from(micros) * 1_000 + shift).unwrap_or(0);
-        let begin = time(start, first);
-        let end = time(start.saturating_add(length), shift).max(begin);
-        (Time::from_nanos(begin), Time::from_nanos(end))
+        let start = local_time(start_micros, start_offset);
+        let end = local_time(start_micros.saturating_add(length_micros), end_offset);
+        (start, end.max(start))
     }
+}
+
+/// Converts a time of the server. One that the local clock cannot represent becomes zero.
+fn local_time(server_micros: u64, offset: i128) -> Time {
+    let nanos = i128::from(server_micros) * 1_000 + offset;
+    Time::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
 backends::impl_debug!(RedisPermits { key, redis });
@@ -157,43 +178,51 @@ backends::impl_debug!(RedisPermits { key, redis });
 mod tests {
     use super::*;
 
-    #[test]
-    fn stretches_do_not_overlap_where_clocks_are_compared_anew() {
-        for (first, second) in [(5_000, 2_000), (2_000, 5_000)] {
-            let mut offset = ClockOffset::new(9_000, Time::ZERO, first);
-            let early = offset.local_window(100, 20);
-            offset.update(4_000, Time::ZERO, second, 120);
+    fn measurement(round_trip: u64, offset: i128) -> Measurement {
+        Measurement {
+            offset,
+            round_trip,
+            taken_at: Time::ZERO,
+        }
+    }
 
-            let middle = offset.local_window(120, 20);
-            let late = offset.local_window(140, 20);
+    #[test]
+    fn windows_do_not_overlap_where_clocks_are_compared_anew() {
+        for (first, second) in [(5_000, 2_000), (2_000, 5_000)] {
+            let mut converter = WindowConverter::new(measurement(9_000, first));
+            let early = converter.local_window(100, 20);
+            converter.update(measurement(4_000, second), 120);
+
+            let middle = converter.local_window(120, 20);
+            let late = converter.local_window(140, 20);
 
             assert_eq!(
-                (offset.local_window(100, 20), offset.shift),
+                (converter.local_window(100, 20), converter.best.offset),
                 (early, second),
-                "an answer that came late"
+                "a reply that came late"
             );
 
             assert!(
                 early.1 <= middle.0 && middle.0 < middle.1 && middle.1 <= late.0,
                 "{early:?} {middle:?}"
             );
-            offset.update(5_000, Time::ZERO, 0, 160);
-            assert_eq!(offset.shift, second, "a slower round trip tells less");
+            converter.update(measurement(5_000, 0), 160);
+            assert_eq!(converter.best.offset, second, "a slower round trip tells less");
         }
     }
 
     #[test]
-    fn stretches_stay_in_local_time_when_the_clock_of_the_server_is_set() {
+    fn windows_stay_in_local_time_when_the_clock_of_the_server_is_set() {
         const HOUR: u64 = 3_600_000_000;
 
         // The server's time was five hours when the local one was zero.
-        let shift = |hours: u64| -i128::from(hours * HOUR) * 1_000;
+        let offset = |hours: u64| -i128::from(hours * HOUR) * 1_000;
         for hours in [4, 6] {
-            let mut offset = ClockOffset::new(1_000, Time::ZERO, shift(5));
+            let mut converter = WindowConverter::new(measurement(1_000, offset(5)));
             let start = hours * HOUR + 20;
-            offset.update(9_000, Time::ZERO, shift(hours), start);
+            converter.update(measurement(9_000, offset(hours)), start);
             assert_eq!(
-                offset.local_window(start, 20),
+                converter.local_window(start, 20),
                 (Time::from_nanos(20_000), Time::from_nanos(40_000))
             );
         }

@@ -6,6 +6,7 @@
 //! they have departed. Several batches are under way, so that the pacer never waits for the backend.
 
 use std::{
+    ops::ControlFlow,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -19,10 +20,10 @@ use tokio::{
 };
 
 use super::{
-    Inner, Permits,
+    Permits, SharedState,
     pacer::{PacerCommand, Report},
 };
-use crate::{Consumer, Delivery};
+use crate::{Consumer, Delivery, algorithm::pace::Window};
 
 /// The departures of a batch take about this long.
 const BATCH_TIME: Duration = Duration::from_millis(20);
@@ -33,26 +34,25 @@ pub(super) const MAX_BATCHES: usize = 4;
 /// fewer batches. The entries of all shapers then depart in about the order in which they were taken.
 const LONG_QUEUE: Duration = Duration::from_millis(60);
 const MAX_BATCHES_IN_LONG_QUEUE: usize = 2;
-/// A window is longer than its departures by this much, because the first one may be slightly late. The
-/// unused part serves the next entries.
+/// A window is longer than its departures by a *slack* of at least this, because the first one may be
+/// slightly late. The unused part serves the next entries.
 const MIN_SLACK: Duration = Duration::from_micros(100);
-/// On a busy machine, threads wake up so late that a short window may be over by then.
+/// The slack grows up to this. On a busy machine, threads wake up so late that a short window is over.
 const MAX_SLACK: Duration = Duration::from_millis(20);
 /// How often the feeder checks whether to stop, and repeats a lease that has failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) struct Feeder<P> {
     consumer: Arc<Consumer>,
-    shared: Arc<Inner>,
+    shared: Arc<SharedState>,
     permits: P,
     interval: Duration,
-    /// Entries that are taken at once.
+    /// The maximum number of entries in a batch.
     batch_entries: usize,
     commands: Sender<PacerCommand>,
     reports: Receiver<Report>,
-    /// The number of batches that the pacer holds. The channels have capacity for all messages about them, so
-    /// neither side blocks the other.
-    batches: usize,
+    /// The number of batches that the pacer holds.
+    batches_in_pacer: usize,
     /// The number of entries without leased time; negative if there is more time than entries.
     shortfall: i64,
     /// When the last window ends.
@@ -65,21 +65,24 @@ pub(super) struct Feeder<P> {
 impl<P: Permits> Feeder<P> {
     pub(super) fn new(
         consumer: Arc<Consumer>,
-        shared: Arc<Inner>,
+        shared: Arc<SharedState>,
         permits: P,
         interval: Duration,
-        (commands, reports): (Sender<PacerCommand>, Receiver<Report>),
+        commands: Sender<PacerCommand>,
+        reports: Receiver<Report>,
     ) -> Self {
+        let departures_per_batch = BATCH_TIME.as_nanos() / interval.as_nanos();
+        let batch_entries = departures_per_batch.clamp(1, MAX_BATCH_ENTRIES as u128) as usize;
+
         Self {
             consumer,
             shared,
             permits,
             interval,
-            batch_entries: (BATCH_TIME.as_nanos() / interval.as_nanos()).clamp(1, MAX_BATCH_ENTRIES as u128)
-                as usize,
+            batch_entries,
             commands,
             reports,
-            batches: 0,
+            batches_in_pacer: 0,
             shortfall: 0,
             leased_until: Time::ZERO,
             slack: MIN_SLACK,
@@ -91,84 +94,100 @@ impl<P: Permits> Feeder<P> {
     pub(super) async fn run(mut self) {
         loop {
             let is_stopping = self.shared.is_stopping.load(Ordering::Acquire);
-            if is_stopping && self.batches == 0 {
+            if is_stopping && self.batches_in_pacer == 0 {
                 return;
             }
 
-            let is_queue_long = self.leased_until.since(self.clock.now()) > LONG_QUEUE;
-            let max_batches = if is_queue_long {
-                MAX_BATCHES_IN_LONG_QUEUE
-            } else {
-                MAX_BATCHES
-            };
-            let wants_batch = !is_stopping && self.batches < max_batches;
+            let wants_batch = !is_stopping && self.batches_in_pacer < self.max_batches();
+            // Waiting entries have no time limit: they stay with the consumer for as long as it lives.
+            let ack_timeout = Duration::MAX;
 
-            let is_running = select! {
+            let flow = select! {
                 biased;
                 report = self.reports.recv() => match report {
                     Some(report) => self.handle_report(report).await,
-                    None => false,
+                    None => ControlFlow::Break(()),
                 },
-                // Waiting entries have no time limit: they stay with the consumer for as long as it lives.
-                taken = self.consumer.take_with_timeout(self.batch_entries, Duration::MAX), if wants_batch => match taken {
+                batch = self.consumer.take_with_timeout(self.batch_entries, ack_timeout), if wants_batch => match batch {
                     Ok(entries) => {
-                        self.batches += 1;
-                        self.send_entries(entries).await
+                        self.batches_in_pacer += 1;
+                        self.supply_pacer(entries).await
                     }
-                    Err(_) => false,
+                    Err(_) => ControlFlow::Break(()),
                 },
-                () = sleep(POLL_INTERVAL) => true,
+                () = sleep(POLL_INTERVAL) => ControlFlow::Continue(()),
             };
 
-            if !is_running {
+            if flow.is_break() {
                 return;
             }
         }
     }
 
-    /// Returns whether the shaper goes on.
-    async fn handle_report(&mut self, report: Report) -> bool {
+    /// How many batches the pacer may hold now.
+    fn max_batches(&self) -> usize {
+        let leased_ahead = self.leased_until.since(self.clock.now());
+        if leased_ahead > LONG_QUEUE {
+            MAX_BATCHES_IN_LONG_QUEUE
+        } else {
+            MAX_BATCHES
+        }
+    }
+
+    /// Acknowledges a batch that has departed, or leases the time that the pacer lacks.
+    async fn handle_report(&mut self, report: Report) -> ControlFlow<()> {
         match report {
             Report::Departed {
-                done,
-                kept,
+                to_ack,
+                still_in_progress,
                 shortfall,
             } => {
-                self.batches -= 1;
+                self.batches_in_pacer -= 1;
                 self.shortfall = shortfall;
                 self.slack = (self.slack / 2).max(MIN_SLACK);
-                self.consumer.ack_all(&done);
+                self.consumer.ack_all(&to_ack);
 
-                // From now on, these entries are being handled outside of the shaper.
-                self.consumer.start_timeouts(&kept);
-                true
+                // The application handles these entries from now on, so their ack timeout starts.
+                self.consumer.start_timeouts(&still_in_progress);
+                ControlFlow::Continue(())
             }
-            Report::OutOfTime(count) => {
-                self.shortfall = count;
+            Report::OutOfTime { shortfall } => {
+                self.shortfall = shortfall;
                 self.slack = (self.slack * 4).min(MAX_SLACK);
-                self.send_entries(Vec::new()).await
+                self.supply_pacer(Vec::new()).await
             }
         }
     }
 
-    /// Sends entries to the thread, with enough time for them and for the ones that lack it. Returns whether
-    /// the shaper goes on.
-    async fn send_entries(&mut self, entries: Vec<Delivery>) -> bool {
+    /// Sends entries to the pacer, with enough time for them and for the ones that lack it. Breaks if the
+    /// permits are closed, or the pacer has ended.
+    async fn supply_pacer(&mut self, entries: Vec<Delivery>) -> ControlFlow<()> {
         self.shortfall += entries.len() as i64;
+
         let mut window = None;
-        // Lease a window only if the shortfall is positive.
-        if let Ok(count @ 1..) = u32::try_from(self.shortfall) {
-            let length = self.interval.saturating_mul(count).saturating_add(self.slack);
+        // The conversion fails for a negative shortfall: the pacer has time left over.
+        let departures = u32::try_from(self.shortfall).unwrap_or(0);
+        if departures > 0 {
+            let length = self
+                .interval
+                .saturating_mul(departures)
+                .saturating_add(self.slack);
             let Some((start, end)) = self.lease(length).await else {
-                return false;
+                return ControlFlow::Break(());
             };
 
             self.shortfall = 0;
             self.leased_until = end;
-            window = Some((start, end));
+            window = Some(Window {
+                start: start.as_nanos(),
+                end: end.as_nanos(),
+            });
         }
 
-        self.commands.send(PacerCommand { window, entries }).await.is_ok()
+        match self.commands.send(PacerCommand { window, entries }).await {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
     }
 
     /// Leases a window, and repeats that after errors; `None` once the permits are closed.

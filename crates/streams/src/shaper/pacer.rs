@@ -3,7 +3,7 @@
 //!
 //! An async task, the *feeder*, sends it batches of entries, and leased *windows* of time in which they may
 //! depart. The pacer reports each batch that has departed, and requests more time if its windows are used up.
-//! Times are in nanoseconds. A method that returns `None` tells that the shaper has ended.
+//! Times are in nanoseconds. Methods return [`Ended`] when the shaper has ended.
 
 use std::{
     collections::VecDeque,
@@ -17,64 +17,72 @@ use std::{
 use clock::{Clock as _, PreciseClock, Time};
 use tokio::sync::mpsc::{Receiver, Sender, error::TrySendError};
 
-use super::Inner;
-use crate::{Delivery, algorithm::pace::Slots};
+use super::SharedState;
+use crate::{
+    Delivery,
+    algorithm::pace::{Slots, Window},
+};
 
-/// A message to the thread: entries, and a window of time in which these or others may depart.
-pub(super) struct PacerCommand {
-    pub(super) window: Option<(Time, Time)>,
-    pub(super) entries: Vec<Delivery>,
-}
-
-/// A message from the thread.
-pub(super) enum Report {
-    /// All entries of a batch have departed.
-    Departed {
-        /// The entries for which the sink returned `true`. The feeder acknowledges them.
-        done: Vec<Delivery>,
-        /// The other entries. The application acknowledges them itself.
-        kept: Vec<Delivery>,
-        /// How many waiting entries have no leased time; negative if time is left over.
-        shortfall: i64,
-    },
-    /// The leased time is used up, and this many entries wait.
-    OutOfTime(i64),
-}
-
-/// A batch of entries, and the outcome of those that have departed.
-struct PacedBatch {
-    remaining: vec::IntoIter<Delivery>,
-    done: Vec<Delivery>,
-    kept: Vec<Delivery>,
-}
-
-pub(super) struct Pacer {
-    shared: Arc<Inner>,
-    clock: PreciseClock,
-    slots: Slots,
-    commands: Receiver<PacerCommand>,
-    reports: Sender<Report>,
-    batches: VecDeque<PacedBatch>,
-    /// Number of entries in them.
-    waiting: usize,
-    /// Completed batches that are not reported yet.
-    unreported: Vec<PacedBatch>,
-    /// More time was requested.
-    is_waiting_for_time: bool,
-    /// How long before a departure the thread stops sleeping, in nanoseconds: as long as recent wake-ups were
-    /// late.
-    spin: u64,
-}
-
-/// The usual delay of a wake-up on an idle machine, and the longest time spent spinning.
+/// The least time of spinning before a departure: the usual delay of a wake-up on an idle machine.
 const MIN_SPIN_NANOS: u64 = 60_000;
 const MAX_SPIN_NANOS: u64 = 500_000;
 /// How long the thread sleeps before it checks whether to end.
 const MAX_SLEEP_NANOS: u64 = 20_000_000;
 
+/// A message from the feeder: entries, and a window of time in which these or others may depart.
+pub(super) struct PacerCommand {
+    pub(super) window: Option<Window>,
+    pub(super) entries: Vec<Delivery>,
+}
+
+/// A message to the feeder.
+pub(super) enum Report {
+    /// All entries of a batch have departed.
+    Departed {
+        /// The entries for which the sink returned `true`. The feeder acknowledges them.
+        to_ack: Vec<Delivery>,
+        /// The other entries. The application acknowledges them itself.
+        still_in_progress: Vec<Delivery>,
+        /// How many waiting entries have no leased time; negative if time is left over.
+        shortfall: i64,
+    },
+    /// The leased time is used up, and `shortfall` entries wait.
+    OutOfTime { shortfall: i64 },
+}
+
+/// The shaper was aborted, or its feeder is gone.
+struct Ended;
+
+/// A batch of entries, and those that have departed, sorted as in [`Report::Departed`].
+struct PacedBatch {
+    remaining: vec::IntoIter<Delivery>,
+    to_ack: Vec<Delivery>,
+    still_in_progress: Vec<Delivery>,
+}
+
+pub(super) struct Pacer {
+    shared: Arc<SharedState>,
+    clock: PreciseClock,
+    /// Tells when the next entry may depart, by the leased windows and the interval.
+    slots: Slots,
+    commands: Receiver<PacerCommand>,
+    reports: Sender<Report>,
+    /// Entries depart from the first of these.
+    batches: VecDeque<PacedBatch>,
+    /// The number of remaining entries in all batches.
+    waiting_entries: usize,
+    /// Completed batches that are not reported yet.
+    unreported: Vec<PacedBatch>,
+    /// [`Report::OutOfTime`] was sent, and the feeder has not responded yet.
+    has_requested_time: bool,
+    /// How long before a departure the thread stops sleeping, and spins instead: as long as recent
+    /// wake-ups were late.
+    spin_nanos: u64,
+}
+
 impl Pacer {
     pub(super) fn new(
-        shared: Arc<Inner>,
+        shared: Arc<SharedState>,
         interval: u64,
         commands: Receiver<PacerCommand>,
         reports: Sender<Report>,
@@ -86,188 +94,208 @@ impl Pacer {
             commands,
             reports,
             batches: VecDeque::new(),
-            waiting: 0,
+            waiting_entries: 0,
             unreported: Vec::new(),
-            is_waiting_for_time: false,
-            spin: 2 * MIN_SPIN_NANOS,
+            has_requested_time: false,
+            spin_nanos: 2 * MIN_SPIN_NANOS,
         }
     }
 
-    /// Runs until the feeder is gone.
+    /// Passes each entry to `sink` at its time, until the shaper ends. `sink` returns whether the shaper is
+    /// to acknowledge the entry.
     pub(super) fn run(mut self, mut sink: impl FnMut(&Delivery, Time) -> bool) {
-        while let Some(entry) = self.next()
-            && let Some(now) = self.wait_for_slot()
+        while let Ok(entry) = self.next_entry()
+            && let Ok(now) = self.wait_for_slot()
         {
-            self.slots.depart(now);
-            let is_done = sink(&entry, Time::from_nanos(now));
+            self.slots.record_departure(now);
+            let should_ack = sink(&entry, Time::from_nanos(now));
             self.shared.departed.fetch_add(1, Ordering::Relaxed);
-            if let Some(batch) = self.batches.front_mut() {
-                let departed = if is_done { &mut batch.done } else { &mut batch.kept };
-                departed.push(entry);
-            }
-        }
-    }
 
-    /// Waits for the next entry.
-    fn next(&mut self) -> Option<Delivery> {
-        loop {
-            match self.batches.front_mut() {
-                Some(batch) => match batch.remaining.next() {
-                    Some(entry) => {
-                        self.waiting -= 1;
-                        return Some(entry);
-                    }
-                    None => self.end_batch()?,
-                },
-                None => {
-                    self.report_completed()?;
-                    let command = self.commands.blocking_recv()?;
-                    self.accept(command);
+            // The entry has come from the first batch, which stays until the next entry is needed.
+            if let Some(batch) = self.batches.front_mut() {
+                if should_ack {
+                    batch.to_ack.push(entry);
+                } else {
+                    batch.still_in_progress.push(entry);
                 }
             }
         }
     }
 
+    /// Takes the next entry, and waits for the feeder if there is none.
+    fn next_entry(&mut self) -> Result<Delivery, Ended> {
+        loop {
+            let Some(batch) = self.batches.front_mut() else {
+                self.report_completed()?;
+                let command = self.commands.blocking_recv().ok_or(Ended)?;
+                self.accept(command);
+                continue;
+            };
+
+            if let Some(entry) = batch.remaining.next() {
+                self.waiting_entries -= 1;
+                return Ok(entry);
+            }
+            self.complete_batch()?;
+        }
+    }
+
     /// Completes the first batch, all of whose entries have departed.
-    fn end_batch(&mut self) -> Option<()> {
+    fn complete_batch(&mut self) -> Result<(), Ended> {
         self.unreported.extend(self.batches.pop_front());
         while let Ok(command) = self.commands.try_recv() {
             self.accept(command);
         }
 
-        // A report wakes the feeder, which may take this thread's CPU. So put it off until this thread
-        // sleeps, if the waiting entries fill the current window anyway.
-        let capacity = self.slots.capacity_until_others(self.clock.now().as_nanos());
-        if capacity.is_some_and(|capacity| self.waiting as u64 >= capacity) {
-            Some(())
-        } else {
-            self.report_completed()
+        // A report wakes the feeder, which may take this thread's CPU. So it is put off until the pause after
+        // the current window, if the waiting entries last until then.
+        if let Some(capacity) = self.slots.capacity_before_pause(self.now())
+            && self.waiting_entries as u64 >= capacity
+        {
+            return Ok(());
         }
+        self.report_completed()
     }
 
     /// Reports the completed batches.
-    fn report_completed(&mut self) -> Option<()> {
+    fn report_completed(&mut self) -> Result<(), Ended> {
         if self.unreported.is_empty() {
-            return Some(());
+            return Ok(());
         }
 
-        let shortfall = match self.waiting {
-            // No entry waits. Leftover time will have passed before further ones arrive, so it is not
-            // reported.
-            0 => 0,
-            waiting => {
-                let capacity = self.slots.capacity(self.clock.now().as_nanos());
-                waiting as i64 - i64::try_from(capacity).unwrap_or(i64::MAX)
-            }
-        };
-
-        for PacedBatch { done, kept, .. } in mem::take(&mut self.unreported) {
+        let shortfall = self.shortfall();
+        for batch in mem::take(&mut self.unreported) {
             self.report(Report::Departed {
-                done,
-                kept,
+                to_ack: batch.to_ack,
+                still_in_progress: batch.still_in_progress,
                 shortfall,
             })?;
         }
-        Some(())
+        Ok(())
+    }
+
+    /// How many waiting entries have no leased time; negative if time is left over.
+    fn shortfall(&self) -> i64 {
+        // Leftover time will have passed before further entries arrive, so it does not count.
+        if self.waiting_entries == 0 {
+            return 0;
+        }
+
+        let capacity = self.slots.capacity(self.now());
+        self.waiting_entries as i64 - i64::try_from(capacity).unwrap_or(i64::MAX)
     }
 
     /// Waits until an entry may depart, and returns the time.
-    fn wait_for_slot(&mut self) -> Option<u64> {
-        let mut now = self.clock.now().as_nanos();
+    fn wait_for_slot(&mut self) -> Result<u64, Ended> {
+        let mut now = self.now();
         loop {
-            match self.slots.next(now) {
-                Some(at) if at <= now => return Some(now),
-                Some(at) => now = self.sleep_until(at, now)?,
+            match self.slots.next_slot(now) {
+                Some(slot) if slot <= now => return Ok(now),
+                // The thread may wake up after the end of the window, so the loop checks again.
+                Some(slot) => now = self.wait_until(slot, now)?,
                 None => {
-                    self.wait_for_time()?;
-                    now = self.clock.now().as_nanos();
+                    self.wait_for_window()?;
+                    now = self.now();
                 }
             }
         }
     }
 
-    /// Sleeps until shortly before `at`, then spins; `None` when the shaper ends.
-    fn sleep_until(&mut self, at: u64, mut now: u64) -> Option<u64> {
-        while now < at {
+    /// Sleeps until shortly before `slot`, then spins. Returns the time at which it has stopped.
+    fn wait_until(&mut self, slot: u64, mut now: u64) -> Result<u64, Ended> {
+        while now < slot {
             if self.shared.is_aborted.load(Ordering::Relaxed) {
-                return None;
+                return Err(Ended);
             }
 
-            if at - now > self.spin {
-                self.report_completed()?;
-                let until = now + (at - now - self.spin).min(MAX_SLEEP_NANOS);
-                thread::sleep(Duration::from_nanos(until - now));
-                now = self.clock.now().as_nanos();
-
-                self.adapt_spin(now.saturating_sub(until));
-                continue;
+            let remaining = slot - now;
+            if remaining <= self.spin_nanos {
+                return Ok(self.spin_until(slot));
             }
 
-            while now < at {
-                std::hint::spin_loop();
-                now = self.clock.now().as_nanos();
-            }
+            self.report_completed()?;
+            let sleep_nanos = (remaining - self.spin_nanos).min(MAX_SLEEP_NANOS);
+            let planned_wake_up = now + sleep_nanos;
+            thread::sleep(Duration::from_nanos(sleep_nanos));
+
+            now = self.now();
+            self.adapt_spin(now.saturating_sub(planned_wake_up));
         }
 
-        Some(now)
+        Ok(now)
+    }
+
+    /// Returns the first reading of the clock that is not before `slot`.
+    fn spin_until(&self, slot: u64) -> u64 {
+        loop {
+            std::hint::spin_loop();
+            let now = self.now();
+            if now >= slot {
+                return now;
+            }
+        }
     }
 
     /// Raises the time of spinning at once after a late wake-up, and lowers it slowly otherwise.
     fn adapt_spin(&mut self, oversleep: u64) {
         // Shrink by a sixteenth, but cover the last oversleep with a margin of a quarter.
-        let decayed = self.spin - self.spin / 16;
+        let decayed = self.spin_nanos - self.spin_nanos / 16;
         let needed = oversleep + oversleep / 4;
-        self.spin = decayed.max(needed).clamp(MIN_SPIN_NANOS, MAX_SPIN_NANOS);
+        self.spin_nanos = decayed.max(needed).clamp(MIN_SPIN_NANOS, MAX_SPIN_NANOS);
     }
 
-    /// Requests time for waiting entries: earlier ones were late and have used more than planned.
-    fn wait_for_time(&mut self) -> Option<()> {
+    /// Waits for the next command, because the leased time is used up: earlier entries were late, and have
+    /// taken more than planned. If no command has arrived yet, this requests more time.
+    fn wait_for_window(&mut self) -> Result<(), Ended> {
         self.report_completed()?;
 
-        let command = match self.commands.try_recv() {
-            Ok(command) => command,
-            Err(_) => {
-                if !self.is_waiting_for_time {
-                    self.is_waiting_for_time = true;
-                    // The `+ 1` is the entry that `next` has already taken out of `waiting`.
-                    self.report(Report::OutOfTime(self.waiting as i64 + 1))?;
-                }
-                self.commands.blocking_recv()?
-            }
-        };
+        if let Ok(command) = self.commands.try_recv() {
+            self.accept(command);
+            return Ok(());
+        }
 
+        if !self.has_requested_time {
+            self.has_requested_time = true;
+            // The `+ 1` is the entry that `next_entry` has already taken.
+            let shortfall = self.waiting_entries as i64 + 1;
+            self.report(Report::OutOfTime { shortfall })?;
+        }
+
+        let command = self.commands.blocking_recv().ok_or(Ended)?;
         self.accept(command);
-        Some(())
+        Ok(())
     }
 
     /// Adds the window and the entries of a command. One without entries is the response to a request for
     /// time.
     fn accept(&mut self, PacerCommand { window, entries }: PacerCommand) {
-        if let Some((start, end)) = window {
-            self.slots.grant((start.as_nanos(), end.as_nanos()));
+        if let Some(window) = window {
+            self.slots.add_window(window);
         }
 
         if entries.is_empty() {
-            self.is_waiting_for_time = false;
+            self.has_requested_time = false;
             return;
         }
 
-        self.waiting += entries.len();
-        let done = Vec::with_capacity(entries.len());
-
+        self.waiting_entries += entries.len();
         self.batches.push_back(PacedBatch {
+            to_ack: Vec::with_capacity(entries.len()),
+            still_in_progress: Vec::new(),
             remaining: entries.into_iter(),
-            done,
-            kept: Vec::new(),
         });
     }
 
     /// Sends a report. The channel has capacity for all batches, so this rarely blocks.
-    fn report(&self, report: Report) -> Option<()> {
+    fn report(&self, report: Report) -> Result<(), Ended> {
         match self.reports.try_send(report) {
-            Ok(()) => Some(()),
-            Err(TrySendError::Full(report)) => self.reports.blocking_send(report).ok(),
-            Err(TrySendError::Closed(_)) => None,
+            Ok(()) => Ok(()),
+            Err(TrySendError::Full(report)) => self.reports.blocking_send(report).map_err(|_| Ended),
+            Err(TrySendError::Closed(_)) => Err(Ended),
         }
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.now().as_nanos()
     }
 }
