@@ -79,6 +79,7 @@ const LEAKY_BUCKET: &[Label] = &[
         .shown_as("rate restored after a consumer was killed"),
     Label::new("duplicates", "departed again").shown_as("departed twice"),
     Label::new("spacing", "spacing of departures"),
+    Label::new("server", "appends alone, on the same server"),
 ];
 
 #[rustfmt::skip]
@@ -209,6 +210,7 @@ const HINTED_HANDOFF: &[Label] = &[
         .shown_as("p99 with a replay / without"),
     Label::new("state_at_kill", "when the process was killed"),
     Label::new("target", "the target alone, in memory"),
+    Label::new("server", "storing hints alone"),
 ];
 
 #[rustfmt::skip]
