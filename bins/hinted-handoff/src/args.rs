@@ -6,10 +6,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, Report, RunArgs,
+    ExitStatus, Report, RunArgs, Usage,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::count_in;
+use binkit::{Backend, count_in};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -35,6 +35,8 @@ const BACKENDS: [&str; 6] = [
     "postgres",
 ];
 
+const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
+
 /// Hinted handoff: stores requests while a service is down
 #[derive(Clone, Debug, Parser)]
 #[command(
@@ -45,9 +47,9 @@ const BACKENDS: [&str; 6] = [
     mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64]")),
 )]
 pub struct Args {
-    /// Where hints are stored; memory means a folder on this machine
-    #[arg(long, default_value = "memory", value_parser = binkit::Backend::among(BACKENDS))]
-    pub(crate) backend: binkit::Backend,
+    /// Where hints are stored; memory means a directory on this machine
+    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
+    pub(crate) backend: Backend,
     /// URL of the server [default: the one that scripts/backends starts]
     #[arg(long)]
     pub(crate) url: Option<String>,
@@ -78,13 +80,13 @@ pub struct Args {
     /// Size of a request in bytes
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = parse_count)]
     pub(crate) payload: u64,
-    /// Keep hints, and with --kill all state, in this folder [default: a temporary one]
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep hints, and with --kill all state, in this directory [default: a temporary one]
+    #[arg(long, value_name = "DIRECTORY")]
     pub(crate) state: Option<PathBuf>,
-    /// Continues with the state that an earlier process has left in this folder.
+    /// Continues with the state that an earlier process has left in this directory.
     #[arg(long, hide = true)]
     pub(crate) resume: Option<PathBuf>,
-    /// The name of its streams on a server.
+    /// With `--resume`, the name under which the streams are on a server.
     #[arg(long, hide = true)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -92,18 +94,12 @@ pub struct Args {
 }
 
 impl Args {
-    /// Checks for flags that contradict each other.
+    /// Checks for values that are out of range, and for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let features = [
-            ("redis", true),
-            ("kafka", cfg!(feature = "kafka")),
-            ("postgres", cfg!(feature = "postgres")),
-        ];
-
-        let has = |feature: &str| features.contains(&(feature, true));
-        self.backend.check(self.url.as_deref(), "hinted-handoff", has)?;
+        self.backend
+            .check(self.url.as_deref(), "hinted-handoff", is_feature_enabled)?;
         self.run.check()?;
-        self.plan()?;
+        self.filter_plan()?;
         self.run.require_real_time("outages need a real clock")?;
 
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
@@ -118,7 +114,7 @@ impl Args {
             );
         }
 
-        if !(messages::HEADER_LENGTH as u64..=1 << 20).contains(&self.payload) {
+        if !(messages::HEADER_LENGTH as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
             let min = messages::HEADER_LENGTH;
             return Err(format!(
                 "--payload takes from {min} bytes, which the check needs, to 1 MiB"
@@ -133,23 +129,32 @@ impl Args {
         run.concurrency.unwrap_or_else(bench::cpus)
     }
 
+    /// The Redis server or cluster that stores the hints; `None` for other backends.
+    pub(crate) fn redis_config(&self) -> Result<Option<backends::Config>, Usage> {
+        match self.backend {
+            Backend::Redis | Backend::RedisCluster => self.backend.config(self.url.as_deref()).map(Some),
+            _ => Ok(None),
+        }
+    }
+
     /// The size and the number of hash functions of the Bloom filter. A run that ends by time is planned for
     /// ten million requests.
-    pub(crate) fn plan(&self) -> Result<Plan, String> {
-        let items = if self.run.duration.is_some() {
+    pub(crate) fn filter_plan(&self) -> Result<Plan, String> {
+        let requests = if self.run.duration.is_some() {
             10_000_000
         } else {
             self.run.requests
         };
 
         let plan = match self.total_bits {
-            Some(total) => {
+            Some(total_bits) => {
                 // A plan has 1 to `MAX_BITS` bits for each request. Beyond that, plan for more or fewer
                 // requests.
-                let items = items.clamp(total.div_ceil(MAX_BITS as u64), total);
-                Plan::for_bits(items, total as f64 / items as f64)
+                let min_requests = total_bits.div_ceil(MAX_BITS as u64);
+                let requests = requests.clamp(min_requests, total_bits);
+                Plan::for_bits(requests, total_bits as f64 / requests as f64)
             }
-            None => Plan::for_bits(items, self.bits),
+            None => Plan::for_bits(requests, self.bits),
         };
 
         let plan = plan.and_then(|plan| match self.positions {
@@ -166,9 +171,18 @@ impl Args {
         report.add_flag("keys", self.keys);
         report.add_flag("outages", self.outages);
         report.add_flag("outage", seconds(self.outage));
-        report.add_flag("bits", self.plan().map_or(self.bits, |plan| plan.bits()));
+        report.add_flag("bits", self.filter_plan().map_or(self.bits, |plan| plan.bits()));
         report.add_optional_flag("total-bits", self.total_bits);
         report.add_flag("payload", self.payload);
         report.add_switch("kill", self.kill);
+    }
+}
+
+/// Whether this program was built with that feature of Cargo. It always has Redis.
+fn is_feature_enabled(feature: &str) -> bool {
+    match feature {
+        "kafka" => cfg!(feature = "kafka"),
+        "postgres" => cfg!(feature = "postgres"),
+        other => other == "redis",
     }
 }

@@ -13,13 +13,12 @@ pub(crate) struct StateDirectory {
 }
 
 impl StateDirectory {
-    pub(crate) fn new(named: Option<&Path>) -> io::Result<Self> {
-        let (path, is_temporary) = match named {
-            Some(path) => (path.to_owned(), false),
-            None => (
-                env::temp_dir().join(format!("hinted-handoff-{}", std::process::id())),
-                true,
-            ),
+    /// Creates `chosen` if it is missing, or a temporary directory if none is chosen.
+    pub(crate) fn new(chosen: Option<&Path>) -> io::Result<Self> {
+        let is_temporary = chosen.is_none();
+        let path = match chosen {
+            Some(path) => path.to_owned(),
+            None => env::temp_dir().join(format!("hinted-handoff-{}", std::process::id())),
         };
 
         if is_temporary && path.exists() {

@@ -6,22 +6,18 @@
 //!
 //! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::{Arc, atomic::AtomicBool};
 
-use backends::{Disk, Redis};
-use bench::{Ceiling, Config, ExitStatus, Rng, RunArgs, Stage, Usage};
-use binkit::{Backend, Part, Runtime, servers};
+use backends::Disk;
+use bench::{ExitStatus, RunArgs, Stage, Usage};
+use binkit::{Backend, Runtime, servers};
 use filters::Plan;
-use streams::{
-    DiskLedger, DiskStream, DynStream, Handoff, RedisStream, handoff::Target as _, inbox::Sequences,
-};
+use streams::{DiskLedger, Handoff, inbox::Sequences};
 
 use crate::{
-    Args,
+    Args, ceilings,
     directory::StateDirectory,
+    hints::HintStreams,
     kill,
     messages::Messages,
     outages::Outages,
@@ -32,7 +28,11 @@ use crate::{
 };
 
 /// The clock is read for one delivery in this many, because a reading costs as much as a delivery in memory.
-const TIME_EVERY: u64 = 16;
+const SAMPLE_EVERY: u64 = 16;
+/// Few requests are delivered during a replay, so all of them are timed.
+const SAMPLE_EVERY_DURING_REPLAY: u64 = 1;
+/// The number of requests in a run that ends by time, which must never run out of them.
+const UNLIMITED_REQUESTS: u64 = u64::MAX / 2;
 
 /// Runs the benchmark with these flags.
 ///
@@ -45,72 +45,97 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return kill::drive(args);
     }
 
-    let plan = args.plan().map_err(Usage)?;
+    let plan = args.filter_plan().map_err(Usage)?;
     // The targets outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
     let directory = StateDirectory::new(args.resume.as_deref().or(args.state.as_deref()))?;
-    let hints = runtime.block_on(Hints::open(args, &directory))?;
-    let shared = Arc::new(runtime.block_on(open(args, plan, &hints))?);
-    let handled_before = shared.schedule.done();
-    let hints_before: u64 = shared.targets.iter().map(Handoff::waiting).sum();
-
-    // After a kill, only the remaining requests are sent.
-    let run = RunArgs {
-        requests: if args.run.duration.is_some() {
-            args.run.requests
-        } else {
-            shared.schedule.remaining().max(1)
-        },
-        concurrency: Some(args.concurrency()),
-        ..args.run.clone()
+    let run_name = match &args.name {
+        Some(name) => name.clone(),
+        None => servers::run_name("hinted-handoff"),
     };
 
-    let config = run.config(None);
-    let ceiling = target_alone(&config, args, plan)?;
-    let server_ceiling = redis_ceiling(args, &config)?;
+    // The disk stores the hints of `--backend memory`, and the handled requests of a run with a kill.
+    let mut disk = None;
+    if args.backend == Backend::Memory || args.resume.is_some() {
+        disk = Some(runtime.block_on(Disk::open(directory.path()))?);
+    }
 
-    let workload = RequestWorkload(Arc::clone(&shared));
-    let status = binkit::drive("hinted-handoff", &run, &config, workload, |report| {
+    let hints = runtime.block_on(open_hints(args, disk.as_ref(), &run_name))?;
+    let state = Arc::new(runtime.block_on(open_targets(args, plan, disk.as_ref(), &hints))?);
+    let handled_at_start = state.schedule.total_accepted();
+    let hints_at_start: u64 = state.targets.iter().map(Handoff::waiting).sum();
+
+    let run_args = run_args(args, &state.schedule);
+    let config = run_args.config(None);
+    let target_ceiling = ceilings::target(args, &runtime, &config, plan)?;
+    let backend_ceiling = ceilings::backend(args, &runtime, &config, directory.path(), &run_name)?;
+
+    let workload = RequestWorkload {
+        state: Arc::clone(&state),
+    };
+    let status = binkit::drive("hinted-handoff", &run_args, &config, workload, |report| {
         args.describe(report);
-        report.ceilings.push(ceiling);
-        report.ceilings.extend(server_ceiling);
+        report.ceilings.push(target_ceiling);
+        report.ceilings.extend(backend_ceiling);
 
         if args.resume.is_some() {
-            let value = format!("{handled_before} requests were handled, and {hints_before} hints were left");
-            report.add_fact("when the process was killed", value);
+            let text =
+                format!("{handled_at_start} requests were handled, and {hints_at_start} hints were left");
+            report.add_fact("when the process was killed", text);
         }
 
-        report::add(args, &plan, &shared, report);
-        if let Ok(Some(server)) = redis_config(args) {
+        report::add(args, &plan, &state, report);
+        if let Ok(Some(server)) = args.redis_config() {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
     });
 
-    drop(shared);
-    runtime.block_on(hints.remove())?;
+    drop(state);
+    runtime.block_on(hints.remove_from_server())?;
+    if let Some(disk) = disk {
+        runtime.block_on(disk.close());
+    }
     status
 }
 
+/// The settings of the load runner. After a kill, it sends only the remaining requests.
+fn run_args(args: &Args, schedule: &Schedule) -> RunArgs {
+    let mut run_args = args.run.clone();
+    run_args.concurrency = Some(args.concurrency());
+    if args.run.duration.is_none() {
+        run_args.requests = schedule.total_remaining().max(1);
+    }
+    run_args
+}
+
+async fn open_hints(args: &Args, disk: Option<&Disk>, run_name: &str) -> anyhow::Result<HintStreams> {
+    match disk {
+        Some(disk) if args.backend == Backend::Memory => HintStreams::on_disk(disk, args.targets).await,
+        _ => HintStreams::on_server(args, run_name, args.targets).await,
+    }
+}
+
 /// Creates the targets. After a kill, this also reads which requests they have handled already.
-async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState> {
-    let known = match &hints.disk {
+async fn open_targets(
+    args: &Args,
+    plan: Plan,
+    disk: Option<&Disk>,
+    hints: &HintStreams,
+) -> anyhow::Result<RunState> {
+    let store = match disk {
         Some(disk) if args.resume.is_some() => {
             HandledRequests::Disk(DiskLedger::open(disk.clone(), kill::INBOX).await?)
         }
         _ => HandledRequests::Memory(Sequences::default()),
     };
+    let handled_log = Arc::new(HandledLog::open(plan, store, args.keys).await?);
 
-    let handled_log = Arc::new(HandledLog::open(plan, known, args.keys).await?);
-    let done = (0..args.keys).map(|key| handled_log.handled(key)).collect();
-
-    // A run that ends by time must never run out of requests.
-    let total = if args.run.duration.is_some() {
-        u64::MAX / 2
-    } else {
-        args.run.requests
+    let total_requests = match args.run.duration {
+        Some(_) => UNLIMITED_REQUESTS,
+        None => args.run.requests,
     };
-
-    let schedule = Schedule::new(total, done);
+    let handled_by_key = (0..args.keys).map(|key| handled_log.handled(key)).collect();
+    let schedule = Schedule::new(total_requests, handled_by_key);
 
     let mut targets = Vec::new();
     let mut down_flags = Vec::new();
@@ -127,179 +152,17 @@ async fn open(args: &Args, plan: Plan, hints: &Hints) -> anyhow::Result<RunState
         down_flags,
         args.outages,
         args.outage,
-        schedule.remaining(),
+        schedule.total_remaining(),
         args.run.duration,
     );
 
-    let stage = |every| Stage::new(every).map_err(anyhow::Error::from_boxed);
     Ok(RunState {
         targets,
         handled_log,
         schedule,
         messages: Messages::new(args.keys, args.payload as usize),
         outages,
-        duration: args.run.duration,
-        without_replay: stage(TIME_EVERY)?,
-        // There are only a few of these, so all are timed.
-        during_replay: stage(1)?,
+        without_replay: Stage::new(SAMPLE_EVERY).map_err(anyhow::Error::from_boxed)?,
+        during_replay: Stage::new(SAMPLE_EVERY_DURING_REPLAY).map_err(anyhow::Error::from_boxed)?,
     })
-}
-
-/// The streams of the hints, one for each target.
-struct Hints {
-    disk: Option<Disk>,
-    streams: Vec<Arc<dyn DynStream>>,
-    /// Those among them that are on a server, and are removed from it after the run.
-    hosted: Vec<RemoteStream>,
-}
-
-/// A stream on a server.
-enum RemoteStream {
-    Redis(RedisStream),
-    #[cfg(feature = "kafka")]
-    Kafka(streams::KafkaStream),
-    #[cfg(feature = "postgres")]
-    Postgres(streams::PostgresStream),
-}
-
-impl Hints {
-    async fn open(args: &Args, directory: &StateDirectory) -> anyhow::Result<Self> {
-        let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
-        let name = args
-            .name
-            .clone()
-            .unwrap_or_else(|| servers::run_name("hinted-handoff"));
-        let names: Vec<String> = (0..args.targets)
-            .map(|target| format!("{name}:{target}"))
-            .collect();
-
-        let needs_disk = args.backend == Backend::Memory || args.resume.is_some();
-        let disk = if needs_disk {
-            Some(Disk::open(directory.path()).await?)
-        } else {
-            None
-        };
-
-        let mut streams = Vec::<Arc<dyn DynStream>>::new();
-        let mut hosted = Vec::new();
-        match (args.backend, &disk) {
-            (Backend::Redis | Backend::RedisCluster, _) => {
-                let redis = Arc::new(Redis::connect(&servers::config("--url", url)?).await?);
-                for name in &names {
-                    let stream = RedisStream::open_with_partitions(Arc::clone(&redis), name, 1).await?;
-                    hosted.push(RemoteStream::Redis(stream.clone()));
-                    streams.push(Arc::new(stream));
-                }
-            }
-            #[cfg(feature = "kafka")]
-            (Backend::Kafka | Backend::KafkaCluster, _) => {
-                for stream in crate::kafka::open(url, &names).await? {
-                    hosted.push(RemoteStream::Kafka(stream.clone()));
-                    streams.push(Arc::new(stream));
-                }
-            }
-            #[cfg(feature = "postgres")]
-            (Backend::Postgres, _) => {
-                let postgres = backends::Postgres::connect(&servers::config("--url", url)?).await?;
-                for name in &names {
-                    let stream =
-                        streams::PostgresStream::open_with_partitions(postgres.clone(), name, 1).await?;
-                    hosted.push(RemoteStream::Postgres(stream.clone()));
-                    streams.push(Arc::new(stream));
-                }
-            }
-            (_, Some(disk)) => {
-                for target in 0..args.targets {
-                    let stream = DiskStream::open(disk.clone(), &format!("target-{target}")).await?;
-                    streams.push(Arc::new(stream));
-                }
-            }
-            (_, None) => unreachable!("checked before"),
-        }
-
-        Ok(Self {
-            disk,
-            streams,
-            hosted,
-        })
-    }
-
-    /// Removes all streams from the server, and closes the directory.
-    async fn remove(&self) -> anyhow::Result<()> {
-        for stream in &self.hosted {
-            match stream {
-                RemoteStream::Redis(stream) => stream.remove().await?,
-                #[cfg(feature = "kafka")]
-                RemoteStream::Kafka(stream) => stream.remove().await?,
-                #[cfg(feature = "postgres")]
-                RemoteStream::Postgres(stream) => stream.remove().await?,
-            }
-        }
-
-        if let Some(disk) = &self.disk {
-            disk.close().await;
-        }
-        Ok(())
-    }
-}
-
-/// The Redis server or cluster that stores the hints; `None` for other backends.
-fn redis_config(args: &Args) -> Result<Option<backends::Config>, Usage> {
-    let is_redis = matches!(args.backend, Backend::Redis | Backend::RedisCluster);
-    is_redis
-        .then(|| args.backend.config(args.url.as_deref()))
-        .transpose()
-}
-
-fn redis_ceiling(args: &Args, config: &Config) -> Result<Option<Ceiling>, Usage> {
-    Ok(redis_config(args)?.and_then(|server| servers::redis_ceiling(&server, config.concurrency, 1)))
-}
-
-/// Measures the throughput of a target that gets its requests directly, without hinted handoff.
-fn target_alone(config: &Config, args: &Args, plan: Plan) -> anyhow::Result<Ceiling> {
-    struct DirectDelivery {
-        receiver: Receiver,
-        messages: Messages,
-        next: Vec<std::sync::atomic::AtomicU64>,
-    }
-
-    impl Part for DirectDelivery {
-        type Input = u64;
-
-        fn input(&self, rng: &mut Rng) -> u64 {
-            rng.below(self.next.len() as u64)
-        }
-
-        async fn op(&self, key: &u64) -> bool {
-            let number = self.next[*key as usize].fetch_add(1, Ordering::Relaxed) + 1;
-            self.receiver
-                .deliver(&self.messages.write(*key as usize, number))
-                .await
-                .is_ok()
-        }
-    }
-
-    let runtime = Runtime::with_threads(1)?;
-    let handled_log = runtime.block_on(HandledLog::open(
-        plan,
-        HandledRequests::Memory(Sequences::default()),
-        args.keys,
-    ))?;
-
-    let receiver = Receiver {
-        handled_log: Arc::new(handled_log),
-        is_down: Arc::default(),
-    };
-    let messages = Messages::new(args.keys, args.payload as usize);
-    let next = (0..args.keys).map(|_| 0.into()).collect();
-
-    binkit::alone(
-        config,
-        "the target alone, in memory",
-        DirectDelivery {
-            receiver,
-            messages,
-            next,
-        },
-    )
 }

@@ -2,25 +2,27 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::Kafka;
-use binkit::servers;
+use backends::{Config, Kafka};
 use streams::KafkaStream;
+
+use crate::hints::PARTITIONS;
 
 /// Brokers may be slow while other processes use the machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Opens a stream for each name.
-pub(crate) async fn open(url: &str, names: &[String]) -> anyhow::Result<Vec<KafkaStream>> {
-    let config = servers::config("--url", url)?.request_timeout(REQUEST_TIMEOUT);
+pub(crate) async fn open(config: Config, names: &[String]) -> anyhow::Result<Vec<KafkaStream>> {
+    let config = config.request_timeout(REQUEST_TIMEOUT);
     let kafka = Arc::new(Kafka::connect(&config).await?);
 
     let mut streams = Vec::new();
     for name in names {
-        let name = name.replace(':', "-");
+        // The name of a topic must not have colons.
+        let topic = name.replace(':', "-");
         streams.push(
             KafkaStream::builder()
-                .partitions(1)
-                .open(Arc::clone(&kafka), &name)
+                .partitions(PARTITIONS)
+                .open(Arc::clone(&kafka), &topic)
                 .await?,
         );
     }

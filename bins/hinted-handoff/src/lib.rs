@@ -1,8 +1,10 @@
 //! Drives hinted handoff through outages, and checks that each message is handled once and in order.
 
 mod args;
+mod ceilings;
 mod directory;
 mod drive;
+mod hints;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod kill;

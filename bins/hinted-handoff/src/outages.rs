@@ -14,72 +14,93 @@ use tokio::{task::JoinSet, time::sleep};
 #[derive(Debug)]
 pub(crate) struct Outages {
     /// For each target, whether it is down.
-    targets: Vec<Arc<AtomicBool>>,
+    down_flags: Vec<Arc<AtomicBool>>,
+    /// How long an outage lasts.
     length: Duration,
-    /// An outage begins each time this many requests were sent. `None` for a run that ends by time, whose
-    /// outages follow the clock.
-    every: Option<u64>,
-    /// The number of outages that are planned, and of those that have begun.
-    count: u64,
-    begun: AtomicU64,
-    requests: AtomicU64,
-    in_progress: Mutex<JoinSet<()>>,
+    trigger: Trigger,
+    planned: u64,
+    /// How often an outage was triggered. Only the first `planned` of them take place.
+    triggered: AtomicU64,
+    sent_requests: AtomicU64,
+    /// The tasks that begin and end outages.
+    timers: Mutex<JoinSet<()>>,
+}
+
+/// What begins an outage.
+#[derive(Clone, Copy, Debug)]
+enum Trigger {
+    /// Each time that so many requests were sent.
+    Requests(u64),
+    /// Each time that so much time has passed.
+    Time(Duration),
 }
 
 impl Outages {
-    /// Spreads `count` outages over a run of `total` requests or `duration`.
+    /// Spreads `planned` outages over a run: over its `run_duration` if it has one, or else over its
+    /// `total_requests`.
     pub(crate) fn new(
-        targets: Vec<Arc<AtomicBool>>,
-        count: u64,
+        down_flags: Vec<Arc<AtomicBool>>,
+        planned: u64,
         length: Duration,
-        total: u64,
-        duration: Option<Duration>,
+        total_requests: u64,
+        run_duration: Option<Duration>,
     ) -> Arc<Self> {
-        // `count` outages divide the run into `count + 1` equal parts.
-        let every = duration.is_none().then(|| (total / (count + 1)).max(1));
+        // The outages divide the run into equal parts.
+        let parts = planned + 1;
+        let trigger = match run_duration {
+            Some(duration) => Trigger::Time(duration / parts as u32),
+            None => Trigger::Requests((total_requests / parts).max(1)),
+        };
+
         Arc::new(Self {
-            targets,
+            down_flags,
             length,
-            every,
-            count,
-            begun: AtomicU64::new(0),
-            requests: AtomicU64::new(0),
-            in_progress: Mutex::default(),
+            trigger,
+            planned,
+            triggered: AtomicU64::new(0),
+            sent_requests: AtomicU64::new(0),
+            timers: Mutex::default(),
         })
     }
 
-    /// Starts outages by the clock, if the run ends by time.
-    pub(crate) fn start(self: &Arc<Self>, duration: Option<Duration>) {
-        let Some(duration) = duration else { return };
-        let parts = self.count as u32 + 1;
+    /// Starts the task that begins outages by time, if the run ends by time.
+    pub(crate) fn start_timer(self: &Arc<Self>) {
+        let Trigger::Time(period) = self.trigger else {
+            return;
+        };
 
         let outages = Arc::clone(self);
-        self.in_progress.lock().spawn(async move {
-            for _ in 1..parts {
-                sleep(duration / parts).await;
-                outages.begin();
+        self.timers.lock().spawn(async move {
+            for _ in 0..outages.planned {
+                sleep(period).await;
+                outages.begin_next();
             }
         });
     }
 
     /// Counts a request, and begins an outage if one is due.
-    pub(crate) fn count(&self) {
-        let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.every.is_some_and(|every| number.is_multiple_of(every)) {
-            self.begin();
+    pub(crate) fn on_request(&self) {
+        let sent = self.sent_requests.fetch_add(1, Ordering::Relaxed) + 1;
+        if let Trigger::Requests(period) = self.trigger
+            && sent.is_multiple_of(period)
+        {
+            self.begin_next();
         }
     }
 
-    fn begin(&self) {
-        let number = self.begun.fetch_add(1, Ordering::AcqRel);
-        if number >= self.count {
+    /// Takes the next target down, unless all planned outages have begun.
+    fn begin_next(&self) {
+        let index = self.triggered.fetch_add(1, Ordering::AcqRel);
+        if index >= self.planned {
             return;
         }
 
-        let is_down = Arc::clone(&self.targets[number as usize % self.targets.len()]);
-        let length = self.length;
+        let target = index as usize % self.down_flags.len();
+        let is_down = Arc::clone(&self.down_flags[target]);
         is_down.store(true, Ordering::Release);
-        self.in_progress.lock().spawn(async move {
+
+        let length = self.length;
+        self.timers.lock().spawn(async move {
             sleep(length).await;
             is_down.store(false, Ordering::Release);
         });
@@ -87,16 +108,16 @@ impl Outages {
 
     /// Waits for the end of all outages that have begun.
     pub(crate) async fn wait_for_end(&self) {
-        let mut in_progress = std::mem::take(&mut *self.in_progress.lock());
-        while in_progress.join_next().await.is_some() {}
+        let mut timers = std::mem::take(&mut *self.timers.lock());
+        while timers.join_next().await.is_some() {}
 
-        for is_down in &self.targets {
+        for is_down in &self.down_flags {
             is_down.store(false, Ordering::Release);
         }
     }
 
     /// Number of outages so far.
-    pub(crate) fn number(&self) -> u64 {
-        self.begun.load(Ordering::Acquire).min(self.count)
+    pub(crate) fn begun(&self) -> u64 {
+        self.triggered.load(Ordering::Acquire).min(self.planned)
     }
 }

@@ -21,11 +21,11 @@ use crate::messages;
 #[derive(Debug)]
 pub(crate) struct HandledLog {
     pub(crate) inbox: Inbox<HandledRequests>,
-    /// For each key, the number of its last handled request; 0 if there is none.
-    last: Box<[AtomicU64]>,
+    /// For each key, the sequence number of its last handled request; 0 if there is none.
+    last_sequences: Box<[AtomicU64]>,
     out_of_order: AtomicU64,
     /// The number of requests that earlier processes have handled.
-    before: u64,
+    handled_before: u64,
 }
 
 /// The exact store of handled requests.
@@ -44,42 +44,39 @@ pub(crate) struct Receiver {
 }
 
 impl HandledLog {
-    /// Opens the log with the requests that are in `known`. `plan` is the size of the Bloom filter.
-    pub(crate) async fn open(plan: Plan, known: HandledRequests, keys: usize) -> Result<Self> {
-        let mut last_numbers = vec![0_u64; keys];
+    /// Opens the log with the requests that are in `store`. `plan` is the size of the Bloom filter.
+    pub(crate) async fn open(plan: Plan, store: HandledRequests, keys: usize) -> Result<Self> {
+        let mut last_sequences = vec![0_u64; keys];
         let mut out_of_order = 0;
 
-        // The publisher of an id is its key here.
-        let mut replay = |Id { publisher, sequence }| match last_numbers.get_mut(publisher as usize) {
-            Some(last) if sequence == *last + 1 => *last = sequence,
+        // Check the order of the stored requests. The `publisher` of an id is the key of its request.
+        let mut check_order = |id: Id| match last_sequences.get_mut(id.publisher as usize) {
+            Some(last) if id.sequence == *last + 1 => *last = id.sequence,
             _ => out_of_order += 1,
         };
-        known.each(&mut replay).await?;
-
-        let before = last_numbers.iter().sum();
-        let last = last_numbers.into_iter().map(AtomicU64::new).collect();
+        store.each(&mut check_order).await?;
 
         Ok(Self {
-            inbox: Inbox::open(plan, known).await?,
-            last,
-            out_of_order: out_of_order.into(),
-            before,
+            inbox: Inbox::open(plan, store).await?,
+            handled_before: last_sequences.iter().sum(),
+            last_sequences: last_sequences.into_iter().map(AtomicU64::new).collect(),
+            out_of_order: AtomicU64::new(out_of_order),
         })
     }
 
     /// Number of requests that earlier processes have handled.
     pub(crate) fn handled_before(&self) -> u64 {
-        self.before
+        self.handled_before
     }
 
     /// Number of keys.
     pub(crate) fn keys(&self) -> usize {
-        self.last.len()
+        self.last_sequences.len()
     }
 
     /// Number of handled requests of a key.
     pub(crate) fn handled(&self, key: usize) -> u64 {
-        self.last[key].load(Ordering::Acquire)
+        self.last_sequences[key].load(Ordering::Acquire)
     }
 
     /// Requests that were handled out of order, or without an earlier one of their key.
@@ -87,27 +84,30 @@ impl HandledLog {
         self.out_of_order.load(Ordering::Acquire)
     }
 
+    /// Records a request that is no duplicate, and checks that it follows the last one of its key.
     fn record(&self, id: Id) {
-        let Some(last) = self.last.get(id.publisher as usize) else {
+        let Some(last) = self.last_sequences.get(id.publisher as usize) else {
             return;
         };
-        let before = last.swap(id.sequence, Ordering::AcqRel);
-        self.out_of_order
-            .fetch_add(u64::from(before + 1 != id.sequence), Ordering::Relaxed);
+
+        let previous = last.swap(id.sequence, Ordering::AcqRel);
+        if id.sequence != previous + 1 {
+            self.out_of_order.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Target for Receiver {
     async fn deliver(&self, request: &Record) -> Result<()> {
-        let refusal = |kind, text: &str| Err(Error::new(kind, "target", "deliver", text));
         if self.is_down.load(Ordering::Acquire) {
-            return refusal(ErrorKind::Unavailable, "the target is unavailable");
+            return Err(refusal(ErrorKind::Unavailable, "the target is unavailable"));
         }
 
-        let Some(id) = messages::read(request.payload()) else {
-            return refusal(ErrorKind::Invalid, "the request is incomplete");
+        let Some(id) = messages::id(request.payload()) else {
+            return Err(refusal(ErrorKind::Invalid, "the request is incomplete"));
         };
 
+        // The inbox runs this only if it has not seen the id.
         let handle = async {
             self.handled_log.record(id);
             Ok(())
@@ -119,22 +119,26 @@ impl Target for Receiver {
 impl InboxStore for HandledRequests {
     async fn contains(&self, id: Id) -> Result<bool> {
         match self {
-            Self::Memory(known) => known.contains(id).await,
-            Self::Disk(known) => known.contains(id).await,
+            Self::Memory(store) => store.contains(id).await,
+            Self::Disk(store) => store.contains(id).await,
         }
     }
 
     async fn insert(&self, id: Id) -> Result<()> {
         match self {
-            Self::Memory(known) => known.insert(id).await,
-            Self::Disk(known) => known.insert(id).await,
+            Self::Memory(store) => store.insert(id).await,
+            Self::Disk(store) => store.insert(id).await,
         }
     }
 
     async fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> Result<()> {
         match self {
-            Self::Memory(known) => known.each(visit).await,
-            Self::Disk(known) => known.each(visit).await,
+            Self::Memory(store) => store.each(visit).await,
+            Self::Disk(store) => store.each(visit).await,
         }
     }
+}
+
+fn refusal(kind: ErrorKind, text: &str) -> Error {
+    Error::new(kind, "target", "deliver", text)
 }

@@ -2,86 +2,101 @@
 //! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
-    Report, Stage,
+    Report, StageReport,
     format::{bytes, grouped},
 };
 use filters::{Plan, rate};
+use streams::Handoff;
 
 use crate::{Args, workload::RunState};
 
-/// Adds facts from the parts of the run.
-pub(crate) fn add(args: &Args, plan: &Plan, shared: &RunState, report: &mut Report) {
-    let stats: Vec<_> = shared.targets.iter().map(streams::Handoff::stats).collect();
-    let sum = |figure: fn(&streams::handoff::Stats) -> u64| grouped(stats.iter().map(figure).sum());
-    report.add_fact(
-        "outages",
-        format!("{} of {} s", shared.outages.number(), args.outage.as_secs_f64()),
-    );
+/// Adds facts from the parts of the run. `plan` is the size of the Bloom filter.
+pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Report) {
+    let outages = format!("{} of {} s", state.outages.begun(), args.outage.as_secs_f64());
+    report.add_fact("outages", outages);
 
-    let hinted = sum(|it| it.hinted);
-    let replayed = sum(|it| it.replayed);
-    let expired = sum(|it| it.expired);
+    add_hints(state, report);
+    add_filter(plan, state, report);
+    add_live_latency(state, report);
+}
+
+fn add_hints(state: &RunState, report: &mut Report) {
+    let mut written = 0;
+    let mut replayed = 0;
+    let mut expired = 0;
+    for stats in state.targets.iter().map(Handoff::stats) {
+        written += stats.hinted;
+        replayed += stats.replayed;
+        expired += stats.expired;
+    }
+
+    let [written, replayed, expired] = [written, replayed, expired].map(grouped);
     report.add_fact(
         "hints",
-        format!("{hinted} written, {replayed} replayed, {expired} expired"),
+        format!("{written} written, {replayed} replayed, {expired} expired"),
     );
+}
 
-    let seen = shared.handled_log.inbox.stats();
-    let (low, high) = seen.filter.interval();
+/// Adds the false positives of the filter, as observed and by theory, and its size.
+fn add_filter(plan: &Plan, state: &RunState, report: &mut Report) {
+    let log = &state.handled_log;
+    let stats = log.inbox.stats();
+    let new_requests = stats.fresh;
+    // The confidence interval of the observed rate.
+    let (low, high) = stats.filter.interval();
 
-    let observed = format!(
-        "{:.4}% ({:.4}% to {:.4}%) of {} new requests, expected {:.4}%",
-        seen.filter.rate() * 100.0,
-        low * 100.0,
-        high * 100.0,
-        grouped(seen.fresh),
-        expected(plan, shared.handled_log.handled_before(), seen.fresh) * 100.0,
+    let false_positives = format!(
+        "{} ({} to {}) of {} new requests, expected {}",
+        percent(stats.filter.rate()),
+        percent(low),
+        percent(high),
+        grouped(new_requests),
+        percent(expected_mean_rate(plan, log.handled_before(), new_requests)),
     );
+    report.add_fact("mistakes of the filter", false_positives);
 
-    report.add_fact("mistakes of the filter", observed);
-    let final_rate = shared.handled_log.inbox.expected_rate();
+    let size = bytes(plan.total_bits().div_ceil(8));
+    let final_rate = percent(log.inbox.expected_rate());
+    report.add_fact("filter", format!("{size}, now at {final_rate} by theory"));
+}
 
-    report.add_fact(
-        "filter",
-        format!(
-            "{}, now at {:.4}% by theory",
-            bytes(plan.total_bits().div_ceil(8)),
-            final_rate * 100.0
-        ),
-    );
+/// Adds how much a replay of hints slows down live requests.
+fn add_live_latency(state: &RunState, report: &mut Report) {
+    let without_replay = state.without_replay.report("live, without a replay");
+    let during_replay = state.during_replay.report("live, beside a replay");
 
-    let p99 = |stage: &Stage| stage.report("").and_then(|stage| stage.latency.at(0.99));
-    if let (Some(without_replay), Some(during_replay)) =
-        (p99(&shared.without_replay), p99(&shared.during_replay))
+    if let Some(normal_p99) = p99(without_replay.as_ref())
+        && let Some(replay_p99) = p99(during_replay.as_ref())
     {
-        let ratio = during_replay as f64 / without_replay.max(1) as f64;
+        let ratio = replay_p99 as f64 / normal_p99.max(1) as f64;
         report.add_fact("live p99 during a replay, to that without", format!("{ratio:.2}"));
     }
 
-    let stages = [
-        (&shared.without_replay, "live, without a replay"),
-        (&shared.during_replay, "live, beside a replay"),
-    ];
-
-    for (stage, name) in stages {
-        report.stages.extend(stage.report(name));
-    }
+    report.stages.extend(without_replay);
+    report.stages.extend(during_replay);
 }
 
-/// The mean false-positive rate that theory predicts while the filter grows from `before` keys by `count`.
-/// It is sampled in the middle of each of `STEPS` equal steps.
-fn expected(plan: &Plan, before: u64, count: u64) -> f64 {
+fn p99(stage: Option<&StageReport>) -> Option<u64> {
+    stage?.latency.at(0.99)
+}
+
+/// The mean false-positive rate that theory predicts while the filter grows from `initial_keys` by
+/// `added_keys`. It is sampled in the middle of each of `STEPS` equal steps.
+fn expected_mean_rate(plan: &Plan, initial_keys: u64, added_keys: u64) -> f64 {
     const STEPS: u64 = 1_000;
 
     // The filter consists of whole 64-bit words.
-    let bits = plan.total_bits().div_ceil(64) * 64;
-    let at = |step: u64| {
-        rate::bloom(
-            bits,
-            before + count * (2 * step + 1) / (2 * STEPS),
-            plan.positions(),
-        )
-    };
+    let bits = plan.total_bits().next_multiple_of(64);
 
-    (0..STEPS).map(at).sum::<f64>() / STEPS as f64
+    let mut sum = 0.0;
+    for step in 0..STEPS {
+        let half_steps = 2 * step + 1;
+        let keys = initial_keys + added_keys * half_steps / (2 * STEPS);
+        sum += rate::bloom(bits, keys, plan.positions());
+    }
+    sum / STEPS as f64
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.4}%", share * 100.0)
 }

@@ -1,4 +1,5 @@
-//! Selects the next key: each key has one request in flight, and all keys get equal parts.
+//! Selects the key of the next request. Each key has at most one request in flight, and all keys get equal
+//! shares of the requests. A request is *accepted* once it is delivered, or stored for a later delivery.
 
 use std::{
     collections::VecDeque,
@@ -12,13 +13,14 @@ use tokio::time::sleep;
 #[derive(Debug)]
 pub(crate) struct Schedule {
     /// Keys with remaining requests, and none in flight.
-    free: Mutex<VecDeque<usize>>,
+    free_keys: Mutex<VecDeque<usize>>,
     /// Number of accepted requests of each key.
     accepted: Box<[AtomicU64]>,
+    /// Number of requests in the run, over all keys.
     total: u64,
 }
 
-/// A key that is reserved for one request.
+/// A key that is reserved for one request. It is free again when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ReservedKey<'a> {
     schedule: &'a Schedule,
@@ -29,46 +31,48 @@ pub(crate) struct ReservedKey<'a> {
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 impl Schedule {
-    /// A schedule for `total` requests. `done` has, for each key, the number that earlier processes handled.
-    pub(crate) fn new(total: u64, done: Vec<u64>) -> Self {
+    /// A schedule for `total` requests. `handled_by_key` has, for each key, the number that earlier processes
+    /// handled.
+    pub(crate) fn new(total: u64, handled_by_key: Vec<u64>) -> Self {
         let schedule = Self {
-            free: Mutex::default(),
-            accepted: done.into_iter().map(AtomicU64::new).collect(),
+            free_keys: Mutex::default(),
+            accepted: handled_by_key.into_iter().map(AtomicU64::new).collect(),
             total,
         };
 
         let keys = 0..schedule.accepted.len();
-        *schedule.free.lock() = keys.filter(|key| schedule.remaining_of(*key) > 0).collect();
+        *schedule.free_keys.lock() = keys.filter(|key| schedule.remaining(*key) > 0).collect();
         schedule
     }
 
     /// Number of remaining requests.
-    pub(crate) fn remaining(&self) -> u64 {
+    pub(crate) fn total_remaining(&self) -> u64 {
         (0..self.accepted.len())
-            .map(|key| self.remaining_of(key))
+            .map(|key| self.remaining(key))
             .fold(0, u64::saturating_add)
     }
 
     /// Number of accepted requests.
-    pub(crate) fn done(&self) -> u64 {
+    pub(crate) fn total_accepted(&self) -> u64 {
         (0..self.accepted.len()).map(|key| self.accepted(key)).sum()
     }
 
-    fn remaining_of(&self, key: usize) -> u64 {
+    fn remaining(&self, key: usize) -> u64 {
         let keys = self.accepted.len() as u64;
-        // The first keys get one more each, so that the parts add up to `total`.
-        let part = self.total / keys + u64::from((key as u64) < self.total % keys);
-        part.saturating_sub(self.accepted(key))
+        // The first keys get one more each, so that the shares add up to `total`.
+        let gets_one_more = (key as u64) < self.total % keys;
+        let share = self.total / keys + u64::from(gets_one_more);
+        share.saturating_sub(self.accepted(key))
     }
 
     pub(crate) fn accepted(&self, key: usize) -> u64 {
         self.accepted[key].load(Ordering::Acquire)
     }
 
-    /// Waits for the next key.
-    pub(crate) async fn next(&self) -> ReservedKey<'_> {
+    /// Waits for a free key, and reserves it.
+    pub(crate) async fn reserve_key(&self) -> ReservedKey<'_> {
         loop {
-            let key = self.free.lock().pop_front();
+            let key = self.free_keys.lock().pop_front();
             if let Some(key) = key {
                 return ReservedKey { schedule: self, key };
             }
@@ -78,8 +82,8 @@ impl Schedule {
 }
 
 impl ReservedKey<'_> {
-    /// The number of the request, counted from 1.
-    pub(crate) fn number(&self) -> u64 {
+    /// The sequence number of the request, counted from 1.
+    pub(crate) fn sequence(&self) -> u64 {
         self.schedule.accepted(self.key) + 1
     }
 
@@ -91,8 +95,8 @@ impl ReservedKey<'_> {
 
 impl Drop for ReservedKey<'_> {
     fn drop(&mut self) {
-        if self.schedule.remaining_of(self.key) > 0 {
-            self.schedule.free.lock().push_back(self.key);
+        if self.schedule.remaining(self.key) > 0 {
+            self.schedule.free_keys.lock().push_back(self.key);
         }
     }
 }

@@ -20,7 +20,10 @@ use crate::{
     schedule::Schedule,
 };
 
-pub(crate) struct RequestWorkload(pub(crate) Arc<RunState>);
+/// One operation sends one request.
+pub(crate) struct RequestWorkload {
+    pub(crate) state: Arc<RunState>,
+}
 
 /// The state of the run, which the report also uses.
 pub(crate) struct RunState {
@@ -29,7 +32,6 @@ pub(crate) struct RunState {
     pub(crate) schedule: Schedule,
     pub(crate) messages: Messages,
     pub(crate) outages: Arc<Outages>,
-    pub(crate) duration: Option<Duration>,
     /// Times of direct deliveries, without and with a concurrent replay to the same target.
     pub(crate) without_replay: Stage,
     pub(crate) during_replay: Stage,
@@ -49,28 +51,30 @@ const FAILED: u8 = 2;
 impl RunState {
     /// Sends the next request of a free key, and repeats it after errors.
     async fn send(&self) -> Result<Sent, Error> {
-        let reserved = self.schedule.next().await;
-        self.outages.count();
+        let reserved = self.schedule.reserve_key().await;
+        self.outages.on_request();
         let target = &self.targets[reserved.key % self.targets.len()];
 
         let mut retries = 0;
         loop {
-            let request = self.messages.write(reserved.key, reserved.number());
-            let live = if target.is_replaying() {
+            let request = self.messages.request(reserved.key, reserved.sequence());
+            let stage = if target.is_replaying() {
                 &self.during_replay
             } else {
                 &self.without_replay
             };
 
-            let began = live.begin();
+            let start = stage.begin();
             match target.send(request).await {
                 Ok(sent) => {
                     // Only direct deliveries are timed.
-                    live.end(began.filter(|_| sent == Sent::Delivered));
+                    if sent == Sent::Delivered {
+                        stage.end(start);
+                    }
                     reserved.accept();
                     return Ok(sent);
                 }
-                // The request may have been delivered already. The receiver recognizes its number.
+                // The request may have been delivered already. The receiver recognizes the duplicate.
                 Err(_) if retries < MAX_RETRIES => {
                     retries += 1;
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -81,11 +85,59 @@ impl RunState {
     }
 
     /// Waits until all targets are available and have received everything.
-    async fn end(&self) {
+    async fn drain(&self) {
         self.outages.wait_for_end().await;
         for target in &self.targets {
             let _ = timeout(DRAIN_TIMEOUT, target.drained()).await;
         }
+    }
+
+    /// The number of accepted requests that no target has handled.
+    fn lost(&self) -> u64 {
+        let mut lost = 0;
+        for key in 0..self.handled_log.keys() {
+            lost += self
+                .schedule
+                .accepted(key)
+                .saturating_sub(self.handled_log.handled(key));
+        }
+        lost
+    }
+
+    fn check_all_handled(&self, was_interrupted: bool) -> Invariant {
+        let accepted = self.schedule.total_accepted();
+        let handled: u64 = (0..self.handled_log.keys())
+            .map(|key| self.handled_log.handled(key))
+            .sum();
+        let lost = self.lost();
+
+        // After an interruption, a request may have been handled although its sender no longer waited for it.
+        let is_exact = lost == 0 && (handled == accepted || was_interrupted);
+        Invariant::new(
+            "each accepted request is handled, and none that was not accepted",
+            is_exact,
+            format!(
+                "{} of {}, {} lost",
+                grouped(handled),
+                grouped(accepted),
+                grouped(lost)
+            ),
+        )
+    }
+
+    fn check_order(&self) -> Invariant {
+        let out_of_order = self.handled_log.out_of_order();
+        let duplicates = self.handled_log.inbox.stats().repeated;
+
+        Invariant::new(
+            "each is handled once, and those of a key in their order",
+            out_of_order == 0,
+            format!(
+                "{} were not; {} came again and were not handled",
+                grouped(out_of_order),
+                grouped(duplicates)
+            ),
+        )
     }
 }
 
@@ -117,7 +169,7 @@ impl Workload for RequestWorkload {
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
         if id == 0 {
-            self.0.outages.start(self.0.duration);
+            self.state.outages.start_timer();
         }
         Ok(())
     }
@@ -125,7 +177,7 @@ impl Workload for RequestWorkload {
     fn input(&self, _index: u64, _rng: &mut Rng) {}
 
     async fn op(&self, (): &mut (), (): &()) -> Result<Sent, Error> {
-        self.0.send().await
+        self.state.send().await
     }
 
     fn settle(&self, (): &mut (), (): (), sent: Result<Sent, Error>) -> Outcome {
@@ -137,66 +189,21 @@ impl Workload for RequestWorkload {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let shared = &*self.0;
-        binkit::wait(shared.end());
-        let mut accepted = 0;
-        let mut handled = 0;
-        let mut missing = 0;
-
-        for key in 0..shared.handled_log.keys() {
-            let wanted = shared.schedule.accepted(key);
-            let found = shared.handled_log.handled(key);
-            accepted += wanted;
-            handled += found;
-            missing += wanted.saturating_sub(found);
-        }
-
-        // After an interruption, a request may have been handled although its sender no longer waited for it.
-        let is_exact = missing == 0 && (handled == accepted || run.interrupted);
-        let out_of_order = shared.handled_log.out_of_order();
-
+        binkit::wait(self.state.drain());
         vec![
-            Invariant::new(
-                "each accepted request is handled, and none that was not accepted",
-                is_exact,
-                format!(
-                    "{} of {}, {} lost",
-                    grouped(handled),
-                    grouped(accepted),
-                    grouped(missing)
-                ),
-            ),
-            Invariant::new(
-                "each is handled once, and those of a key in their order",
-                out_of_order == 0,
-                format!(
-                    "{} were not; {} came again and were not handled",
-                    grouped(out_of_order),
-                    grouped(shared.handled_log.inbox.stats().repeated)
-                ),
-            ),
+            self.state.check_all_handled(run.interrupted),
+            self.state.check_order(),
         ]
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let shared = &*self.0;
-        let hints = shared.targets.iter().map(|target| target.stats().hinted).sum();
-
-        let lost_of = |key| {
-            shared
-                .schedule
-                .accepted(key)
-                .saturating_sub(shared.handled_log.handled(key))
-        };
-        let lost = (0..shared.handled_log.keys()).map(lost_of).sum();
+        let state = &*self.state;
+        let duplicates = state.handled_log.inbox.stats().repeated;
+        let hints = state.targets.iter().map(|target| target.stats().hinted).sum();
 
         vec![
-            Measurement::count(
-                "duplicates",
-                "duplicates suppressed",
-                shared.handled_log.inbox.stats().repeated,
-            ),
-            Measurement::count("lost", "lost", lost),
+            Measurement::count("duplicates", "duplicates suppressed", duplicates),
+            Measurement::count("lost", "lost", state.lost()),
             Measurement::count("hints", "hints written", hints),
         ]
     }

@@ -61,6 +61,13 @@ fn check(args: &str) -> Report {
         invariants.len() == 2 && invariants.iter().all(|it| it["held"] == true),
         "{args}: {report:#}"
     );
+
+    let ceilings = report["ceilings"].as_array().unwrap();
+    let server = ceilings.iter().find(|ceiling| ceiling["id"] == "server");
+    assert!(
+        server.is_some_and(|ceiling| ceiling["ops_per_s"].as_f64() > Some(0.0)),
+        "{args}: {report:#}"
+    );
     report
 }
 

@@ -1,0 +1,133 @@
+//! Measures *ceilings*, the throughputs of single parts alone, for the report to compare the run with.
+//!
+//! A *target* is a simulated service. A *hint* is a request that is stored while its target is down. So the
+//! target limits a run between outages, and the store of the hints limits it during them.
+
+use std::{
+    fs,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use anyhow::Context;
+use backends::Disk;
+use bench::{Ceiling, Config, Rng};
+use binkit::{Backend, Part, Runtime, servers};
+use filters::Plan;
+use streams::{Stream, handoff::Target as _, inbox::Sequences};
+
+use crate::{
+    Args,
+    hints::HintStreams,
+    messages::Messages,
+    receiver::{HandledLog, HandledRequests, Receiver},
+};
+
+/// Measures a target that gets its requests directly, without hinted handoff. `plan` is the size of the Bloom
+/// filter by which it finds duplicates.
+pub(crate) fn target(args: &Args, runtime: &Runtime, config: &Config, plan: Plan) -> anyhow::Result<Ceiling> {
+    let store = HandledRequests::Memory(Sequences::default());
+    let handled_log = runtime.block_on(HandledLog::open(plan, store, args.keys))?;
+
+    let deliveries = DirectDeliveries {
+        receiver: Receiver {
+            handled_log: Arc::new(handled_log),
+            is_down: Arc::default(),
+        },
+        messages: Messages::new(args.keys, args.payload as usize),
+        last_sequences: (0..args.keys).map(|_| AtomicU64::new(0)).collect(),
+    };
+    binkit::alone(config, "the target alone, in memory", deliveries)
+}
+
+/// Measures the backend that stores the hints. What this stores, in `directory` or under a name that starts
+/// with `run_name`, is removed again. `None` for a Redis server that needs TLS or a login.
+pub(crate) fn backend(
+    args: &Args,
+    runtime: &Runtime,
+    config: &Config,
+    directory: &Path,
+    run_name: &str,
+) -> anyhow::Result<Option<Ceiling>> {
+    // Outages come one after the other, so hints go to one stream at a time.
+    const TARGETS: usize = 1;
+
+    if let Some(server) = args.redis_config()? {
+        let batch = 1;
+        return Ok(servers::redis_ceiling(&server, config.concurrency, batch));
+    }
+
+    if args.backend == Backend::Memory {
+        let directory = directory.join("hinted-handoff-ceiling");
+        let disk = runtime.block_on(Disk::open(&directory))?;
+        let hints = runtime.block_on(HintStreams::on_disk(&disk, TARGETS))?;
+        let ceiling = measure_appends(args, config, &hints);
+
+        drop(hints);
+        runtime.block_on(disk.close());
+        fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
+        return ceiling.map(Some);
+    }
+
+    let prefix = format!("{run_name}:ceiling");
+    let hints = runtime.block_on(HintStreams::on_server(args, &prefix, TARGETS))?;
+    let ceiling = measure_appends(args, config, &hints);
+
+    runtime.block_on(hints.remove_from_server())?;
+    ceiling.map(Some)
+}
+
+fn measure_appends(args: &Args, config: &Config, hints: &HintStreams) -> anyhow::Result<Ceiling> {
+    let appends = Appends {
+        stream: Arc::clone(&hints.streams[0]),
+        messages: Messages::new(args.keys, args.payload as usize),
+        keys: args.keys as u64,
+    };
+    binkit::alone(config, "storing hints alone", appends)
+}
+
+/// One operation delivers the next request of a random key.
+struct DirectDeliveries {
+    receiver: Receiver,
+    messages: Messages,
+    /// For each key, the sequence number of its last request.
+    last_sequences: Vec<AtomicU64>,
+}
+
+impl Part for DirectDeliveries {
+    type Input = usize;
+
+    fn input(&self, rng: &mut Rng) -> usize {
+        rng.below(self.last_sequences.len() as u64) as usize
+    }
+
+    async fn op(&self, key: &usize) -> bool {
+        let sequence = self.last_sequences[*key].fetch_add(1, Ordering::Relaxed) + 1;
+        let request = self.messages.request(*key, sequence);
+        self.receiver.deliver(&request).await.is_ok()
+    }
+}
+
+/// One operation appends a request of a random key to a stream that nobody reads.
+struct Appends {
+    stream: Arc<dyn streams::DynStream>,
+    messages: Messages,
+    keys: u64,
+}
+
+impl Part for Appends {
+    type Input = usize;
+
+    fn input(&self, rng: &mut Rng) -> usize {
+        rng.below(self.keys) as usize
+    }
+
+    async fn op(&self, key: &usize) -> bool {
+        let any_sequence = 1;
+        let request = self.messages.request(*key, any_sequence);
+        Stream::append_one(&self.stream, request).await.is_ok()
+    }
+}
