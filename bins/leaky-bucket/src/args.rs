@@ -33,6 +33,10 @@ const BACKENDS: [&str; 6] = [
     "postgres",
 ];
 
+const MAX_PUBLISHERS: u64 = 100_000_000;
+const MAX_FLOOD: u64 = MAX_PUBLISHERS;
+const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
+
 /// Traffic shaping: bursts go in, a constant rate comes out
 #[derive(Clone, Debug, Parser)]
 #[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
@@ -74,7 +78,7 @@ pub struct Args {
     /// Size of an entry in bytes
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = positive)]
     pub(crate) payload: u64,
-    /// Publishers that send at the same time [default: 1 in memory, else 64]
+    /// Publishers that send at the same time [default: 1 in memory, 64 on Redis and PostgreSQL, else 1024]
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) concurrency: Option<u64>,
     /// Show no progress
@@ -85,29 +89,19 @@ pub struct Args {
 }
 
 impl Args {
-    /// These flags, with as many publishers as `--requests` takes if it is given.
-    pub(crate) fn with_publishers(&self) -> Self {
-        let publishers = self
-            .requests
-            .map_or(self.publishers, |entries| entries.div_ceil(self.burst));
-        Self {
-            publishers,
-            ..self.clone()
+    /// A copy of these flags in which `--requests`, if it is given, is converted to a number of publishers.
+    pub(crate) fn with_requests_as_publishers(&self) -> Self {
+        let mut args = self.clone();
+        if let Some(entries) = self.requests {
+            args.publishers = entries.div_ceil(self.burst);
         }
+        args
     }
 
-    /// Checks for flags that contradict each other.
+    /// Checks for values that are out of range, and for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        const MAX_COUNT: u64 = 100_000_000;
-
-        let features = [
-            ("redis", cfg!(feature = "redis")),
-            ("kafka", cfg!(feature = "kafka")),
-            ("postgres", cfg!(feature = "postgres")),
-        ];
-
-        let has = |feature: &str| features.contains(&(feature, true));
-        self.backend.check(self.url.as_deref(), "leaky-bucket", has)?;
+        self.backend
+            .check(self.url.as_deref(), "leaky-bucket", is_feature_enabled)?;
 
         if self.compare && self.backend == Backend::Postgres {
             return Err(
@@ -115,9 +109,9 @@ impl Args {
             );
         }
 
-        if self.publishers > MAX_COUNT || self.burst > 1_000_000 || self.flood() > MAX_COUNT {
+        if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
             return Err(format!(
-                "--publishers and --flood take up to {MAX_COUNT}, --burst up to 1,000,000"
+                "--publishers and --flood take up to {MAX_PUBLISHERS}, --burst up to 1,000,000"
             ));
         }
 
@@ -133,7 +127,7 @@ impl Args {
             return Err("--kill-consumer needs a second consumer: --consumers 2".to_owned());
         }
 
-        if !(payload::HEADER_BYTES as u64..=1 << 20).contains(&self.payload) {
+        if !(payload::HEADER_BYTES as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
             return Err(format!(
                 "--payload takes from {} bytes, which the check needs, to 1 MiB",
                 payload::HEADER_BYTES
@@ -143,12 +137,13 @@ impl Args {
         Ok(())
     }
 
+    /// Departures a second.
     pub(crate) fn rate(&self) -> u64 {
-        self.rate.unwrap_or(if self.backend == Backend::Memory {
-            100_000
-        } else {
-            20_000
-        })
+        let default = match self.backend {
+            Backend::Memory => 100_000,
+            _ => 20_000,
+        };
+        self.rate.unwrap_or(default)
     }
 
     /// Time between two departures, rounded up so that the rate is never exceeded.
@@ -156,13 +151,20 @@ impl Args {
         Duration::from_nanos(1_000_000_000_u64.div_ceil(self.rate()))
     }
 
+    /// The number of entries in the flood.
     pub(crate) fn flood(&self) -> u64 {
         self.flood.unwrap_or(self.publishers.min(10_000))
     }
 
     /// The settings of the load runner, for which each publisher is an operation.
-    pub(crate) fn run(&self) -> RunArgs {
-        let default = if self.backend == Backend::Memory { 1 } else { 64 };
+    pub(crate) fn run_args(&self) -> RunArgs {
+        let default = match self.backend {
+            Backend::Memory => 1,
+            Backend::Redis | Backend::Postgres => 64,
+            // With fewer, the nodes of a Redis Cluster get small batches, and Kafka takes in less than may
+            // depart.
+            _ => 1_024,
+        };
         let concurrency = self.concurrency.unwrap_or(default).min(self.publishers);
 
         RunArgs {
@@ -195,4 +197,14 @@ impl Args {
         report.add_flag("payload", self.payload);
         report.add_switch("kill-consumer", self.kill_consumer);
     }
+}
+
+/// Whether this program was built with that feature of Cargo.
+fn is_feature_enabled(feature: &str) -> bool {
+    let features = [
+        ("redis", cfg!(feature = "redis")),
+        ("kafka", cfg!(feature = "kafka")),
+        ("postgres", cfg!(feature = "postgres")),
+    ];
+    features.contains(&(feature, true))
 }

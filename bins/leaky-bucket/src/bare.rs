@@ -10,18 +10,36 @@ use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 use streams::{Consumer, Memory, Options, Record, Stream};
 
-use crate::{Args, payload};
+use crate::{Args, drive::PARTITIONS, payload, publishers::APPEND_BATCH};
 
 pub(crate) const ROUNDS: usize = 7;
-const APPEND_BATCH: u64 = 1_000;
+/// Entries per call of `take`.
+const TAKE_BATCH: usize = 1_024;
+
+/// One side of the comparison.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Contender {
+    /// A [`Consumer`] of the crate `streams`.
+    Streams,
+    BareLoop,
+}
+
+/// When the time of a [`Consumer`] starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TimingStart {
+    /// When it has joined its group.
+    Joined,
+    /// When it has its first entry.
+    FirstEntry,
+}
 
 /// The results of each round, in entries per second.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     /// With a `Consumer`.
-    ours: Vec<f64>,
+    streams: Vec<f64>,
     /// With the bare loop, in the same order of rounds.
-    bare: Vec<f64>,
+    bare_loop: Vec<f64>,
 }
 
 pub(crate) struct Stopwatch {
@@ -42,35 +60,37 @@ impl Stopwatch {
 }
 
 impl Rounds {
-    pub(crate) fn add(&mut self, is_bare: bool, count: u64, seconds: f64) {
-        let rates = if is_bare { &mut self.bare } else { &mut self.ours };
+    /// Records that `contender` has consumed `count` entries in `seconds`.
+    pub(crate) fn add(&mut self, contender: Contender, count: u64, seconds: f64) {
+        let rates = match contender {
+            Contender::Streams => &mut self.streams,
+            Contender::BareLoop => &mut self.bare_loop,
+        };
         rates.push(count as f64 / seconds);
     }
 
-    /// Prints each round, and the median of the ratios. `bare` is the heading of the bare loop's column.
-    pub(crate) fn print(&self, bare: &str, args: &Args) -> anyhow::Result<ExitStatus> {
-        let pairs = || self.ours.iter().zip(&self.bare);
-        let mut ratios: Vec<f64> = pairs().map(|(ours, bare)| ours / bare).collect();
-        ratios.sort_by(f64::total_cmp);
-
+    /// Prints each round, and the median of the ratios.
+    pub(crate) fn print(&self, bare_loop_heading: &str, args: &Args) -> anyhow::Result<ExitStatus> {
         let mut text = format!(
             "taking and acknowledging, {} bytes, {}\n",
             args.payload, args.backend
         );
-        text += &format!("  round   streams      {bare}\n");
+        text += &format!("  round   streams      {bare_loop_heading}\n");
 
-        for (round, (ours, bare)) in pairs().enumerate() {
+        let mut ratios = Vec::new();
+        for (round, (&streams, &bare_loop)) in self.streams.iter().zip(&self.bare_loop).enumerate() {
+            ratios.push(streams / bare_loop);
             text += &format!(
                 "  {round:>5}   {:>7}/s   {:>7}/s\n",
-                quantity(*ours),
-                quantity(*bare)
+                quantity(streams),
+                quantity(bare_loop)
             );
         }
 
-        text += &format!(
-            "  median of the ratios: {:.2}\n",
-            ratios.get(ratios.len() / 2).copied().unwrap_or(0.0)
-        );
+        ratios.sort_by(f64::total_cmp);
+        let median = ratios.get(ratios.len() / 2).copied().unwrap_or(0.0);
+        text += &format!("  median of the ratios: {median:.2}\n");
+
         bench::print(&text)?;
         Ok(ExitStatus::Ok)
     }
@@ -88,9 +108,9 @@ pub(crate) fn in_task<T: Send + 'static>(
 /// Appends an entry for each publisher, and returns their number.
 pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u64> {
     for first in (0..args.publishers).step_by(APPEND_BATCH as usize) {
-        let last = args.publishers.min(first + APPEND_BATCH);
+        let end = args.publishers.min(first + APPEND_BATCH);
         let records =
-            (first..last).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
+            (first..end).map(|publisher| payload::record(publisher as u32, 1, args.payload as usize));
 
         for result in stream.append(records.collect()).await {
             result?;
@@ -100,50 +120,52 @@ pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u6
     Ok(args.publishers)
 }
 
-/// Takes and acknowledges `count` entries with a [`Consumer`], and returns the seconds that it took. The
-/// time starts after joining the group, or with `starts_with_first_entry` when the first entry has come.
+/// Takes and acknowledges `count` entries with a [`Consumer`], and returns the seconds that it took.
 pub(crate) async fn consume(
     stream: &impl Stream,
     args: &Args,
     count: u64,
-    starts_with_first_entry: bool,
+    timing_start: TimingStart,
 ) -> anyhow::Result<f64> {
     let consumer = Consumer::join(stream, "ours", Options::new().prefetch(args.ahead as usize)).await?;
-    let mut clock = Stopwatch::start();
+    let mut stopwatch = Stopwatch::start();
 
     let mut remaining = count;
     while remaining > 0 {
-        let taken = consumer.take(1_024).await?;
-        if starts_with_first_entry && remaining == count {
-            clock = Stopwatch::start();
+        let taken = consumer.take(TAKE_BATCH).await?;
+        let is_first_batch = remaining == count;
+        if is_first_batch && timing_start == TimingStart::FirstEntry {
+            stopwatch = Stopwatch::start();
         }
         remaining -= consumer.ack_all(&taken) as u64;
     }
 
     consumer.flush().await?;
-    let elapsed = clock.seconds();
+    let seconds = stopwatch.seconds();
     consumer.close().await?;
-    Ok(elapsed)
+    Ok(seconds)
 }
 
 /// Compares with a queue behind a lock.
 pub(crate) fn compare_memory(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let mut rounds = Rounds::default();
     for _ in 0..ROUNDS {
-        let stream = Memory::with_capacity("compare", 16, args.publishers as usize + 1);
+        let stream = Memory::with_capacity("compare", PARTITIONS, args.publishers as usize + 1);
         let count = runtime.block_on(fill(&stream, args))?;
-        let run = args.clone();
-        let elapsed = in_task(runtime, async move { consume(&stream, &run, count, false).await })?;
-        rounds.add(false, count, elapsed);
+        let task_args = args.clone();
+        let seconds = in_task(runtime, async move {
+            consume(&stream, &task_args, count, TimingStart::Joined).await
+        })?;
+        rounds.add(Contender::Streams, count, seconds);
 
-        let records = (0..count).map(|publisher| payload::write(publisher as u32, 1, args.payload as usize));
+        let records = (0..count).map(|publisher| payload::record(publisher as u32, 1, args.payload as usize));
         let queue: Mutex<VecDeque<Record>> = Mutex::new(records.collect());
-        let clock = Stopwatch::start();
+        let stopwatch = Stopwatch::start();
 
         while let Some(record) = queue.lock().pop_front() {
             std::hint::black_box(record);
         }
-        rounds.add(true, count, clock.seconds());
+        rounds.add(Contender::BareLoop, count, stopwatch.seconds());
     }
 
     rounds.print("a queue under a lock", args)

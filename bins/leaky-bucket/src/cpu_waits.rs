@@ -2,63 +2,68 @@
 //! `/proc/thread-self/schedstat`, whose numbers are the nanoseconds on a CPU, the nanoseconds of waiting for
 //! one, and the time slices.
 
-use std::{fs::File, mem, os::unix::fs::FileExt};
+use std::{fs::File, os::unix::fs::FileExt};
 
 /// The waiting time of a thread.
 #[derive(Debug, Default)]
 pub(crate) struct CpuWaits {
-    /// The statistics of the thread that made the first call. Opening them each time would make the next
-    /// departure late as well.
-    stat: Option<File>,
-    /// The waiting time at the last call, in nanoseconds.
-    before: u64,
+    /// The statistics of the thread that made the first call. The file stays open, because opening it takes
+    /// long enough to disturb the timing of that thread.
+    schedstat: Option<File>,
+    /// The total waiting time at the last call.
+    previous_nanos: u64,
 }
 
 impl CpuWaits {
     /// The waiting time since the last call, or since the thread started; 0 if the system does not provide
     /// it.
-    pub(crate) fn since(&mut self) -> u64 {
-        let stat = self.read();
-        self.note(&stat)
+    pub(crate) fn nanos_since_last_call(&mut self) -> u64 {
+        let text = self.read_schedstat();
+        self.advance(&text)
     }
 
-    fn read(&mut self) -> String {
-        if self.stat.is_none() {
-            self.stat = File::open("/proc/thread-self/schedstat").ok();
+    /// The text of the file; empty if it cannot be read.
+    fn read_schedstat(&mut self) -> String {
+        if self.schedstat.is_none() {
+            self.schedstat = File::open("/proc/thread-self/schedstat").ok();
         }
+        let Some(file) = &self.schedstat else {
+            return String::new();
+        };
 
-        let mut text = [0; 64];
-        let len = self
-            .stat
-            .as_ref()
-            .and_then(|stat| stat.read_at(&mut text, 0).ok())
-            .unwrap_or(0);
-        String::from_utf8_lossy(&text[..len]).into_owned()
+        let mut buffer = [0; 64];
+        let length = file.read_at(&mut buffer, 0).unwrap_or(0);
+        String::from_utf8_lossy(&buffer[..length]).into_owned()
     }
 
-    /// Takes the total waiting time from the text of the file, and returns its increase since the last call.
-    fn note(&mut self, stat: &str) -> u64 {
-        let waited = stat
-            .split_whitespace()
-            .nth(1)
-            .and_then(|waited| waited.parse().ok())
-            .unwrap_or(self.before);
-        waited.saturating_sub(mem::replace(&mut self.before, waited))
+    /// Stores the total waiting time from the text of the file, and returns its increase since the last call.
+    fn advance(&mut self, text: &str) -> u64 {
+        let second_number = text.split_whitespace().nth(1);
+        let Some(Ok(total_nanos)) = second_number.map(str::parse::<u64>) else {
+            return 0;
+        };
+
+        let increase = total_nanos.saturating_sub(self.previous_nanos);
+        self.previous_nanos = total_nanos;
+        increase
     }
 }
 
 #[test]
-fn what_was_waited_counts_once() {
+fn each_wait_counts_once() {
     let mut cpu_waits = CpuWaits::default();
     let readings = ["900 50 7\n", "950 50 8\n", "", "990 80 9\n"];
-    assert_eq!(readings.map(|stat| cpu_waits.note(stat)), [50, 0, 0, 30]);
+    assert_eq!(readings.map(|text| cpu_waits.advance(text)), [50, 0, 0, 30]);
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn an_open_file_has_the_current_statistics() {
     let mut cpu_waits = CpuWaits::default();
-    let first = cpu_waits.read();
+    let first = cpu_waits.read_schedstat();
     // The first number is the CPU time that the thread has used.
-    assert!((0..1_000_000).any(|_| cpu_waits.read() != first), "{first}");
+    assert!(
+        (0..1_000_000).any(|_| cpu_waits.read_schedstat() != first),
+        "{first}"
+    );
 }

@@ -16,24 +16,32 @@ use std::{
 use bench::{Ceiling, ExitStatus, Usage};
 use binkit::{Backend, Runtime};
 use streams::{
-    Consumer, Memory, Options, Shaper, Stream,
+    Consumer, Delivery, Memory, Options, Shaper, Stream,
     shaper::{LocalPermits, Permits},
 };
-use tokio::time::sleep;
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use crate::{
-    Args, bare, cpu_waits::CpuWaits, departure_stats::DepartureStats, facts, publishers::Publishers,
+    Args, bare,
+    cpu_waits::CpuWaits,
+    departure_stats::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS},
+    facts,
+    publishers::Publishers,
+    warm_up,
 };
 
 /// The number of unhandled entries that the stream in memory holds.
 const MEMORY_CAPACITY: usize = 1 << 20;
-const PARTITIONS: u32 = 16;
+/// The number of partitions of the stream, on each backend.
+pub(crate) const PARTITIONS: u32 = 16;
 /// The least number of entries that a consumer fetches ahead. Only publishers with a fetched entry can get
 /// a turn.
 const MIN_PREFETCH: usize = 8_192;
-
-/// Minimum number of publishers for which fairness is checked.
-pub(crate) const MIN_PUBLISHERS_FOR_FAIRNESS: u64 = 100;
+/// How long a shaper may take to stop. Entries that are left after an interrupted run are not needed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the benchmark with these flags.
 ///
@@ -41,7 +49,7 @@ pub(crate) const MIN_PUBLISHERS_FOR_FAIRNESS: u64 = 100;
 ///
 /// If the flags are invalid, or the server cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let args = &args.with_publishers();
+    let args = &args.with_requests_as_publishers();
     args.check().map_err(Usage)?;
     // The consumers outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
@@ -50,7 +58,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Backend::Memory if args.compare => bare::compare_memory(args, &runtime),
         Backend::Memory => {
             let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
-            measure(args, &runtime, stream, LocalPermits::default(), Vec::new())
+            measure(args, &runtime, stream, LocalPermits::default(), None)
         }
         #[cfg(feature = "redis")]
         Backend::Redis | Backend::RedisCluster => crate::redis::drive(args, &runtime),
@@ -58,101 +66,131 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Backend::Kafka | Backend::KafkaCluster => crate::kafka::drive(args, &runtime),
         #[cfg(feature = "postgres")]
         Backend::Postgres => crate::postgres::drive(args, &runtime),
-        _ => unreachable!("checked before"),
+        _ => unreachable!("`Args::check` refuses a backend that is not built in"),
     }
 }
 
-/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceilings` are
-/// throughputs for the report to compare the run with.
+/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceiling` is a
+/// throughput of the server for the report to compare the run with.
 pub(crate) fn measure<S: Stream + Clone + 'static>(
     args: &Args,
     runtime: &Runtime,
     stream: S,
     permits: impl Permits,
-    ceilings: Vec<Ceiling>,
+    ceiling: Option<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
+    let consumers = runtime.block_on(join_consumers(args, &stream))?;
     let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
-    let permits = Arc::new(permits);
+    // Shapers spawn their tasks on the current runtime.
+    let mut shapers = runtime.block_on(async { start_shapers(args, consumers, permits, &stats) })?;
 
-    let mut shapers = runtime.block_on(async {
-        let mut shapers = Vec::new();
-        // Fetch ahead at least the departures of a tenth of a second.
-        let prefetch = MIN_PREFETCH.max(args.rate() as usize / 10);
-
-        for _ in 0..args.consumers {
-            // The buffer is large, since a flood that fills it would block the other publishers.
-            let mut options = Options::new()
-                .prefetch(prefetch)
-                .max_buffered(4 * MEMORY_CAPACITY)
-                .max_in_flight_per_key(max_in_flight_per_key(args));
-
-            if args.kill_consumer {
-                // The others take over the entries of the killed consumer when its lease has expired.
-                options = options.lease(Duration::from_secs(1));
-            }
-
-            let consumer = Consumer::join(&stream, "bucket", options).await?;
-            let stats = Arc::clone(&stats);
-
-            let mut cpu_waits = CpuWaits::default();
-            let sink = move |entry: &streams::Delivery, at| {
-                stats.depart(entry, at, &mut cpu_waits);
-                // The shaper is to acknowledge the entry.
-                true
-            };
-
-            shapers.push(Shaper::start(
-                consumer,
-                Arc::clone(&permits),
-                args.interval(),
-                sink,
-            )?);
-        }
-
-        anyhow::Ok(shapers)
-    })?;
-
-    // With `--kill-consumer`, one shaper ends as in a crash when half of all entries have departed.
-    let killing = args.kill_consumer.then(|| {
+    let mut killer = None;
+    if args.kill_consumer {
         let victim = shapers.swap_remove(0);
-        let stats = Arc::clone(&stats);
-        let half = (args.publishers * args.burst + args.flood()) / 2;
-
-        runtime.spawn(async move {
-            while stats.departed.load(Ordering::Acquire) < half {
-                sleep(Duration::from_millis(1)).await;
-            }
-            stats.kill();
-            victim.abandon();
-        })
-    });
+        killer = Some(kill_halfway(args, runtime, victim, Arc::clone(&stats)));
+    }
 
     let publishers = Publishers {
         stream,
         stats: Arc::clone(&stats),
-        burst: args.burst,
-        flood: args.flood(),
-        payload: args.payload as usize,
-        args: Arc::new(args.clone()),
+        args: args.clone(),
     };
 
-    let run = args.run();
-    let config = run.config(None);
-    let status = binkit::drive("leaky-bucket", &run, &config, publishers, |report| {
+    let run_args = args.run_args();
+    let config = run_args.config(None);
+    let status = binkit::drive("leaky-bucket", &run_args, &config, publishers, |report| {
         args.describe(report);
-        report.ceilings.extend(ceilings);
+        report.ceilings.extend(ceiling);
         facts::add(args, &stats, report);
     });
 
+    if let Some(killer) = killer {
+        killer.abort();
+    }
     runtime.block_on(async {
-        killing.iter().for_each(tokio::task::JoinHandle::abort);
         for shaper in shapers {
-            // Entries that are left after an interrupted run are not needed.
-            let _ = tokio::time::timeout(Duration::from_secs(5), shaper.stop()).await;
+            let _ = timeout(STOP_TIMEOUT, shaper.stop()).await;
         }
     });
 
     status
+}
+
+/// Joins `--consumers` to one group. On a server, this waits until they have shared out the partitions.
+async fn join_consumers(args: &Args, stream: &impl Stream) -> streams::Result<Vec<Consumer>> {
+    let mut consumers = Vec::new();
+    for _ in 0..args.consumers {
+        consumers.push(Consumer::join(stream, "bucket", consumer_options(args)).await?);
+    }
+
+    if args.backend != Backend::Memory {
+        warm_up::wait_for_balance(stream, &consumers, PARTITIONS).await?;
+    }
+    Ok(consumers)
+}
+
+fn consumer_options(args: &Args) -> Options {
+    let departures_in_100_ms = args.rate() as usize / 10;
+    let options = Options::new()
+        .prefetch(MIN_PREFETCH.max(departures_in_100_ms))
+        // The buffer is large, since a flood that fills it would block the other publishers.
+        .max_buffered(4 * MEMORY_CAPACITY)
+        .max_in_flight_per_key(max_in_flight_per_key(args));
+
+    if args.kill_consumer {
+        // The others take over the entries of the killed consumer when its lease has expired.
+        options.lease(Duration::from_secs(1))
+    } else {
+        options
+    }
+}
+
+/// Starts a shaper for each consumer. All of them share `permits`, and record their departures in `stats`.
+fn start_shapers(
+    args: &Args,
+    consumers: Vec<Consumer>,
+    permits: impl Permits,
+    stats: &Arc<DepartureStats>,
+) -> streams::Result<Vec<Shaper>> {
+    let permits = Arc::new(permits);
+
+    let mut shapers = Vec::new();
+    for consumer in consumers {
+        let stats = Arc::clone(stats);
+        let mut cpu_waits = CpuWaits::default();
+        let sink = move |entry: &Delivery, now| {
+            stats.record_departure(entry, now, &mut cpu_waits);
+            // The shaper is to acknowledge the entry.
+            true
+        };
+
+        shapers.push(Shaper::start(
+            consumer,
+            Arc::clone(&permits),
+            args.interval(),
+            sink,
+        )?);
+    }
+
+    Ok(shapers)
+}
+
+/// Spawns a task that ends `victim` as in a crash, when half of all entries have departed.
+fn kill_halfway(
+    args: &Args,
+    runtime: &Runtime,
+    victim: Shaper,
+    stats: Arc<DepartureStats>,
+) -> JoinHandle<()> {
+    let entries = args.publishers * args.burst + args.flood();
+
+    runtime.spawn(async move {
+        while stats.departed.load(Ordering::Acquire) < entries / 2 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        stats.record_kill();
+        victim.abandon();
+    })
 }
 
 /// How many entries of one publisher a consumer may hand out before the first is acknowledged, while no other

@@ -1,5 +1,5 @@
 //! The lines of the report about arrivals in the stream and departures from the shapers: plots, the use of
-//! the rate, and spacing.
+//! the rate, and spacing. The *flood* is the many extra entries of the first publisher.
 
 use std::sync::atomic::Ordering;
 
@@ -15,98 +15,108 @@ const COLUMNS: usize = 60;
 
 /// Adds facts from the recorded arrivals and departures.
 pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
-    let arrived = stats.arrived.load(Ordering::Acquire);
-    let end = stats.end();
-    let arrivals = &stats.arrivals;
-    let departures = &stats.departures;
-
-    let entries = format!(
-        "{}, at most {} in 10 ms",
-        grouped(arrived),
-        per_second(arrivals.peak())
-    );
-
-    report.add_fact("in: entries", entries);
-    report.add_fact("in: over time", arrivals.plot(end, COLUMNS));
-    report.add_fact("out: over time", departures.plot(end, COLUMNS));
-
-    report.add_fact(
-        "out: at the most",
-        format!(
-            "{} in 10 ms, of {}/s",
-            per_second(departures.peak()),
-            quantity(args.rate() as f64)
-        ),
-    );
-
-    report.add_fact("rate used while several publishers waited", percent(stats.used()));
-
-    let used = percent(stats.used_without_cpu_waits());
-    report.add_fact(
-        "... without the time that its threads waited for a processor",
-        used,
-    );
-
-    let (of_arrivals, of_departures) = stats.conforming();
-    // There is one departure more than there are gaps between them.
-    let count = stats.spacing.lock().gaps.len() + 1;
-
-    let conform = format!(
-        "{} of the arrivals, {} of the departures",
-        percent_of(of_arrivals, arrived),
-        percent_of(of_departures, count)
-    );
-
-    report.add_fact("a meter of the same rate finds conforming", conform);
+    add_traffic(args, stats, report);
+    add_use_of_rate(stats, report);
 
     if args.flood() > 0 {
-        report.add_fact(
-            "fairness to publishers (Jain)",
-            format!("{:.4}", stats.fairness(args.burst)),
-        );
+        let fairness = stats.fairness(args.burst);
+        report.add_fact("fairness to publishers (Jain)", format!("{fairness:.4}"));
     }
 
     add_recovery(stats, report);
     add_spacing(stats, report);
 }
 
-/// Adds how soon the rate was back after a consumer was killed, if one was.
-fn add_recovery(stats: &DepartureStats, report: &mut Report) {
-    let killed = stats.killed.load(Ordering::Acquire);
-    if killed > 0 {
-        // The rate is back when a tenth of a second has 95 % of the earlier departures: 0.1 * 0.95.
-        let wanted = (stats.rate_before(killed) * 0.095).floor() as u32;
-        let back = stats.departures.back_after(killed, wanted.max(1));
-        let text = back.map_or("not before the end".to_owned(), |seconds| {
-            format!("after {seconds:.2} s")
-        });
+/// Adds the peaks and the plots of the arrivals and the departures.
+fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
+    let arrived = grouped(stats.arrived.load(Ordering::Acquire));
+    let arrival_peak = per_second(stats.arrivals.peak());
+    report.add_fact(
+        "in: entries",
+        format!("{arrived}, at most {arrival_peak} in 10 ms"),
+    );
 
-        report.add_fact("rate back when a consumer was killed", text);
-        report.add_fact("departed again", grouped(stats.repeated.load(Ordering::Acquire)));
-    }
+    let end = stats.last_departure_time();
+    report.add_fact("in: over time", stats.arrivals.plot(end, COLUMNS));
+    report.add_fact("out: over time", stats.departures.plot(end, COLUMNS));
+
+    let departure_peak = per_second(stats.departures.peak());
+    let rate = quantity(args.rate() as f64);
+    report.add_fact(
+        "out: at the most",
+        format!("{departure_peak} in 10 ms, of {rate}/s"),
+    );
 }
 
-/// Adds the distribution of the intervals between departures.
+/// Adds how much of the rate was used, and how many events kept to it.
+fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
+    report.add_fact(
+        "rate used while several publishers waited",
+        percent(stats.rate_used()),
+    );
+    report.add_fact(
+        "... without the time that its threads waited for a processor",
+        percent(stats.rate_used_without_cpu_waits()),
+    );
+
+    let arrived = stats.arrived.load(Ordering::Acquire);
+    // There is one departure more than there are gaps between them.
+    let departed = stats.spacing.lock().gaps.len() + 1;
+
+    let conforming = format!(
+        "{} of the arrivals, {} of the departures",
+        percent_of(stats.conforming_arrivals(), arrived),
+        percent_of(stats.conforming_departures(), departed)
+    );
+    report.add_fact("a meter of the same rate finds conforming", conforming);
+}
+
+/// Adds how soon the rate was back after a consumer was killed, if one was.
+fn add_recovery(stats: &DepartureStats, report: &mut Report) {
+    let kill_time = stats.kill_time.load(Ordering::Acquire);
+    if kill_time == 0 {
+        return;
+    }
+
+    // The rate is back when 100 ms have 95 % of the departures that they had before.
+    let earlier_per_100_ms = stats.rate_before(kill_time) / 10.0;
+    let min_count = ((earlier_per_100_ms * 0.95) as u32).max(1);
+    let recovery = match stats.departures.seconds_until_recovery(kill_time, min_count) {
+        Some(seconds) => format!("after {seconds:.2} s"),
+        None => "not before the end".to_owned(),
+    };
+
+    report.add_fact("rate back when a consumer was killed", recovery);
+    report.add_fact(
+        "departed again",
+        grouped(stats.duplicates.load(Ordering::Acquire)),
+    );
+}
+
+/// Adds the distribution of the gaps between departures.
 fn add_spacing(stats: &DepartureStats, report: &mut Report) {
-    if let Some(latency) = Latency::of(&stats.spacing.lock().gaps) {
-        let at = |quantile| {
-            latency
-                .at(quantile)
-                .map_or_else(String::new, |value| nanos(value as f64))
-        };
+    let Some(gaps) = Latency::of(&stats.spacing.lock().gaps) else {
+        return;
+    };
 
-        let spacing = format!(
-            "least {}, p50 {}, p99 {}",
-            nanos(latency.min_ns as f64),
-            at(0.5),
-            at(0.99)
-        );
+    let spacing = format!(
+        "least {}, p50 {}, p99 {}",
+        nanos(gaps.min_ns as f64),
+        quantile_text(&gaps, 0.5),
+        quantile_text(&gaps, 0.99)
+    );
 
-        report.add_fact("spacing of departures", spacing);
-        report.stages.push(StageReport {
-            name: "spacing of departures".to_owned(),
-            latency,
-        });
+    report.add_fact("spacing of departures", spacing);
+    report.stages.push(StageReport {
+        name: "spacing of departures".to_owned(),
+        latency: gaps,
+    });
+}
+
+fn quantile_text(gaps: &Latency, quantile: f64) -> String {
+    match gaps.at(quantile) {
+        Some(gap) => nanos(gap as f64),
+        None => String::new(),
     }
 }
 
@@ -119,6 +129,6 @@ fn percent(share: f64) -> String {
     format!("{:.2}%", share * 100.0)
 }
 
-fn percent_of(part: u64, whole: u64) -> String {
-    format!("{:.1}%", 100.0 * part as f64 / whole.max(1) as f64)
+fn percent_of(part: u64, total: u64) -> String {
+    format!("{:.1}%", 100.0 * part as f64 / total.max(1) as f64)
 }

@@ -1,4 +1,4 @@
-//! A run on Apache Kafka, and a minimal loop for comparison.
+//! A run on Apache Kafka, and the *bare* loop of `--compare`, which uses the driver alone.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,16 +6,25 @@ use backends::Kafka;
 use bench::ExitStatus;
 use binkit::{Runtime, servers};
 use rdkafka::{
-    ClientConfig, Offset, TopicPartitionList,
+    ClientConfig, Message as _, Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
+    error::KafkaResult,
 };
 use streams::{KafkaStream, shaper::LocalPermits};
 
-use crate::{Args, bare, drive::measure};
+use crate::{
+    Args,
+    bare::{self, Contender, Stopwatch, TimingStart},
+    ceiling,
+    drive::{PARTITIONS, measure},
+};
 
-const PARTITIONS: u16 = 16;
 /// Brokers may be slow while other processes use the machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// The bare loop commits this often, as a consumer of `streams` does.
+const COMMIT_INTERVAL_SECONDS: f64 = 0.1;
+/// Reading the clock for each record would slow down the bare loop.
+const RECORDS_PER_CLOCK_READING: u64 = 1_024;
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let config = args
@@ -30,38 +39,54 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         return bare::in_task(runtime, async move { compare(&args, &kafka, &name).await });
     }
 
+    let ceiling_stream = runtime.block_on(open(&kafka, &format!("{name}.ceiling")))?;
+    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    runtime.block_on(ceiling_stream.remove())?;
+    let ceiling = ceiling?;
+
     let stream = runtime.block_on(open(&kafka, &name))?;
     // Brokers provide no permits, so the consumers of this process share local ones.
-    let status = measure(args, runtime, stream.clone(), LocalPermits::default(), Vec::new());
+    let status = measure(
+        args,
+        runtime,
+        stream.clone(),
+        LocalPermits::default(),
+        Some(ceiling),
+    );
     runtime.block_on(stream.remove())?;
     status
 }
 
 async fn open(kafka: &Arc<Kafka>, name: &str) -> streams::Result<KafkaStream> {
     KafkaStream::builder()
-        .partitions(PARTITIONS)
+        .partitions(PARTITIONS as u16)
         .open(Arc::clone(kafka), name)
         .await
 }
 
-/// Alternates between this crate and a loop that only polls and commits.
+/// Alternates between a consumer of `streams` and a loop that only polls and commits.
 async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<ExitStatus> {
     let mut rounds = bare::Rounds::default();
     for round in 0..bare::ROUNDS {
-        let stream = open(kafka, &format!("{name}-{round}")).await?;
+        let topic = format!("{name}-{round}");
+        let stream = open(kafka, &topic).await?;
         let count = bare::fill(&stream, args).await?;
 
         // The first reader finds cold caches, so the order alternates.
-        for is_bare in [round % 2 == 0, round % 2 == 1] {
-            let elapsed = if is_bare {
-                let config = kafka.client_config();
-                let topic = format!("{name}-{round}");
-                tokio::task::spawn_blocking(move || bare_loop(config, &topic, count)).await??
-            } else {
-                bare::consume(&stream, args, count, true).await?
+        let mut contenders = [Contender::BareLoop, Contender::Streams];
+        contenders.rotate_left(round % 2);
+
+        for contender in contenders {
+            let seconds = match contender {
+                Contender::Streams => bare::consume(&stream, args, count, TimingStart::FirstEntry).await?,
+                Contender::BareLoop => {
+                    let config = kafka.client_config();
+                    let topic = topic.clone();
+                    tokio::task::spawn_blocking(move || bare_loop(config, &topic, count)).await??
+                }
             };
 
-            rounds.add(is_bare, count, elapsed);
+            rounds.add(contender, count, seconds);
         }
 
         stream.remove().await?;
@@ -72,7 +97,42 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
 
 /// Polls `count` records one by one, commits ten times a second, and returns the seconds that it took. The
 /// time starts with the first record, because the brokers determine how long joining a group takes.
-fn bare_loop(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
+fn bare_loop(config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f64> {
+    let consumer = subscribe(config, topic)?;
+    let mut remaining = count;
+    // For each partition, the offset of the next record to read, which is what Kafka commits.
+    let mut next_offsets = vec![0_i64; PARTITIONS as usize];
+
+    let mut since_first_record = None;
+    let mut since_progress = Stopwatch::start();
+    let mut last_commit_seconds = 0.0;
+
+    while remaining > 0 {
+        let record = match consumer.poll(REQUEST_TIMEOUT) {
+            Some(record) => record?,
+            // `poll` also returns when partitions were assigned, or a commit is complete.
+            None if since_progress.seconds() < REQUEST_TIMEOUT.as_secs_f64() => continue,
+            None => anyhow::bail!("no record came within {REQUEST_TIMEOUT:?}"),
+        };
+
+        let stopwatch = since_first_record.get_or_insert_with(Stopwatch::start);
+        next_offsets[record.partition() as usize] = record.offset() + 1;
+        remaining -= 1;
+
+        if remaining.is_multiple_of(RECORDS_PER_CLOCK_READING) {
+            since_progress = Stopwatch::start();
+            if stopwatch.seconds() > last_commit_seconds + COMMIT_INTERVAL_SECONDS {
+                last_commit_seconds = stopwatch.seconds();
+                commit(&consumer, topic, &next_offsets, CommitMode::Async)?;
+            }
+        }
+    }
+
+    commit(&consumer, topic, &next_offsets, CommitMode::Sync)?;
+    Ok(since_first_record.map_or(0.0, |stopwatch| stopwatch.seconds()))
+}
+
+fn subscribe(mut config: ClientConfig, topic: &str) -> KafkaResult<BaseConsumer> {
     let consumer: BaseConsumer = config
         .set("group.id", format!("{topic}.bare"))
         .set("enable.auto.commit", "false")
@@ -83,43 +143,17 @@ fn bare_loop(mut config: ClientConfig, topic: &str, count: u64) -> anyhow::Resul
         .create()?;
 
     consumer.subscribe(&[topic])?;
-    let mut clock = None;
-    let mut left = count;
-    let mut next_offsets = vec![0_i64; PARTITIONS.into()];
-    let mut last_commit = 0.0;
+    Ok(consumer)
+}
 
-    let commit = |next_offsets: &[i64], mode| {
-        let mut list = TopicPartitionList::new();
-        for (partition, offset) in (0..).zip(next_offsets).filter(|(_, offset)| **offset > 0) {
-            list.add_partition_offset(topic, partition, Offset::Offset(*offset))?;
-        }
-        consumer.commit(&list, mode)
-    };
-
-    let mut last_record = bare::Stopwatch::start();
-    while left > 0 {
-        let record = match consumer.poll(REQUEST_TIMEOUT) {
-            Some(record) => record?,
-            // `poll` also returns when partitions were assigned, or a commit is complete.
-            None if last_record.seconds() < REQUEST_TIMEOUT.as_secs_f64() => continue,
-            None => anyhow::bail!("no record came within {REQUEST_TIMEOUT:?}"),
-        };
-
-        let clock = clock.get_or_insert_with(bare::Stopwatch::start);
-        // Kafka commits the offset of the next record to read.
-        next_offsets[rdkafka::Message::partition(&record) as usize] = rdkafka::Message::offset(&record) + 1;
-        left -= 1;
-
-        // Reading the clock for each record would slow down the loop.
-        if left.is_multiple_of(1_024) {
-            last_record = bare::Stopwatch::start();
-            if clock.seconds() > last_commit + 0.1 {
-                last_commit = clock.seconds();
-                commit(&next_offsets, CommitMode::Async)?;
-            }
+/// Commits the offsets of the partitions from which anything was read.
+fn commit(consumer: &BaseConsumer, topic: &str, next_offsets: &[i64], mode: CommitMode) -> KafkaResult<()> {
+    let mut offsets = TopicPartitionList::new();
+    for (partition, &offset) in next_offsets.iter().enumerate() {
+        if offset > 0 {
+            offsets.add_partition_offset(topic, partition as i32, Offset::Offset(offset))?;
         }
     }
 
-    commit(&next_offsets, CommitMode::Sync)?;
-    Ok(clock.map_or(0.0, |clock| clock.seconds()))
+    consumer.commit(&offsets, mode)
 }

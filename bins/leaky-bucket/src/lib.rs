@@ -2,6 +2,8 @@
 
 mod args;
 mod bare;
+#[cfg(any(feature = "kafka", feature = "postgres", feature = "redis"))]
+mod ceiling;
 mod cpu_waits;
 mod departure_stats;
 mod drive;
@@ -15,6 +17,7 @@ mod publishers;
 #[cfg(feature = "redis")]
 mod redis;
 mod timeline;
+mod warm_up;
 
 pub use args::Args;
 pub use drive::drive;

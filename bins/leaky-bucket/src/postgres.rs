@@ -5,17 +5,34 @@ use bench::ExitStatus;
 use binkit::{Runtime, servers};
 use streams::{PostgresStream, shaper::LocalPermits};
 
-use crate::{Args, drive::measure};
+use crate::{
+    Args, ceiling,
+    drive::{PARTITIONS, measure},
+};
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let config = args.backend.config(args.url.as_deref())?;
-    let stream = runtime.block_on(async {
-        let postgres = Postgres::connect(&config).await?;
-        PostgresStream::open(postgres, &servers::run_name("leaky-bucket")).await
-    })?;
+    let postgres = runtime.block_on(Postgres::connect(&config))?;
+    let name = servers::run_name("leaky-bucket");
 
+    let ceiling_stream = runtime.block_on(open(&postgres, &format!("{name}.ceiling")))?;
+    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    runtime.block_on(ceiling_stream.remove())?;
+    let ceiling = ceiling?;
+
+    let stream = runtime.block_on(open(&postgres, &name))?;
     // The consumers are in this process, so they share local permits.
-    let status = measure(args, runtime, stream.clone(), LocalPermits::default(), Vec::new());
+    let status = measure(
+        args,
+        runtime,
+        stream.clone(),
+        LocalPermits::default(),
+        Some(ceiling),
+    );
     runtime.block_on(stream.remove())?;
     status
+}
+
+async fn open(postgres: &Postgres, name: &str) -> streams::Result<PostgresStream> {
+    PostgresStream::open_with_partitions(postgres.clone(), name, PARTITIONS).await
 }

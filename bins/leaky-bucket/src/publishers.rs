@@ -1,7 +1,9 @@
 //! The workload: each operation is one publisher, which appends one burst of entries to the stream. The run
-//! ends when all entries have *departed*, that is, when the shapers have released them.
+//! ends when all entries have *departed*, that is, when the shapers have released them. Publisher 0 also
+//! sends the *flood*, far more entries than any other.
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -15,35 +17,37 @@ use crate::{Args, departure_stats::DepartureStats, payload};
 pub(crate) struct Publishers<S> {
     pub(crate) stream: S,
     pub(crate) stats: Arc<DepartureStats>,
-    /// The number of entries that each publisher sends.
-    pub(crate) burst: u64,
-    /// The number of entries that publisher 0 sends in addition.
-    pub(crate) flood: u64,
-    /// The size of an entry in bytes.
-    pub(crate) payload: usize,
-    pub(crate) args: Arc<Args>,
+    pub(crate) args: Args,
 }
 
 /// Entries per call of `append`.
-const APPEND_BATCH: u64 = 1_000;
+pub(crate) const APPEND_BATCH: u64 = 1_000;
 /// Pause before appending again to a full stream.
 const FULL_STREAM_PAUSE: Duration = Duration::from_micros(500);
 /// If nothing departs for this long, the run ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+// The indices of the classes of outcomes.
+const PUBLISHED: u8 = 0;
+const FAILED: u8 = 1;
+
 impl<S: Stream> Publishers<S> {
-    /// Appends entries, and waits while the stream is full. `numbers` count from 0, those in payloads from 1.
-    async fn append(&self, publisher: u32, numbers: std::ops::Range<u64>) -> Result<()> {
-        let write = |number| payload::write(publisher, number as u32 + 1, self.payload);
-        let mut remaining: Vec<_> = numbers.map(write).collect();
+    /// Appends the entries of a publisher with these `indices`, and waits while the stream is full.
+    async fn append(&self, publisher: u32, indices: Range<u64>) -> Result<()> {
+        // The sequence numbers in payloads count from 1.
+        let mut remaining: Vec<_> = indices
+            .map(|index| payload::record(publisher, index as u32 + 1, self.args.payload as usize))
+            .collect();
+
         while !remaining.is_empty() {
             let results = self.stream.append(remaining.clone()).await;
-            let done = results.iter().take_while(|result| result.is_ok()).count();
-            self.stats.arrive(publisher, done as u64);
-            remaining.drain(..done);
+            let appended = results.iter().take_while(|result| result.is_ok()).count();
+            self.stats.record_arrivals(publisher, appended as u64);
+            remaining.drain(..appended);
 
-            match results.into_iter().nth(done) {
+            let first_failure = results.into_iter().nth(appended);
+            match first_failure {
                 Some(Err(error)) if error.kind() == ErrorKind::Overloaded => sleep(FULL_STREAM_PAUSE).await,
                 Some(Err(error)) => return Err(error),
                 _ => {}
@@ -54,22 +58,23 @@ impl<S: Stream> Publishers<S> {
     }
 
     /// Waits until all entries have departed, or until none has departed for `IDLE_TIMEOUT`.
-    async fn departed(&self) {
-        let mut before = 0;
+    async fn wait_for_departures(&self) {
+        let mut previously_departed = 0;
         let mut idle_time = Duration::ZERO;
         loop {
             let departed = self.stats.departed.load(Ordering::Acquire);
-            if departed >= self.stats.arrived.load(Ordering::Acquire) || idle_time >= IDLE_TIMEOUT {
+            let arrived = self.stats.arrived.load(Ordering::Acquire);
+            if departed >= arrived || idle_time >= IDLE_TIMEOUT {
                 return;
             }
 
-            idle_time = if departed == before {
+            idle_time = if departed == previously_departed {
                 idle_time + POLL_INTERVAL
             } else {
                 Duration::ZERO
             };
 
-            before = departed;
+            previously_departed = departed;
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -77,6 +82,7 @@ impl<S: Stream> Publishers<S> {
 
 impl<S: Stream + 'static> Workload for Publishers<S> {
     type Worker = ();
+    /// The id of a publisher.
     type Input = u64;
     type Output = Result<()>;
 
@@ -94,7 +100,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
     }
 
     fn unit(&self) -> Unit {
-        Unit::new("entries").in_batches_of(self.burst as usize)
+        Unit::new("entries").in_batches_of(self.args.burst as usize)
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -107,28 +113,28 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
 
     async fn op(&self, (): &mut (), publisher: &u64) -> Result<()> {
         let count = if *publisher == 0 {
-            self.flood + self.burst
+            self.args.flood() + self.args.burst
         } else {
-            self.burst
+            self.args.burst
         };
 
         for first in (0..count).step_by(APPEND_BATCH as usize) {
-            self.append(*publisher as u32, first..count.min(first + APPEND_BATCH))
-                .await?;
+            let end = count.min(first + APPEND_BATCH);
+            self.append(*publisher as u32, first..end).await?;
         }
         Ok(())
     }
 
     fn settle(&self, (): &mut (), _: u64, published: Result<()>) -> Outcome {
         match published {
-            Ok(()) => Outcome::Class(0),
-            Err(error) => Outcome::Error(1, error.to_string().into()),
+            Ok(()) => Outcome::Class(PUBLISHED),
+            Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         if !run.interrupted {
-            binkit::wait(self.departed());
+            binkit::wait(self.wait_for_departures());
         }
         self.stats.invariants(&self.args, run.interrupted)
     }
@@ -139,7 +145,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
             Measurement::new(
                 "rate_used",
                 "rate used",
-                self.stats.used(),
+                self.stats.rate_used(),
                 bench::MeasurementUnit::Share,
             ),
             Measurement::count("worst_burst", "most departures in 10 ms", worst_burst.into()),

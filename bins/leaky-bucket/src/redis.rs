@@ -1,17 +1,23 @@
-//! A run on Redis or Redis Cluster, and a minimal loop for comparison.
+//! A run on Redis or Redis Cluster, and the *bare* loop of `--compare`, which sends the commands itself.
 
 use std::sync::Arc;
 
 use backends::{Redis, redis_1::Batch};
 use bench::ExitStatus;
 use binkit::{Runtime, servers};
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 use streams::{RedisStream, redis::RedisPermits};
 
-use crate::{Args, bare, drive::measure};
+use crate::{
+    Args,
+    bare::{self, Contender, Stopwatch, TimingStart},
+    ceiling,
+    drive::{PARTITIONS, measure},
+};
 
-const PARTITIONS: u32 = 16;
-/// Number of entries that the minimal loop reads from a partition at once.
+/// The consumer group of the bare loop.
+const GROUP: &str = "bare";
+/// Number of entries that the bare loop reads from a partition at once.
 const READ_COUNT: usize = 256;
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
@@ -24,33 +30,37 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         return bare::in_task(runtime, async move { compare(&args, &redis, &name).await });
     }
 
-    let stream = runtime.block_on(RedisStream::open_with_partitions(
-        Arc::clone(&redis),
-        &name,
-        PARTITIONS,
-    ))?;
+    let ceiling_stream = runtime.block_on(open(&redis, &format!("{name}.ceiling")))?;
+    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    runtime.block_on(ceiling_stream.remove())?;
+    let ceiling = ceiling?;
+
+    let stream = runtime.block_on(open(&redis, &name))?;
     let permits = RedisPermits::new(redis, &name)?;
-    let status = measure(args, runtime, stream.clone(), permits, Vec::new());
+    let status = measure(args, runtime, stream.clone(), permits, Some(ceiling));
     runtime.block_on(stream.remove())?;
     status
 }
 
-/// Alternates between this crate and a loop that only sends `XREADGROUP` and `XACK`.
+async fn open(redis: &Arc<Redis>, name: &str) -> streams::Result<RedisStream> {
+    RedisStream::open_with_partitions(Arc::clone(redis), name, PARTITIONS).await
+}
+
+/// Alternates between a consumer of `streams` and a loop that only sends `XREADGROUP` and `XACK`.
 async fn compare(args: &Args, redis: &Arc<Redis>, name: &str) -> anyhow::Result<ExitStatus> {
     let mut rounds = bare::Rounds::default();
     for round in 0..bare::ROUNDS {
-        for is_bare in [false, true] {
-            let name = format!("{name}:{round}:{is_bare}");
-            let stream = RedisStream::open_with_partitions(Arc::clone(redis), &name, PARTITIONS).await?;
+        for contender in [Contender::Streams, Contender::BareLoop] {
+            let name = format!("{name}:{round}:{contender:?}");
+            let stream = open(redis, &name).await?;
             let count = bare::fill(&stream, args).await?;
 
-            let elapsed = if is_bare {
-                bare_loop(redis, &name, count).await?
-            } else {
-                bare::consume(&stream, args, count, false).await?
+            let seconds = match contender {
+                Contender::Streams => bare::consume(&stream, args, count, TimingStart::Joined).await?,
+                Contender::BareLoop => bare_loop(redis, &name, count).await?,
             };
 
-            rounds.add(is_bare, count, elapsed);
+            rounds.add(contender, count, seconds);
             stream.remove().await?;
         }
     }
@@ -64,62 +74,66 @@ async fn bare_loop(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64>
     let connection = redis.connection()?;
     // The keys under which `RedisStream` stores its partitions.
     let keys: Vec<String> = (0..PARTITIONS)
-        .map(|number| format!("{{{name}:{number}}}:streams1"))
+        .map(|partition| format!("{{{name}:{partition}}}:streams1"))
         .collect();
-    let mut batch = Batch::default();
-    for key in &keys {
-        batch.push(cmd("XGROUP").arg("CREATE").arg(key).arg("bare").arg(0));
-    }
 
-    for reply in connection.send("bare", &batch).await {
+    let mut create_groups = Batch::default();
+    for key in &keys {
+        create_groups.push(cmd("XGROUP").arg("CREATE").arg(key).arg(GROUP).arg(0));
+    }
+    for reply in connection.send("bare", &create_groups).await {
         reply?;
     }
 
-    let clock = bare::Stopwatch::start();
+    let stopwatch = Stopwatch::start();
     let mut remaining = count;
+    // The key of a partition, and the ids that were read from it.
+    let mut unacked = Vec::<(&str, Vec<Vec<u8>>)>::new();
 
-    // The ids to acknowledge, by the index of their partition.
-    let mut acks = Vec::<(usize, Vec<Vec<u8>>)>::new();
-    while remaining > 0 || !acks.is_empty() {
+    while remaining > 0 || !unacked.is_empty() {
         let mut batch = Batch::with_capacity(2 * keys.len());
-        let acked = acks.len();
+        let ack_commands = unacked.len();
 
-        for (index, ids) in acks.drain(..) {
-            batch.push(cmd("XACK").arg(&keys[index]).arg("bare").arg(ids));
+        for (key, ids) in unacked.drain(..) {
+            batch.push(cmd("XACK").arg(key).arg(GROUP).arg(ids));
+        }
+        if remaining > 0 {
+            for key in &keys {
+                batch.push(&read_command(key));
+            }
         }
 
-        for key in keys.iter().filter(|_| remaining > 0) {
-            let mut read = cmd("XREADGROUP");
-            read.arg("GROUP")
-                .arg("bare")
-                .arg("one")
-                .arg("COUNT")
-                .arg(READ_COUNT)
-                .arg("STREAMS")
-                .arg(key)
-                .arg(">");
-
-            batch.push(&read);
-        }
-
-        let replies = connection.send("bare", &batch).await;
         // The replies to the `XACK`s come first, then one for each partition.
-        for (index, reply) in replies.into_iter().skip(acked).enumerate() {
-            let ids = ids(reply?.into_value());
+        let replies = connection.send("bare", &batch).await;
+        let read_replies = replies.into_iter().skip(ack_commands);
+
+        for (key, reply) in keys.iter().zip(read_replies) {
+            let ids = entry_ids(reply?.into_value());
             remaining -= ids.len() as u64;
             if !ids.is_empty() {
-                acks.push((index, ids));
+                unacked.push((key, ids));
             }
         }
     }
 
-    Ok(clock.seconds())
+    Ok(stopwatch.seconds())
+}
+
+/// Reads new entries of a partition.
+fn read_command(key: &str) -> Cmd {
+    const CONSUMER: &str = "one";
+
+    let mut command = cmd("XREADGROUP");
+    command.arg("GROUP").arg(GROUP).arg(CONSUMER);
+    command.arg("COUNT").arg(READ_COUNT);
+    command.arg("STREAMS").arg(key).arg(">");
+    command
 }
 
 /// The ids in a reply to `XREADGROUP` for one stream, which is `[[key, [[id, fields], ..]]]`.
-fn ids(reply: Value) -> Vec<Vec<u8>> {
-    let stream = elements(Some(reply)).pop();
-    let entries = elements(stream).pop();
+fn entry_ids(reply: Value) -> Vec<Vec<u8>> {
+    let key_and_entries = elements(Some(reply)).pop();
+    let entries = elements(key_and_entries).pop();
     elements(entries).into_iter().filter_map(entry_id).collect()
 }
 

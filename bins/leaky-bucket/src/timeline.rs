@@ -2,69 +2,93 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Counts per hundredth of a second, for ten minutes. Later events are added to the last count.
-#[derive(Debug)]
-pub(crate) struct Timeline(Box<[AtomicU32]>);
-
 /// The time that one count covers: 10 ms.
 const STEP_NANOS: u64 = 10_000_000;
-const STEPS: usize = 60_000;
+const STEPS_PER_SECOND: usize = 100;
+const MAX_STEPS: usize = 600 * STEPS_PER_SECOND;
+/// The bars of a plot, by their height in eighths.
 const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// The number of events in each *step* of 10 ms, for ten minutes. Later events are added to the last step.
+/// Times are in nanoseconds since the start.
+#[derive(Debug)]
+pub(crate) struct Timeline {
+    counts: Box<[AtomicU32]>,
+}
 
 impl Default for Timeline {
     fn default() -> Self {
-        Self((0..STEPS).map(|_| AtomicU32::new(0)).collect())
+        Self {
+            counts: (0..MAX_STEPS).map(|_| AtomicU32::new(0)).collect(),
+        }
     }
 }
 
 impl Timeline {
-    /// Adds events at a time in nanoseconds since the start.
-    pub(crate) fn add(&self, at: u64, count: u32) {
-        self.0[((at / STEP_NANOS) as usize).min(STEPS - 1)].fetch_add(count, Ordering::Relaxed);
+    /// Adds `count` events at `time`.
+    pub(crate) fn add(&self, time: u64, count: u32) {
+        let step = step_of(time).min(MAX_STEPS - 1);
+        self.counts[step].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The highest count in a hundredth of a second.
+    /// The highest count of a step.
     pub(crate) fn peak(&self) -> u32 {
         self.counts().max().unwrap_or(0)
     }
 
-    /// Number of events until `at`.
-    pub(crate) fn until(&self, at: u64) -> u32 {
-        self.counts().take((at / STEP_NANOS) as usize + 1).sum()
+    /// The number of events up to and including the step of `time`.
+    pub(crate) fn count_until(&self, time: u64) -> u32 {
+        self.counts().take(step_of(time) + 1).sum()
     }
 
-    /// The seconds from `from` to the start of the first later tenth of a second that has `count` events;
-    /// `None` if there is none.
-    pub(crate) fn back_after(&self, from: u64, count: u32) -> Option<f64> {
-        let first = (from / STEP_NANOS) as usize + 1;
-        let counts: Vec<u32> = self.counts().skip(first).collect();
-        let index = counts
-            .windows(10)
-            .position(|window| window.iter().sum::<u32>() >= count)?;
-        // Each step is 10 ms.
-        Some((index * 10) as f64 / 1e3)
+    /// The seconds from `time` to the start of the first later 100 ms with at least `min_count` events;
+    /// `None` if there are none.
+    pub(crate) fn seconds_until_recovery(&self, time: u64, min_count: u32) -> Option<f64> {
+        const STEPS_IN_100_MS: usize = STEPS_PER_SECOND / 10;
+
+        let later_counts: Vec<u32> = self.counts().skip(step_of(time) + 1).collect();
+        let steps = later_counts
+            .windows(STEPS_IN_100_MS)
+            .position(|window| window.iter().sum::<u32>() >= min_count)?;
+        Some(steps as f64 / STEPS_PER_SECOND as f64)
     }
 
-    /// A bar chart of the time until `end`, scaled to the highest count.
-    pub(crate) fn plot(&self, end: u64, columns: usize) -> String {
-        let steps = ((end / STEP_NANOS) as usize + 1).clamp(1, STEPS);
-        let columns = columns.min(steps);
+    /// A bar chart of the time until `end`. Each bar is the mean of several steps, relative to the highest.
+    pub(crate) fn plot(&self, end: u64, max_columns: usize) -> String {
+        let steps = (step_of(end) + 1).min(MAX_STEPS);
+        let columns = max_columns.min(steps);
         let counts: Vec<u32> = self.counts().take(steps).collect();
 
-        let mean = |column: usize| {
-            let part = &counts[column * steps / columns..(column + 1) * steps / columns];
-            part.iter().map(|count| f64::from(*count)).sum::<f64>() / part.len().max(1) as f64
-        };
+        let mut means = Vec::with_capacity(columns);
+        for column in 0..columns {
+            let first_step = column * steps / columns;
+            let end_step = (column + 1) * steps / columns;
+            means.push(mean(&counts[first_step..end_step]));
+        }
 
-        let means: Vec<f64> = (0..columns).map(mean).collect();
-        let max = means.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
-        let bar = |mean: &f64| BARS[(mean / max * 8.0).ceil().clamp(0.0, 8.0) as usize];
-        means.iter().map(bar).collect()
+        // Above zero, so that a timeline without events can be divided by it.
+        let highest = means.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+        means.iter().map(|mean| bar(mean / highest)).collect()
     }
 
     fn counts(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().map(|count| count.load(Ordering::Relaxed))
+        self.counts.iter().map(|count| count.load(Ordering::Relaxed))
     }
+}
+
+fn step_of(time: u64) -> usize {
+    (time / STEP_NANOS) as usize
+}
+
+fn mean(counts: &[u32]) -> f64 {
+    let sum: f64 = counts.iter().copied().map(f64::from).sum();
+    sum / counts.len().max(1) as f64
+}
+
+/// The bar for a height from 0 to 1. It is rounded up, so that a single event is visible.
+fn bar(height: f64) -> char {
+    let eighths = (height * 8.0).ceil().clamp(0.0, 8.0);
+    BARS[eighths as usize]
 }
 
 #[cfg(test)]
@@ -82,8 +106,8 @@ mod tests {
         assert_eq!((burst.peak(), even.peak()), (800, 10));
         assert_eq!(
             (
-                even.back_after(5 * STEP_NANOS, 100),
-                even.back_after(5 * STEP_NANOS, 101)
+                even.seconds_until_recovery(5 * STEP_NANOS, 100),
+                even.seconds_until_recovery(5 * STEP_NANOS, 101)
             ),
             (Some(0.0), None)
         );
