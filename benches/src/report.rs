@@ -185,7 +185,7 @@ impl fmt::Display for Report {
             load: before,
         } = &self.machine;
         let (before, after) = (load(*before), load(self.load_after));
-        let cpu = cpu.as_deref().unwrap_or("unknown processor");
+        let cpu = cpu.as_deref().unwrap_or("unknown CPU");
         writeln!(
             f,
             "{cpus} x {cpu}, {os}; load average {before} before, {after} after"
@@ -226,7 +226,7 @@ impl fmt::Display for Report {
             unclear => {
                 writeln!(
                     f,
-                    ", {unclear} unclear: repeat the run while nothing else takes the processors"
+                    ", {unclear} unclear: repeat the run while nothing else uses the CPUs"
                 )
             }
         }

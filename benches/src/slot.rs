@@ -77,7 +77,7 @@ pub(crate) fn measure<K: Clone + Sync>(
         let (allowed, of) = (sum(|seen| seen.allowed), sum(|seen| seen.asked));
         if allowed != (if expected == Outcome::Allow { of } else { 0 }) {
             return Err(Broken(format!(
-                "{} allowed {allowed} of {of} requests where the answer is always {expected:?}",
+                "{} allowed {allowed} of {of} requests where the decision is always {expected:?}",
                 subject.name
             )));
         }

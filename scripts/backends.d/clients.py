@@ -1,7 +1,7 @@
 """Minimal clients that check whether a server is ready, over plain sockets.
 
 The tools of the servers would need an installation (redis-cli), or take seconds to start (those of Kafka, cqlsh).
-Unexpected answers are raised as OSError or ValueError.
+Unexpected replies are raised as OSError or ValueError.
 """
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ class Redis:
 
 
 class _Reader(io.BytesIO):
-    """Reads the big-endian fields of an answer of Kafka, CQL or PostgreSQL."""
+    """Reads the big-endian fields of a reply from Kafka, CQL or PostgreSQL."""
 
     def number(self, form):
         size = struct.calcsize(form)
         data = self.read(size)
         if len(data) < size:
-            raise ValueError("short answer")
+            raise ValueError("truncated reply")
         return struct.unpack(form, data)[0]
 
     def sized(self, form):

@@ -1,4 +1,4 @@
-"""Installs packages of conda-forge with the libraries that they need: conda_package.py PLATFORM FOLDER SPEC...
+"""Installs packages of conda-forge with the libraries that they need: conda_package.py PLATFORM DIRECTORY SPEC...
 
 Runs in a process of its own, which has py-rattler on its path.
 """
@@ -15,7 +15,7 @@ import rattler  # type: ignore[import-not-found]  # only where it is installed f
 async def install(platform: str, folder: Path, specs: list[str]) -> None:
     packages = await rattler.solve(
         ["conda-forge"], specs, platforms=[platform, "noarch"], virtual_packages=rattler.VirtualPackage.detect())
-    # The cache is inside the target folder, because the default one may be on another file system or not writable.
+    # The cache is inside the target directory, because the default one may be on another file system or not writable.
     await rattler.install(packages, target_prefix=folder, cache_dir=folder / "cache", show_progress=False)
 
 

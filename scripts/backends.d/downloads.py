@@ -1,7 +1,7 @@
 """Downloads servers from package registries into `.backends/dist`, once each, and checks them against pinned hashes.
 
-A copy of the pins is stored last in each folder. It marks the folder as complete, and shows whether the pins have changed since.
-Packages are installed directly into their final folder, because programs of conda-forge contain its path.
+A copy of the pins is stored last in each directory. It marks the directory as complete, and shows whether the pins have changed since.
+Packages are installed directly into their final directory, because programs of conda-forge contain its path.
 """
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _one_at_a_time = threading.RLock()
 
 
 def _fetched(dist, pins, fetch, say):
-    """Returns the folder `dist`. Calls `fetch(folder)` to fill it, unless it is complete and the text `pins` has not changed."""
+    """Returns the directory `dist`. Calls `fetch(folder)` to fill it, unless it is complete and the text `pins` has not changed."""
     with _one_at_a_time:
         have = dist / "pins"
         if have.is_file() and have.read_text() == pins:
@@ -63,7 +63,7 @@ def postgres_on_path(oldest=15):
 
 
 def _rattler(dist, wanted, say):
-    """Returns the folder of py-rattler, which installs packages from conda-forge."""
+    """Returns the directory of py-rattler, which installs packages from conda-forge."""
     pins = HERE / "rattler.txt"
 
     def fetch(folder):
@@ -81,7 +81,7 @@ def _conda_platform():
 
 
 def _from_conda(specs, pins, dist, wanted, say):
-    """Installs packages of conda-forge into `dist`, and returns that folder. `wanted` is what errors advise to put on PATH."""
+    """Installs packages of conda-forge into `dist`, and returns that directory. `wanted` is what errors advise to put on PATH."""
     def fetch(folder):
         run_tool(f"installation of {dist.name} from conda-forge (or put a {wanted} on PATH)", [
             "env", f"PYTHONPATH={rattler}", sys.executable, HERE / "conda_package.py", _conda_platform(), folder, *specs])
@@ -110,13 +110,13 @@ def tools():
 
 
 def tool(name, dists, say):
-    """Installs a tool of `tools.txt` into a folder below `dists`, and returns that folder."""
+    """Installs a tool of `tools.txt` into a directory below `dists`, and returns that directory."""
     specs = tools()[name]
     return _from_conda(specs, " ".join(specs), dists / name, name, say)
 
 
 def jars(name, dist, say):
-    """Downloads the jars that `NAME/pom.xml` lists and `NAME/sha256sums` pins, and returns their folder."""
+    """Downloads the jars that `NAME/pom.xml` lists and `NAME/sha256sums` pins, and returns their directory."""
     pins = HERE / name / "sha256sums"
 
     def fetch(folder):

@@ -65,7 +65,7 @@ class Kind:
         """Downloads missing servers, and checks the required tools. Called before anything is started."""
 
     def prepare(self):
-        """Writes the configuration into a new data folder."""
+        """Writes the configuration into a new data directory."""
 
     def command(self, node):
         """The command that runs `node` in the foreground."""
@@ -87,7 +87,7 @@ class Kind:
         raise NotImplementedError
 
     def link(self, program, path):
-        """Links `path` in the folder `bin`, where tests look for programs to start private servers."""
+        """Links `path` in the directory `bin`, where tests look for programs to start private servers."""
         link = self.home / "bin" / program
         link.parent.mkdir(parents=True, exist_ok=True)
         if not link.is_symlink() or Path(os.readlink(link)) != path:
@@ -180,7 +180,7 @@ class RedisCluster(Redis):
                 master_id = redis("CLUSTER", "MYID")
             with clients.Redis(replica.listens[0]) as redis:
                 until(redis, "CLUSTER", "REPLICATE", master_id)  # fails until the node has learned of the master by gossip
-        # The short node timeout speeds up the gossip. If it stayed, an idle cluster would take a tenth of a processor, and a busy
+        # The short node timeout speeds up the gossip. If it stayed, an idle cluster would take a tenth of a CPU, and a busy
         # machine could cause a failover.
         until(self._replicas_are_known)
         for node in self.nodes:
@@ -218,7 +218,7 @@ class RedisCluster(Redis):
 class Java(Kind):
     java_versions = (17, 99)
     deadline = 300
-    server = ""  # the folder of pom.xml, pins and templates
+    server = ""  # the directory of pom.xml, pins and templates
 
     def install(self, say):
         self.java = downloads.java(*self.java_versions, self.home / "dist", say)
@@ -341,7 +341,7 @@ class Postgres(Kind):
         self.link("postgres", self.server)
 
     def _as_user(self, *command):
-        # PostgreSQL refuses to run as root. The capability gives the other user access to folders that only root may enter.
+        # PostgreSQL refuses to run as root. The capability gives the other user access to directories that only root may enter.
         if os.getuid() != 0:
             return command
         return ["setpriv", "--reuid=nobody", "--regid=65534", "--clear-groups", "--inh-caps=+dac_override", "--ambient-caps=+dac_override",

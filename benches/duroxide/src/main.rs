@@ -1,7 +1,7 @@
 //! Measures how many orchestrations with three empty activities duroxide runs per second on its SQLite store, for the comparison in
 //! `../events`.
 //!
-//! `duroxide_peer FOLDER TASKS MILLISECONDS` prints the rate.
+//! `duroxide_peer DIRECTORY TASKS MILLISECONDS` prints the rate.
 
 use std::{
     env,
@@ -23,7 +23,7 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 async fn main() -> Result<(), Error> {
     let args: Vec<String> = env::args().skip(1).collect();
     let [folder, tasks, millis] = &args[..] else {
-        return Err("use FOLDER TASKS MILLISECONDS".into());
+        return Err("use DIRECTORY TASKS MILLISECONDS".into());
     };
     let store = open(Path::new(folder)).await?;
     println!(

@@ -13,8 +13,8 @@ pub struct OnDisk {
     /// Number of rounds; the median counts
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub rounds: u64,
-    /// Folder for the files, which must be on a disk [default: the folder for temporary files]
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for the files, which must be on a disk [default: the directory for temporary files]
+    #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
 }
 

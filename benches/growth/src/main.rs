@@ -15,7 +15,7 @@ use cost::Cost;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Measures the processor time and the memory of each item at two sizes, of which one is ten times the other
+/// Measures the CPU time and the memory of each item at two sizes, of which one is ten times the other
 #[derive(Parser)]
 #[command(
     name = "growth",

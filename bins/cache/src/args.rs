@@ -63,7 +63,7 @@ pub(crate) struct FaultArgs {
     /// Mean latency of the simulated database, which varies by up to a half
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) db_latency: Option<Duration>,
-    /// Answer this share of the loads from a replica that is behind by this time, like 50%:20ms
+    /// Serve this share of the loads from a replica that is behind by this time, like 50%:20ms
     #[arg(long, value_name = "SHARE:TIME")]
     pub(crate) replica_lag: Option<ReplicaLag>,
     /// Evict this many keys a second

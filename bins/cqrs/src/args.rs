@@ -31,8 +31,8 @@ pub(crate) struct ShopArgs {
     /// Feed the read models over Kafka, at this URL, instead of from the event store
     #[arg(long, value_name = "URL")]
     pub(crate) feed: Option<String>,
-    /// Store events in this folder; a later run continues with them
-    #[arg(long, value_name = "FOLDER")]
+    /// Store events in this directory; a later run continues with them
+    #[arg(long, value_name = "DIRECTORY")]
     pub(crate) folder: Option<PathBuf>,
     /// Number of accounts, which get six of ten commands; the others go to new orders
     #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_ACCOUNTS))]

@@ -47,7 +47,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "FAULTS")]
     faults: Option<Faults>,
     /// Store notifications in this directory, which must be new
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
     /// Store notifications on this server, like redis://127.0.0.1, redis-cluster://127.0.0.1:7000,
     /// kafka://127.0.0.1 or postgres://127.0.0.1; they are removed at the end

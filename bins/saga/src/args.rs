@@ -27,7 +27,7 @@ pub(crate) struct FaultArgs {
     /// Share of the orders whose last step is refused, so that payment and stock are compensated
     #[arg(long, default_value = "5%", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) refused: f64,
-    /// Share of the answers that are lost after the step has taken effect
+    /// Share of the responses that are lost after the step has taken effect
     #[arg(long, default_value = "1%", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) lost: f64,
     /// Share of the orders that are cancelled while they run

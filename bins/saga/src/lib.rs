@@ -25,7 +25,7 @@ use operator_commands::Command;
 
 const EXAMPLES: &str = "\
 Examples:
-  saga                                     10M orders in memory; some are refused, some answers are lost
+  saga                                     10M orders in memory; some are refused, some responses are lost
   saga --crash-every 100k                  the coordinator crashes now and then, and another takes over
   saga --folder out/shop --requests 100k --concurrency 256
                                            on disk: stop it with kill -9, then run it again
@@ -48,8 +48,8 @@ Examples:
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Store sagas, balances and stock in this folder; unfinished sagas in it are finished first
-    #[arg(long, value_name = "FOLDER")]
+    /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first
+    #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
     /// Where the saga log is stored during the run; balances and stock are in memory
     #[arg(long, default_value = "memory", value_enum)]

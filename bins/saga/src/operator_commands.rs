@@ -28,7 +28,7 @@ pub(crate) const LOG: &str = "orders";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the sagas in a folder, or on a server
+    /// List the sagas in a directory, or on a server
     List {
         #[command(flatten)]
         log: LogArgs,
@@ -83,15 +83,15 @@ pub(crate) enum Command {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
-    /// Folder with the sagas
+    /// Directory with the sagas
     #[arg(
         long,
-        value_name = "FOLDER",
+        value_name = "DIRECTORY",
         required_unless_present = "backend",
         conflicts_with = "backend"
     )]
     folder: Option<PathBuf>,
-    /// Kind of server with the sagas, instead of a folder
+    /// Kind of server with the sagas, instead of a directory
     #[arg(long, value_parser = Backend::among(server::KINDS))]
     backend: Option<Backend>,
     /// URL of the server; for CQL with the keyspace [default: the one that scripts/backends starts]
@@ -117,7 +117,7 @@ impl LogArgs {
         let directory = self.folder.as_deref().unwrap_or(Path::new(""));
         if !directory.is_dir() {
             bail!(Usage(format!(
-                "--folder: there is no folder {}",
+                "--folder: there is no directory {}",
                 directory.display()
             )));
         }
@@ -130,7 +130,7 @@ impl LogArgs {
             } else {
                 names.join(", ")
             };
-            bail!(Usage(format!("--log {}: the folder has {known}", self.log)));
+            bail!(Usage(format!("--log {}: the directory has {known}", self.log)));
         }
 
         Ok(Operator::new(saga::open(&disk.into(), &self.log).await?))

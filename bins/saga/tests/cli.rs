@@ -13,7 +13,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--customers 0", "use 1 to"),
         ("--crash-every 5", "use at least 100"),
         ("--virtual-time", "leave it out"),
-        ("list --folder /nowhere/at/all", "there is no folder"),
+        ("list --folder /nowhere/at/all", "there is no directory"),
         ("show order-1", "--folder"),
         ("--requests 5 list --folder x", "cannot be used with"),
         ("list --folder x --backend redis", "cannot be used with"),

@@ -217,7 +217,7 @@ impl Server {
         match startup {
             Ok(Startup::Ready) => Ok(()),
             Ok(Startup::Exited) => Err(self.error_with_log("it ended")),
-            Err(error) => Err(self.error_with_log(&format!("no answer within {TIMEOUT:?}: {error}"))),
+            Err(error) => Err(self.error_with_log(&format!("no reply within {TIMEOUT:?}: {error}"))),
         }
     }
 

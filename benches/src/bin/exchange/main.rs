@@ -19,7 +19,7 @@ const BAR: f64 = 0.66;
 ///
 /// Both get the same orders, which are generated before the measurement, and have to return the same fills. matchcore 0.4 lets a limit order
 /// trade beyond its limit if the book cannot fill it at its limit. So the orders never exceed the quantity that is available at their limit.
-/// Times are nanoseconds of processor time.
+/// Times are nanoseconds of CPU time.
 #[derive(Parser)]
 #[command(
     name = "exchange",

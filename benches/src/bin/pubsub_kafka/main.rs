@@ -157,7 +157,7 @@ fn row(what: &str, ours: &[Measured], theirs: &[Measured], bar: Option<f64>) -> 
     let cpu = |rounds: &[Measured]| median(rounds.iter().map(|round| round.cpu).collect());
     let bar = bar.map_or_else(|| "no bar".to_owned(), |bar| format!("bar {bar}"));
     bench::print(&format!(
-        "{} {what:<32} {:>7.0} k/s {:>7.0} k/s  ratio {middle:.2} ({low:.2} to {high:.2}), {bar}; processor {:.0} and {:.0} ns\n",
+        "{} {what:<32} {:>7.0} k/s {:>7.0} k/s  ratio {middle:.2} ({low:.2} to {high:.2}), {bar}; CPU {:.0} and {:.0} ns\n",
         if met { "met   " } else { "MISSED" },
         rate(ours),
         rate(theirs),

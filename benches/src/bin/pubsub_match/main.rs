@@ -22,7 +22,7 @@ const BAR_OF_TWO: f64 = 1.17;
 
 /// Measures the matching of topics side by side with nats-server's Sublist, and says which bars were met
 ///
-/// The Sublist runs without its cache in a Go program, which is built first. Both are measured in nanoseconds of processor time.
+/// The Sublist runs without its cache in a Go program, which is built first. Both are measured in nanoseconds of CPU time.
 #[derive(Parser)]
 #[command(
     name = "pubsub_match",

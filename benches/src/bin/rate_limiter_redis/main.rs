@@ -64,7 +64,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let load = Machine::this().load.unwrap_or(f64::NAN);
     bench::print(&format!(
         "{} decisions a round, {} rounds, {} tasks, batches of {}; load average {load:.1}\n\
-         bars: allow >= {BARE} of a bare loop; acquire_many >= {BENCHMARK} of redis-benchmark, processor <= {PROCESSOR} of its\n\n\
+         bars: allow >= {BARE} of a bare loop; acquire_many >= {BENCHMARK} of redis-benchmark, CPU time <= {PROCESSOR} of its\n\n\
          | algorithm | allow k/s | bare loop k/s | ratio | acquire_many k/s | redis-benchmark k/s | ratio | us a decision: ours | redis-benchmark | ratio | |\n\
          |---|---|---|---|---|---|---|---|---|---|---|\n",
         args.requests, args.rounds, args.tasks, args.depth

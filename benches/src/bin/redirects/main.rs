@@ -22,7 +22,7 @@ Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed";
 
 /// Compares the redirects per second of two URL shorteners
 ///
-/// Both services must be running on this machine. They are measured alternately, with random short URLs. Any answer other than a redirect
+/// Both services must be running on this machine. They are measured alternately, with random short URLs. Any response other than a redirect
 /// ends the comparison.
 #[derive(Parser)]
 #[command(name = "redirects", after_help = EXAMPLE)]
@@ -117,7 +117,7 @@ async fn follow(
         let mut length = 0;
         while !is_whole(&answer[..length]) {
             match stream.read(&mut answer[length..]).await? {
-                0 => return Err(format!("{}: no whole answer", service.address).into()),
+                0 => return Err(format!("{}: incomplete response", service.address).into()),
                 more => length += more,
             }
         }

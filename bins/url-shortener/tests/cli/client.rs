@@ -36,7 +36,7 @@ impl Client {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
-        let status = status.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "no answer"))?;
+        let status = status.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "no response"))?;
         let mut length = 0;
 
         let mut location = String::new();

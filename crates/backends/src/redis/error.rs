@@ -81,7 +81,7 @@ impl Failure {
 
     /// No reply in time.
     pub(super) fn timed_out() -> Self {
-        Self::new(ErrorKind::Timeout, Retry::Ambiguous, "no answer in time")
+        Self::new(ErrorKind::Timeout, Retry::Ambiguous, "no reply in time")
     }
 
     /// The server has sent bytes that cannot be parsed.
@@ -225,9 +225,7 @@ fn classify(error: &RedisError) -> Class {
         DriverErrorKind::Io if error.is_connection_refusal() => {
             Class::safe(ErrorKind::Unavailable, "connection refused")
         }
-        DriverErrorKind::Io if error.is_timeout() => {
-            Class::ambiguous(ErrorKind::Timeout, "no answer in time")
-        }
+        DriverErrorKind::Io if error.is_timeout() => Class::ambiguous(ErrorKind::Timeout, "no reply in time"),
         DriverErrorKind::Io => Class::ambiguous(ErrorKind::Unavailable, "the connection broke"),
         DriverErrorKind::ClusterConnectionNotFound => {
             Class::safe(ErrorKind::Unavailable, "no node of the cluster can be reached")

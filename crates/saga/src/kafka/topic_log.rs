@@ -327,6 +327,6 @@ impl TopicLog {
     fn timeout_error(&self, op: &'static str) -> Error {
         let last_error = *self.last_error.lock();
         let driver_error = last_error.map(|code| kafka_error(op, KafkaError::MessageConsumption(code)));
-        driver_error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, op, "no answer in time"))
+        driver_error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, op, "no reply in time"))
     }
 }

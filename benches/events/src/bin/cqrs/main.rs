@@ -91,7 +91,7 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
         }
     }
     let mut text = format!(
-        "ns of processor time a command; medians of {} interleaved rounds (lowest to highest)\n\n\
+        "ns of CPU time a command; medians of {} interleaved rounds (lowest to highest)\n\n\
          | streams | ours | beside | | times as long | bar | |\n|---|---|---|---|---|---|---|\n",
         args.rounds
     );

@@ -5,7 +5,7 @@
 // FILE has a line for each subscription, an empty line, and a line for each topic. Lines on the input are questions:
 //
 //	count                  how many matches have all topics together?
-//	turn THREADS NANOS     how many nanoseconds of processor time does a match take? All threads match topics, in blocks
+//	turn THREADS NANOS     how many nanoseconds of CPU time does a match take? All threads match topics, in blocks
 //	                       of BLOCK, until one of them has done so for NANOS.
 package main
 
@@ -89,7 +89,7 @@ func turn(list *server.Sublist, subjects []string, block, threads, slot int) flo
 	return sum / float64(threads)
 }
 
-// Processor time of this thread: neither neighbours nor the collector of garbage on other threads count.
+// CPU time of this thread: neither neighbours nor the collector of garbage on other threads count.
 func processorNanos() int {
 	var time unix.Timespec
 	check(unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &time))

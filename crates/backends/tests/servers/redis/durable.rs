@@ -116,7 +116,7 @@ pub(super) async fn a_dropped_durable_write_leaves_no_answer(program: &str) -> R
         }
 
         let (count, _) = durably(&redis, "n", Wait::for_replicas(0, SHORT)).await?;
-        assert_eq!(count, n, "the answer is that of another request");
+        assert_eq!(count, n, "the reply is that of another request");
     }
 
     Ok(())

@@ -102,7 +102,7 @@ impl Place {
     pub(crate) fn server(&self) -> &Server {
         match self {
             #[cfg(feature = "disk")]
-            Self::Folder(_) => panic!("a folder has no lease"),
+            Self::Folder(_) => panic!("a directory has no lease"),
             Self::Server(server) => server,
         }
     }

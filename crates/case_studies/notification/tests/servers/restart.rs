@@ -522,7 +522,7 @@ async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     let clock = noon();
     let place = Place::new(url);
     let Place::Folder(scratch) = &place else {
-        panic!("no folder")
+        panic!("no directory")
     };
 
     let folder = backends::Disk::open(scratch.path()).await.unwrap();

@@ -114,7 +114,7 @@ pub(crate) async fn lost(program: &str) -> Result<(), Failed> {
 
     let error = match testkit::fast_forward(first.append(&stream, 0, &events)).await {
         Err(AppendError::Failed(error)) => error,
-        other => return Err(format!("an answer that was lost is {other:?}").into()),
+        other => return Err(format!("a reply that was lost is {other:?}").into()),
     };
 
     assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
@@ -123,7 +123,7 @@ pub(crate) async fn lost(program: &str) -> Result<(), Failed> {
     });
 
     let read = testkit::fast_forward(first.read(&stream, 0, 10)).await;
-    let error = read.err().ok_or("an answer that was lost was read")?;
+    let error = read.err().ok_or("a reply that was lost was read")?;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
     proxy.heal();
 

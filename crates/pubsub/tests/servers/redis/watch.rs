@@ -19,14 +19,14 @@ pub(crate) const LONG: Duration = Duration::from_secs(40);
 /// A subscription works again within a second. The rest is for the servers and the test, which has the
 /// machine to itself.
 pub(crate) const IN_TIME: Duration = Duration::from_millis(1_300);
-/// The request time-out; short, so that an unresponsive server is noticed soon.
+/// The request timeout; short, so that an unresponsive server is noticed soon.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn connect(url: &str) -> Result<RedisBus, Failed> {
     connect_within(url, TIMEOUT).await
 }
 
-/// Connects with a long time-out, for connections that must survive. A server that is not scheduled for a
+/// Connects with a long timeout, for connections that must survive. A server that is not scheduled for a
 /// while is not abandoned.
 pub(crate) async fn connect_patiently(url: &str) -> Result<RedisBus, Failed> {
     connect_within(url, LONG).await

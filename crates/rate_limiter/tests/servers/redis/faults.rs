@@ -216,7 +216,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     assert_eq!(allowed, expected, "{on_error:?}");
     assert!(store.stats().is_down && store.stats().decided_here > before + 1_990);
 
-    // No decision waits for the time-out of the connection.
+    // No decision waits for the timeout of the connection.
     assert!(longest < Duration::from_secs(1), "{longest:?}");
     Ok(())
 }
