@@ -1,8 +1,10 @@
 //! The conformance suite: the cases that every backend of [`Membership`](crate::Membership) must pass.
 //!
-//! Each case gets a [`Fixture`]: two handles on a new filter. If the filter is shared between processes, each
-//! handle has its own connection. A case panics when the backend breaks the contract. Operations during a
-//! rebuild run in the scan of that rebuild, so no case has to wait for the right moment.
+//! A membership filter knows which keys have a row in a database. A writer *announces* (adds) a key before it
+//! writes the row. A *rebuild* replaces the filter by a new one, with the keys from a *scan* of the database.
+//!
+//! [`cases`] returns the cases. Each runs on a [`Fixture`], and panics if the backend breaks the contract.
+//! The cases are in the submodules; this file has the helpers that they share.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -17,22 +19,31 @@ mod checks;
 mod rebuilds;
 mod shared;
 
-/// The filter that a case runs on.
+/// The false-positive rate for which the cases plan their filters.
+const PLANNED_RATE: f64 = 0.01;
+/// The false-positive rate from which a case fails. It leaves a wide margin for chance.
+const MAX_OBSERVED_RATE: f64 = 0.05;
+
+/// Two handles on a new filter, on which a case runs. If the filter is shared between processes, each handle
+/// has its own connection.
 #[derive(Clone, Debug)]
 pub struct Fixture {
+    /// The handle that the helper methods use.
     filter: Arc<dyn DynMembership>,
+    /// A second handle on the same filter, which stands for another process.
     other: Arc<dyn DynMembership>,
 }
 
+// Declares `Case`: a named async test that takes a `Fixture`, and may require a `Capability` of the backend.
 backends::conformance_case!(Fixture, Capability);
 
 /// Returns all cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    [checks::cases, rebuilds::cases, shared::cases]
-        .into_iter()
-        .flat_map(|cases| cases())
-        .collect()
+    let mut cases = checks::cases();
+    cases.extend(rebuilds::cases());
+    cases.extend(shared::cases());
+    cases
 }
 
 impl Fixture {
@@ -49,45 +60,49 @@ impl Fixture {
         }
     }
 
-    /// Checks `hashes`, and that `look` agrees wherever it has an answer.
+    /// Returns the filter's answer for each of `hashes`. Also asserts that `look`, the synchronous form of
+    /// `check`, gives the same answer or none.
     async fn check(&self, hashes: &[u64]) -> Vec<Answer> {
         let answers = expect_ok(self.filter.check(hashes).await);
         assert_eq!(answers.len(), hashes.len());
 
         for (hash, answer) in hashes.iter().zip(&answers) {
-            let quick = self.filter.look(*hash);
-            assert!(
-                quick.is_none_or(|quick| quick == *answer),
-                "`look` returns {quick:?}, and `check` {answer:?}"
-            );
+            if let Some(sync_answer) = self.filter.look(*hash) {
+                assert_eq!(sync_answer, *answer, "`look` and `check` disagree");
+            }
         }
 
         answers
     }
 
-    /// Checks that all `hashes` are `Maybe`.
+    /// Asserts that the filter answers `Maybe` (may be present) for all `hashes`.
     async fn assert_maybe(&self, hashes: &[u64]) {
-        let answers = self.check(hashes).await;
-        let lost = answers.iter().filter(|answer| **answer == Answer::Absent).count();
-        assert_eq!(lost, 0, "of {} keys", hashes.len());
+        let false_negatives = self.count_answers(hashes, Answer::Absent).await;
+        assert_eq!(false_negatives, 0, "of {} keys", hashes.len());
     }
 
-    /// Returns the share of `hashes` that are `Maybe`.
-    async fn maybe_ratio(&self, hashes: &[u64]) -> f64 {
-        let answers = self.check(hashes).await;
-        answers.iter().filter(|answer| **answer == Answer::Maybe).count() as f64 / hashes.len() as f64
-    }
-
-    /// Checks that nearly all `hashes` are `Absent`.
+    /// Asserts that the filter answers `Absent` for all `hashes`, apart from a few false positives.
     async fn assert_absent(&self, hashes: &[u64]) {
-        let share = self.maybe_ratio(hashes).await;
+        let false_positive_rate = self.maybe_ratio(hashes).await;
         assert!(
-            share < 0.05,
-            "{share} of {} absent keys are reported as present",
+            false_positive_rate < MAX_OBSERVED_RATE,
+            "{false_positive_rate} of {} absent keys are reported as present",
             hashes.len()
         );
     }
 
+    /// Returns the fraction of `hashes` for which the filter answers `Maybe`.
+    async fn maybe_ratio(&self, hashes: &[u64]) -> f64 {
+        let maybe_count = self.count_answers(hashes, Answer::Maybe).await;
+        maybe_count as f64 / hashes.len() as f64
+    }
+
+    async fn count_answers(&self, hashes: &[u64], wanted: Answer) -> usize {
+        let answers = self.check(hashes).await;
+        answers.iter().filter(|answer| **answer == wanted).count()
+    }
+
+    /// Adds `hashes` to the filter. Their write counts as running until the result is settled.
     async fn announce(&self, hashes: &[u64]) -> Announced {
         expect_ok(self.filter.announce(hashes).await)
     }
@@ -96,60 +111,69 @@ impl Fixture {
         expect_ok(self.filter.state().await)
     }
 
-    /// Rebuilds for `items` keys at a rate of 1 %, from the keys of `scan`.
-    async fn try_rebuild(&self, items: u64, scan: impl Into<ScriptedScan>) -> Result<Rebuilt> {
-        self.filter.rebuild(plan(items), &mut scan.into()).await
+    /// Rebuilds the filter with the keys of `scan`, sized for `capacity` keys.
+    async fn try_rebuild(&self, capacity: u64, scan: impl Into<ScriptedScan>) -> Result<Rebuilt> {
+        let mut scan = scan.into();
+        self.filter.rebuild(plan(capacity), &mut scan).await
     }
 
-    async fn rebuild(&self, items: u64, scan: impl Into<ScriptedScan>) -> Rebuilt {
-        expect_ok(self.try_rebuild(items, scan).await)
+    /// Like `try_rebuild`, but panics on an error.
+    async fn rebuild(&self, capacity: u64, scan: impl Into<ScriptedScan>) -> Rebuilt {
+        expect_ok(self.try_rebuild(capacity, scan).await)
     }
 }
 
+/// A fake scan of the database. Each time that a rebuild requests a batch of hashes, it runs its next step.
+/// A step can also use the filter, so a case can act in the middle of a rebuild without any waiting.
+#[derive(Default)]
+struct ScriptedScan {
+    steps: VecDeque<Step>,
+}
+
+/// An async function that returns one batch of hashes.
 type Step = Box<dyn FnOnce() -> BoxFuture<'static, Result<Vec<u64>>> + Send>;
 
-/// A scan that runs an operation before each batch.
-#[derive(Default)]
-struct ScriptedScan(VecDeque<Step>);
-
 impl ScriptedScan {
-    fn batch(self, hashes: Vec<u64>) -> Self {
-        self.then(move || async { Ok(hashes) })
-    }
-
-    /// Appends a step, which runs when the rebuild requests the next batch, and returns that batch.
-    fn then<F: Future<Output = Result<Vec<u64>>> + Send + 'static>(
-        mut self,
-        step: impl FnOnce() -> F + Send + 'static,
-    ) -> Self {
-        self.0.push_back(Box::new(move || Box::pin(step())));
+    /// Appends a step, which returns the next batch.
+    fn then<Fut>(mut self, step: impl FnOnce() -> Fut + Send + 'static) -> Self
+    where
+        Fut: Future<Output = Result<Vec<u64>>> + Send + 'static,
+    {
+        let boxed_step: Step = Box::new(move || Box::pin(step()));
+        self.steps.push_back(boxed_step);
         self
     }
 
+    /// Appends a step that only returns `hashes`.
+    fn then_return(self, hashes: Vec<u64>) -> Self {
+        self.then(move || async { Ok(hashes) })
+    }
+
     /// Appends a step that fails, as if the database were down.
-    fn failing(self) -> Self {
-        self.then(|| async {
-            Err(Error::new(
-                ErrorKind::Unavailable,
-                "rows",
-                "scan",
-                "the database is gone",
-            ))
-        })
+    fn then_fail(self) -> Self {
+        let error = Error::new(ErrorKind::Unavailable, "rows", "scan", "the database is gone");
+        self.then(move || async { Err(error) })
     }
 }
 
 impl From<Vec<u64>> for ScriptedScan {
     fn from(hashes: Vec<u64>) -> Self {
-        let batches = hashes.chunks(1_000).map(<[u64]>::to_vec);
-        batches.fold(Self::default(), Self::batch)
+        const BATCH_LEN: usize = 1_000;
+
+        let mut scan = Self::default();
+        for batch in hashes.chunks(BATCH_LEN) {
+            scan = scan.then_return(batch.to_vec());
+        }
+
+        scan
     }
 }
 
 impl Scan for ScriptedScan {
+    /// Appends the next batch to `hashes`. Returns `false` once all steps have run.
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async {
-            let Some(step) = self.0.pop_front() else {
+            let Some(step) = self.steps.pop_front() else {
                 return Ok(false);
             };
             hashes.extend(step().await?);
@@ -158,18 +182,22 @@ impl Scan for ScriptedScan {
     }
 }
 
-fn plan(items: u64) -> Plan {
-    expect_ok(Plan::for_rate(items, 0.01))
+/// Returns the dimensions of a filter for `capacity` keys.
+fn plan(capacity: u64) -> Plan {
+    expect_ok(Plan::for_rate(capacity, PLANNED_RATE))
 }
 
-/// Returns the hashes of `count` keys. Each `seed` gives a set of its own.
+/// Returns the hashes of `count` keys. The same `seed` gives the same keys, and another seed different ones.
 fn keys(seed: u64, count: u64) -> Vec<u64> {
     (0..count)
         .map(|number| xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_le_bytes(), seed))
         .collect()
 }
 
-/// Returns keys that no case announces and no scan returns.
+/// Returns the hashes of keys that no case adds to its filter.
 fn absent_keys() -> Vec<u64> {
-    keys(1_000, 2_000)
+    const RESERVED_SEED: u64 = 1_000;
+    const COUNT: u64 = 2_000;
+
+    keys(RESERVED_SEED, COUNT)
 }

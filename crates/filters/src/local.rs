@@ -75,7 +75,9 @@ const BACKEND: &str = "memory";
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Local(Arc<Inner>);
+pub struct Local {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     kind: Kind,
@@ -84,15 +86,15 @@ struct Inner {
     /// The fingerprint of the hasher.
     hasher: u64,
     /// Whether the user has set the hasher.
-    is_hasher_named: bool,
+    is_hasher_configured: bool,
     current: ArcSwap<CurrentFilters>,
     pending_writes: Arc<PendingWrites>,
     rebuilding: AtomicBool,
     closed: AtomicBool,
     files: Option<FilterDirectory>,
-    /// The number of calls of `add` whose keys are on disk, counted as in [`files::Journals::added`]. `None`
+    /// The number of calls of `add` whose keys are on disk, counted as in [`files::Journals::additions`]. `None`
     /// if announcements do not wait for the disk.
-    synced: Option<Arc<tokio::sync::Mutex<u64>>>,
+    synced_additions: Option<Arc<tokio::sync::Mutex<u64>>>,
 }
 
 /// Builds a [`Local`] filter.
@@ -226,7 +228,8 @@ impl LocalBuilder {
             None => None,
             Some(directory) => {
                 let (files, stored) = FilterDirectory::open(&directory, hasher, self.synced)?;
-                pending_writes.inherit(Ledger::open(&directory, hasher)?);
+                let (ledger, inherited_write) = Ledger::open(&directory, hasher)?;
+                pending_writes.inherit(ledger, inherited_write);
 
                 if let Some(stored) = stored {
                     let epoch =
@@ -237,18 +240,22 @@ impl LocalBuilder {
             }
         };
 
-        Ok(Local(Arc::new(Inner {
+        let waits_for_disk = self.synced && files.is_some();
+        let inner = Inner {
             kind: self.kind,
             late_keys: self.late_keys,
             hasher,
-            is_hasher_named: self.hasher.is_some(),
+            is_hasher_configured: self.hasher.is_some(),
             current: ArcSwap::from_pointee(current),
             pending_writes: Arc::new(pending_writes),
             rebuilding: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            synced: (self.synced && files.is_some()).then(Default::default),
+            synced_additions: waits_for_disk.then(Arc::default),
             files,
-        })))
+        };
+        Ok(Local {
+            inner: Arc::new(inner),
+        })
     }
 }
 
@@ -268,16 +275,138 @@ impl Local {
     #[inline]
     #[must_use]
     pub fn answer(&self, hash: u64) -> Answer {
-        let current = self.0.current.load();
+        let current = self.inner.current.load();
         let found = current.serving.as_ref().is_none_or(|epoch| epoch.contains(hash));
         Answer::from_found(found)
+    }
+}
+
+impl Membership for Local {
+    fn capability(&self) -> Capability {
+        Capability::new(BACKEND).durable(self.inner.files.is_some())
+    }
+
+    #[inline]
+    fn look(&self, hash: u64) -> Option<Answer> {
+        Some(self.answer(hash))
+    }
+
+    async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
+        self.inner.check_open("check")?;
+        let current = self.inner.current.load();
+        let Some(epoch) = &current.serving else {
+            return Ok(vec![Answer::Maybe; hashes.len()]);
+        };
+
+        let mut found = Vec::with_capacity(hashes.len());
+        epoch.contains_many(hashes, &mut found);
+        Ok(found.into_iter().map(Answer::from_found).collect())
+    }
+
+    fn asked_with(&self, hasher: u64) -> Result<()> {
+        let Inner {
+            hasher: configured,
+            is_hasher_configured,
+            files,
+            ..
+        } = &*self.inner;
+
+        let is_same_hasher = match files {
+            // Without a directory, the filter has only the keys of this process.
+            None => true,
+            Some(_) if *is_hasher_configured => *configured == hasher,
+            Some(files) => files.claim_for_hasher(hasher)?,
+        };
+
+        if is_same_hasher {
+            return Ok(());
+        }
+
+        let message = "the filter was built with another hasher or seed, and would deny rows that exist: name the hasher by \
+                       LocalBuilder::hasher, which drops filters of other hashers";
+        Err(Error::new(ErrorKind::Config, BACKEND, "build", message))
+    }
+
+    async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
+        self.inner.check_open("announce")?;
+
+        // Register the write first. A rebuild that starts now then either finds the keys there, or is seen by
+        // `add` below.
+        let registered = self.inner.pending_writes.register(hashes)?;
+        let additions = self.inner.add(hashes)?;
+        self.inner.wait_for_disk(additions).await?;
+        Ok(Announced::new(Box::new(registered)))
+    }
+
+    async fn state(&self) -> Result<State> {
+        self.inner.check_open("state")?;
+        let current = self.inner.current.load();
+
+        let mut state = State::none();
+        if let Some(epoch) = &current.serving {
+            state.epoch = epoch.number;
+            state.len = epoch.len();
+            state.planned = epoch.planned();
+            state.size_bytes = epoch.size_bytes();
+            state.expected_rate = epoch.expected_rate();
+        }
+
+        state.rebuilding = current.next.is_some();
+        state.unsettled = self.inner.pending_writes.len() as u64;
+        Ok(state)
+    }
+
+    async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
+        self.inner.check_open("rebuild")?;
+        let rebuild = RunningRebuild::begin(&self.inner, plan)?;
+
+        // Read the pending writes before the database. From now on, announcements also add their keys to the
+        // next filter.
+        let mut hashes = self.inner.pending_writes.keys();
+        let carried = hashes.len() as u64;
+        let mut scanned = 0;
+        let mut has_more = true;
+
+        // A static filter is built from all keys at once.
+        let mut static_keys = self.inner.kind.is_static().then(Vec::new);
+
+        // Each round takes one batch: first the pending keys, and then those of the scan.
+        loop {
+            match &mut static_keys {
+                Some(static_keys) => static_keys.append(&mut hashes),
+                None => {
+                    for hash in hashes.drain(..) {
+                        rebuild.next.insert(hash);
+                    }
+                }
+            }
+
+            if !has_more {
+                break;
+            }
+
+            has_more = scan.next(&mut hashes).await?;
+            scanned += hashes.len() as u64;
+        }
+
+        let epoch = rebuild.next.number;
+        rebuild.finish(static_keys, plan).await?;
+        Ok(Rebuilt::new(epoch, scanned, carried))
+    }
+
+    async fn close(&self) -> Result<()> {
+        if self.inner.closed.swap(true, Ordering::SeqCst) {
+            return Ok(());
+        }
+        self.inner.publish(CurrentFilters::default());
+        self.inner.files.as_ref().map_or(Ok(()), FilterDirectory::close)
     }
 }
 
 impl Inner {
     fn check_open(&self, op: &'static str) -> Result<()> {
         if self.closed.load(Ordering::SeqCst) {
-            return Err(closed(op));
+            return Err(closed_error(op));
         }
         Ok(())
     }
@@ -293,38 +422,52 @@ impl Inner {
         // nothing to add to.
         self.check_open("announce")?;
 
-        let (serving, next) = match journals.as_deref_mut() {
-            Some(Journals { serving, next, added }) => {
-                *added += 1;
-                (serving.as_mut(), next.as_mut())
-            }
-            None => (None, None),
-        };
+        let mut serving_journal = None;
+        let mut next_journal = None;
+        if let Some(Journals {
+            serving,
+            next,
+            additions,
+        }) = journals.as_deref_mut()
+        {
+            *additions += 1;
+            serving_journal = serving.as_mut();
+            next_journal = next.as_mut();
+        }
 
-        for (epoch, journal) in [(&current.serving, serving), (&current.next, next)] {
-            let Some(epoch) = epoch else { continue };
-            // Only keys that changed the filter need a record in the journal.
-            let new: Vec<u64> = hashes
-                .iter()
-                .copied()
-                .filter(|hash| epoch.insert(*hash))
-                .collect();
+        if let Some(epoch) = &current.serving {
+            self.add_to_epoch(hashes, epoch, serving_journal)?;
+        }
+        if let Some(epoch) = &current.next {
+            self.add_to_epoch(hashes, epoch, next_journal)?;
+        }
 
-            if let Some(journal) = journal {
-                journal
-                    .append(&new)
-                    .map_err(|error| self.io_error("announce", error))?;
+        Ok(journals.map_or(0, |journals| journals.additions))
+    }
+
+    #[inline]
+    fn add_to_epoch(&self, hashes: &[u64], epoch: &Epoch, journal: Option<&mut Journal>) -> Result<()> {
+        // Only keys that changed the filter need a record in the journal.
+        let mut new_hashes = Vec::new();
+        for &hash in hashes {
+            if epoch.insert(hash) {
+                new_hashes.push(hash);
             }
         }
 
-        Ok(journals.map_or(0, |journals| journals.added))
+        let Some(journal) = journal else { return Ok(()) };
+        journal
+            .append(&new_hashes)
+            .map_err(|error| self.io_error("announce", error))
     }
 
-    /// Waits until the first `added` additions are on disk.
-    async fn wait_for_disk(self: &Arc<Self>, added: u64) -> Result<()> {
-        let Some(synced) = &self.synced else { return Ok(()) };
-        let mut synced = Arc::clone(synced).lock_owned().await;
-        if *synced >= added {
+    /// Waits until the given number of `additions` is on disk.
+    async fn wait_for_disk(self: &Arc<Self>, additions: u64) -> Result<()> {
+        let Some(synced_additions) = &self.synced_additions else {
+            return Ok(());
+        };
+        let mut synced_additions = Arc::clone(synced_additions).lock_owned().await;
+        if *synced_additions >= additions {
             // The previous holder of the lock has also waited for this addition.
             return Ok(());
         }
@@ -333,48 +476,47 @@ impl Inner {
 
         // Use a task that runs to its end and holds the lock until then, because the system reports a write
         // error only once.
-        blocking("announce", move || inner.sync().map(|added| *synced = added)).await?
+        run_blocking("announce", move || {
+            *synced_additions = inner.sync()?;
+            Ok(())
+        })
+        .await?
     }
 
     /// Writes all additions to disk, and returns how many there are.
     fn sync(&self) -> Result<u64> {
         let Some(files) = &self.files else { return Ok(0) };
-        let (added, handles) = {
+        let (additions, handles) = {
             let journals = files.journals.lock();
-            let open = [&journals.serving, &journals.next].into_iter().flatten();
-            let handles = open
+            let open_journals = [&journals.serving, &journals.next].into_iter().flatten();
+            let handles = open_journals
                 .map(Journal::sync_handle)
                 .chain(self.pending_writes.sync_handle());
-            (journals.added, handles.collect::<io::Result<Vec<_>>>())
+            (journals.additions, handles.collect::<io::Result<Vec<_>>>())
         };
 
         let handles = handles.map_err(|error| self.io_error("announce", error))?;
-        handles
-            .iter()
-            .try_for_each(fs::File::sync_data)
-            .map_err(|error| {
-                // The system has dropped the data that it could not write, and no caller would add it again.
-                files.journals.lock().mark_broken();
-                self.io_error("announce", error)
-            })?;
+        if let Err(error) = handles.iter().try_for_each(fs::File::sync_data) {
+            // The system has dropped the data that it could not write, and no caller would add it again.
+            files.journals.lock().mark_broken();
+            return Err(self.io_error("announce", error));
+        }
 
-        Ok(added)
+        Ok(additions)
     }
 
     fn io_error(&self, op: &'static str, error: io::Error) -> Error {
-        io_error(
-            op,
-            self.files
-                .as_ref()
-                .map_or(Path::new(""), FilterDirectory::directory),
-            error,
-        )
+        let directory = self
+            .files
+            .as_ref()
+            .map_or(Path::new(""), FilterDirectory::directory);
+        io_error(op, directory, error)
     }
 
     /// Replaces the filters that readers and writers use. After `close` there are none, and every answer is
     /// `Maybe`, because new keys no longer arrive.
-    fn publish(&self, serving: Option<Arc<Epoch>>, next: Option<Arc<Epoch>>) {
-        self.current.store(Arc::new(CurrentFilters { serving, next }));
+    fn publish(&self, filters: CurrentFilters) {
+        self.current.store(Arc::new(filters));
         // Check after the store, so that a concurrent `close` is never overwritten.
         if self.closed.load(Ordering::SeqCst) {
             self.current.store(Arc::default());
@@ -382,12 +524,12 @@ impl Inner {
     }
 }
 
-fn closed(op: &'static str) -> Error {
+fn closed_error(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, BACKEND, op, "the filter was closed")
 }
 
 /// Runs `work` on a thread that may block. It continues if the caller is dropped.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     op: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
@@ -396,134 +538,12 @@ async fn blocking<T: Send + 'static>(
     })
 }
 
-impl Membership for Local {
-    fn capability(&self) -> Capability {
-        Capability::new(BACKEND).durable(self.0.files.is_some())
-    }
-
-    #[inline]
-    fn look(&self, hash: u64) -> Option<Answer> {
-        Some(self.answer(hash))
-    }
-
-    async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
-        self.0.check_open("check")?;
-        let current = self.0.current.load();
-        let Some(epoch) = &current.serving else {
-            return Ok(vec![Answer::Maybe; hashes.len()]);
-        };
-
-        let mut found = Vec::with_capacity(hashes.len());
-        epoch.contains_many(hashes, &mut found);
-        Ok(found.into_iter().map(Answer::from_found).collect())
-    }
-
-    fn asked_with(&self, hasher: u64) -> Result<()> {
-        let Inner {
-            hasher: own,
-            is_hasher_named,
-            files,
-            ..
-        } = &*self.0;
-
-        let matches = match files {
-            // Without a directory, the filter has only the keys of this process.
-            None => true,
-            Some(_) if *is_hasher_named => *own == hasher,
-            Some(files) => files.belongs_to(hasher)?,
-        };
-
-        if matches {
-            return Ok(());
-        }
-
-        let message = "the filter was built with another hasher or seed, and would deny rows that exist: name the hasher by \
-                       LocalBuilder::hasher, which drops filters of other hashers";
-        Err(Error::new(ErrorKind::Config, BACKEND, "build", message))
-    }
-
-    async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
-        self.0.check_open("announce")?;
-
-        // Register the write first. A rebuild that starts now then either finds the keys there, or is seen by
-        // `add` below.
-        let registered = self.0.pending_writes.register(hashes)?;
-        let added = self.0.add(hashes)?;
-        self.0.wait_for_disk(added).await?;
-        Ok(Announced::new(Box::new(registered)))
-    }
-
-    async fn state(&self) -> Result<State> {
-        self.0.check_open("state")?;
-        let current = self.0.current.load();
-
-        let mut state = State::none();
-        if let Some(epoch) = &current.serving {
-            state.epoch = epoch.number;
-            state.len = epoch.len();
-            state.planned = epoch.planned();
-            state.size_bytes = epoch.size_bytes();
-            state.expected_rate = epoch.expected_rate();
-        }
-
-        state.rebuilding = current.next.is_some();
-        state.unsettled = self.0.pending_writes.len() as u64;
-        Ok(state)
-    }
-
-    async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
-        self.0.check_open("rebuild")?;
-        let build = RunningRebuild::begin(&self.0, plan)?;
-
-        // Read the pending writes before the database. From now on, announcements also add their keys to the
-        // next filter.
-        let mut hashes = self.0.pending_writes.keys();
-        let carried = hashes.len() as u64;
-        let mut scanned = 0;
-        let mut has_more = true;
-
-        // A static filter is built from all keys at once.
-        let mut static_keys = self.0.kind.is_static().then(Vec::new);
-
-        // Each round takes one batch: first the pending keys, and then those of the scan.
-        loop {
-            match &mut static_keys {
-                Some(static_keys) => static_keys.append(&mut hashes),
-                None => {
-                    for hash in hashes.drain(..) {
-                        build.next.insert(hash);
-                    }
-                }
-            }
-
-            if !has_more {
-                break;
-            }
-
-            has_more = scan.next(&mut hashes).await?;
-            scanned += hashes.len() as u64;
-        }
-
-        let epoch = build.next.number;
-        build.finish(static_keys, plan).await?;
-        Ok(Rebuilt::new(epoch, scanned, carried))
-    }
-
-    async fn close(&self) -> Result<()> {
-        if self.0.closed.swap(true, Ordering::SeqCst) {
-            return Ok(());
-        }
-        self.0.publish(None, None);
-        self.0.files.as_ref().map_or(Ok(()), FilterDirectory::close)
-    }
-}
-
 /// A running rebuild. If it is dropped, the old filter remains in use.
 struct RunningRebuild {
     inner: Arc<Inner>,
     next: Arc<Epoch>,
     /// Whether `next` has become the serving epoch.
-    done: bool,
+    is_finished: bool,
 }
 
 impl RunningRebuild {
@@ -539,24 +559,26 @@ impl RunningRebuild {
         }
 
         let serving = inner.current.load().serving.clone();
-        let last = serving.as_ref().map_or(0, |epoch| epoch.number);
-        // The directory may have files of an epoch that could not be restored. Do not reuse its number.
-        let last = inner
-            .files
-            .as_ref()
-            .map_or(last, |files| files.last_epoch().max(last));
+        let mut last_epoch = serving.as_ref().map_or(0, |epoch| epoch.number);
+        if let Some(files) = &inner.files {
+            // The directory may have files of an epoch that could not be restored. Do not reuse its number.
+            last_epoch = last_epoch.max(files.last_epoch());
+        }
 
         let late_keys = inner.late_keys.unwrap_or(default_late_keys(plan.items()));
-        let next = Self::create_epoch(inner, last + 1, plan, late_keys)
+        let next = Self::create_epoch(inner, last_epoch + 1, plan, late_keys)
             .inspect_err(|_| inner.rebuilding.store(false, Ordering::Release))?;
 
         let next = Arc::new(next);
-        inner.publish(serving, Some(Arc::clone(&next)));
+        inner.publish(CurrentFilters {
+            serving,
+            next: Some(Arc::clone(&next)),
+        });
 
         Ok(Self {
             inner: Arc::clone(inner),
             next,
-            done: false,
+            is_finished: false,
         })
     }
 
@@ -574,45 +596,45 @@ impl RunningRebuild {
     /// otherwise.
     async fn finish(self, static_keys: Option<Vec<u64>>, plan: Plan) -> Result<()> {
         // Use a task that runs to its end, because nothing may interrupt it between the commit and the swap.
-        blocking("rebuild", move || {
-            let mut build = self;
-            build.inner.check_open("rebuild")?;
-            let Inner { kind, hasher, .. } = *build.inner;
+        run_blocking("rebuild", move || self.commit_and_swap(static_keys, plan)).await?
+    }
 
-            if let Some(hashes) = static_keys {
-                build.next.build(kind, plan, &hashes)?;
-            }
+    fn commit_and_swap(mut self, static_keys: Option<Vec<u64>>, plan: Plan) -> Result<()> {
+        let inner = &self.inner;
+        inner.check_open("rebuild")?;
 
-            let inner = Arc::clone(&build.inner);
-            let number = build.next.number;
-            let next = Some(Arc::clone(&build.next));
+        if let Some(hashes) = static_keys {
+            self.next.build_static_part(inner.kind, plan, &hashes)?;
+        }
 
-            if let Some(files) = &inner.files {
-                files.commit(number, &build.next.encode(hasher))?;
+        let new_filters = CurrentFilters {
+            serving: Some(Arc::clone(&self.next)),
+            next: None,
+        };
+        if let Some(files) = &inner.files {
+            files.commit(self.next.number, &self.next.encode(inner.hasher))?;
 
-                // Writers must see both changes together.
-                let mut journals = files.journals.lock();
-                journals.serving = journals.next.take();
-                inner.publish(next, None);
-            } else {
-                inner.publish(next, None);
-            }
+            // Writers must see both changes together.
+            let mut journals = files.journals.lock();
+            journals.serving = journals.next.take();
+            inner.publish(new_filters);
+        } else {
+            inner.publish(new_filters);
+        }
 
-            build.done = true;
-            if let Some(files) = &inner.files {
-                files.remove_other_epochs(number);
-            }
-            Ok(())
-        })
-        .await?
+        self.is_finished = true;
+        if let Some(files) = &inner.files {
+            files.remove_other_epochs(self.next.number);
+        }
+        Ok(())
     }
 }
 
 impl Drop for RunningRebuild {
     fn drop(&mut self) {
-        if !self.done {
+        if !self.is_finished {
             let serving = self.inner.current.load().serving.clone();
-            self.inner.publish(serving, None);
+            self.inner.publish(CurrentFilters { serving, next: None });
             if let Some(files) = &self.inner.files {
                 files.abandon(self.next.number);
             }
@@ -623,6 +645,6 @@ impl Drop for RunningRebuild {
 }
 
 backends::impl_debug!(Local {
-    kind: 0.kind,
-    files: 0.files
+    kind: inner.kind,
+    files: inner.files
 });

@@ -58,9 +58,9 @@ use backends::{
 };
 
 use self::{
-    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, SegmentKeys},
-    script::Hashes,
-    stats::{Counters, add},
+    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, NamedTable, SegmentKeys},
+    script::Scripts,
+    stats::{Counters, increment},
 };
 use crate::{
     Announced, Answer, Capability, Membership, Plan, Rebuilt, Scan, State, blocked::rule, bloom::reduce,
@@ -101,13 +101,13 @@ pub struct HostedBloom {
     redis: Redis,
     settings: FilterSettings,
     /// The Redis keys of each segment.
-    keys: Box<[SegmentKeys]>,
-    /// The state of a segment without a filter.
-    empty: CachedHead,
+    segment_keys: Box<[SegmentKeys]>,
+    /// The head of a segment without a filter.
+    empty_head: CachedHead,
     /// The last head that was read for each segment, or `None` if none is known. Every operation detects
     /// outdated heads.
-    cached: ArcSwap<Vec<Option<Arc<CachedHead>>>>,
-    scripts: Hashes,
+    heads: ArcSwap<Vec<Option<Arc<CachedHead>>>>,
+    scripts: Scripts,
     /// The maximum size in bytes of a *window*: a string with the hashes that were announced to a segment in
     /// one period of time.
     window_bytes: u64,
@@ -142,8 +142,14 @@ struct CheckBatch {
     commands: Batch,
     /// The meaning of each command.
     requests: Vec<Request>,
-    /// The index and the segment of each hash that cannot be checked before its head is read.
-    without_table: Vec<(usize, u16)>,
+    /// The hashes that cannot be checked before the head of their segment is read.
+    unchecked: Vec<UncheckedHash>,
+}
+
+/// A hash of a check whose segment has no known table.
+struct UncheckedHash {
+    index: usize,
+    segment: u16,
 }
 
 impl HostedBloom {
@@ -194,12 +200,12 @@ impl HostedBloom {
     ///
     /// A dropped call may have deleted some segments. Call it again.
     pub async fn remove(&self) -> Result<()> {
-        self.read_heads("remove").await?;
-        let cached = self.cached.load_full();
-        let mut batch = Batch::with_capacity(self.keys.len());
+        self.refresh_heads("remove").await?;
+        let heads = self.heads.load_full();
+        let mut batch = Batch::with_capacity(self.segment_keys.len());
 
         let mut command = Cmd::new();
-        for (segment, keys) in (0..).zip(&self.keys) {
+        for (segment, keys) in self.segment_keys.iter().enumerate() {
             command.clear();
 
             command
@@ -213,10 +219,9 @@ impl HostedBloom {
                 command.arg(keys.lock());
             }
 
-            if let Some(cached) = &cached[segment] {
-                let tables = [&cached.serving, &cached.building].into_iter().flatten();
-                for (_, name) in tables {
-                    command.arg(name);
+            if let Some(head) = &heads[segment] {
+                for table in head.tables() {
+                    command.arg(&table.name);
                 }
             }
 
@@ -224,39 +229,113 @@ impl HostedBloom {
         }
 
         let replies = self.redis.connection()?.send("remove", &batch).await;
-        self.cached.store(Arc::new(vec![None; self.keys.len()]));
+        self.heads.store(Arc::new(vec![None; self.segment_keys.len()]));
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
+}
 
+impl Membership for HostedBloom {
+    fn capability(&self) -> Capability {
+        Capability::new(self.redis.backend()).shared(true).durable(true)
+    }
+
+    fn look(&self, _: u64) -> Option<Answer> {
+        None
+    }
+
+    async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
+        let mut answers = vec![Answer::Maybe; hashes.len()];
+        let mut pending: Vec<_> = (0..hashes.len()).collect();
+        increment(&self.counters.checked, hashes.len());
+
+        for _ in 0..MAX_ATTEMPTS {
+            pending = self.check_once(hashes, &pending, &mut answers).await?;
+            if pending.is_empty() {
+                return Ok(answers);
+            }
+        }
+
+        // Rebuilds replace the tables as fast as they are read. The remaining answers stay `Maybe`.
+        increment(&self.counters.unknown, pending.len());
+        Ok(answers)
+    }
+
+    async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
+        // A closed handle fails even without hashes.
+        self.redis.connection()?;
+        self.add_hashes(hashes).await?;
+        // The servers remember every announced key for `in_doubt`, whether or not its write is settled.
+        Ok(Announced::fire_and_forget())
+    }
+
+    async fn state(&self) -> Result<State> {
+        self.read_state().await
+    }
+
+    /// Needs memory for the whole table in this process, and twice as much on the servers while it runs.
+    ///
+    /// # Cancel safety
+    ///
+    /// As in the contract. The tables of a dropped call are deleted in the background. If the runtime has
+    /// ended, the next rebuild deletes them.
+    async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
+        self.run_rebuild(plan, scan).await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.redis.close().await;
+        Ok(())
+    }
+}
+
+impl HostedBloom {
     /// Returns the segment of a key. The high bits of the hash already select the block, so the hash is mixed
     /// first. Otherwise the keys of a segment would use only a few of its blocks.
-    fn segment(&self, hash: u64) -> u16 {
+    fn segment_of(&self, hash: u64) -> u16 {
+        // The finalizer of MurmurHash3.
         let mixed = (hash ^ hash >> 33).wrapping_mul(0xFF51_AFD7_ED55_8CCD);
         let mixed = (mixed ^ mixed >> 33).wrapping_mul(0xC4CE_B9FE_1A85_EC53);
-        reduce(mixed ^ mixed >> 33, self.settings.segments.into()) as u16
+        let mixed = mixed ^ mixed >> 33;
+
+        // Scale it to the number of segments.
+        reduce(mixed, self.settings.segments.into()) as u16
     }
 
     /// Decodes the head of a segment as read from a server, and caches it. Empty bytes mean that there is
     /// none.
     fn update_head(&self, segment: u16, bytes: &[u8]) -> Result<()> {
-        add(&self.counters.heads, 1);
+        increment(&self.counters.heads, 1);
 
         let cached = if bytes.is_empty() {
             None
         } else {
             let head = Head::decode(bytes, self.settings, self.redis.backend())?;
-            Some(Arc::new(CachedHead::new(head, &self.keys[usize::from(segment)])))
+            Some(Arc::new(CachedHead::new(
+                head,
+                &self.segment_keys[usize::from(segment)],
+            )))
         };
 
         self.cache_head(segment, cached.as_ref());
         Ok(())
     }
 
+    /// Like `update_head`, but only counts a corrupt head. The keys of its segment are then `Maybe`.
+    fn update_head_unless_corrupt(&self, segment: u16, bytes: &[u8]) -> Result<()> {
+        match self.update_head(segment, bytes) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                increment(&self.counters.undecodable, 1);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
     /// Replaces the cached head of a segment.
     fn cache_head(&self, segment: u16, cached: Option<&Arc<CachedHead>>) {
         let index = usize::from(segment);
-        self.cached.rcu(|all| {
-            let is_same = match (&all[index], cached) {
+        self.heads.rcu(|heads| {
+            let is_same = match (&heads[index], cached) {
                 (None, None) => true,
                 // Keep the old value, which may record that its table is lost.
                 (Some(old), Some(new)) => old.bytes == new.bytes,
@@ -264,12 +343,12 @@ impl HostedBloom {
             };
 
             if is_same {
-                return Arc::clone(all);
+                return Arc::clone(heads);
             }
 
-            let mut all = Vec::clone(all);
-            all[index] = cached.cloned();
-            Arc::new(all)
+            let mut heads = Vec::clone(heads);
+            heads[index] = cached.cloned();
+            Arc::new(heads)
         });
     }
 
@@ -281,44 +360,41 @@ impl HostedBloom {
         answers: &mut [Answer],
     ) -> Result<Vec<usize>> {
         let connection = self.redis.connection()?;
-        let batch = self.check_batch(hashes, pending);
+        let batch = self.check_commands(hashes, pending);
         let replies = connection.send("check", &batch.commands).await;
 
         let mut retry = Vec::new();
-        let mut absent = 0;
+        let mut absent_count = 0;
         for (request, reply) in batch.requests.into_iter().zip(replies) {
             match (request, reply?.into_value()) {
                 (Request::Block { index, bits, head }, Value::BulkString(bytes)) => {
                     if let Some(found) = has_bits(&bytes, &bits) {
                         answers[index] = Answer::from_found(found);
-                        absent += usize::from(!found);
+                        absent_count += usize::from(!found);
                     } else {
                         // The table is gone. The next attempt reads the head again.
                         head.is_lost.store(true, Relaxed);
-                        add(&self.counters.missing, 1);
+                        increment(&self.counters.missing, 1);
                         retry.push(index);
                     }
                 }
-                (Request::Head { segment }, Value::BulkString(bytes)) => match self
-                    .update_head(segment, &bytes)
-                {
-                    Err(error) if error.kind() == ErrorKind::Corrupt => add(&self.counters.undecodable, 1),
-                    updated => updated?,
-                },
+                (Request::Head { segment }, Value::BulkString(bytes)) => {
+                    self.update_head_unless_corrupt(segment, &bytes)?;
+                }
                 (Request::Head { segment }, Value::Nil) => self.cache_head(segment, None),
                 _ => return Err(self.unexpected_reply("check")),
             }
         }
-        add(&self.counters.absent, absent);
+        increment(&self.counters.absent, absent_count);
 
         // Hashes whose segment still has no table stay `Maybe`.
-        let heads = self.cached.load();
-        for (index, segment) in batch.without_table {
+        let heads = self.heads.load();
+        for UncheckedHash { index, segment } in batch.unchecked {
             let head = heads[usize::from(segment)].as_ref();
             if head.is_some_and(|head| head.usable_table().is_some()) {
                 retry.push(index);
             } else {
-                add(&self.counters.unknown, 1);
+                increment(&self.counters.unknown, 1);
             }
         }
 
@@ -327,18 +403,21 @@ impl HostedBloom {
 
     /// Creates a command for the block of each pending hash, or for the head of its segment if no table is
     /// known.
-    fn check_batch(&self, hashes: &[u64], pending: &[usize]) -> CheckBatch {
-        let heads = self.cached.load_full();
+    fn check_commands(&self, hashes: &[u64], pending: &[usize]) -> CheckBatch {
+        let heads = self.heads.load_full();
         let mut commands = Batch::with_capacity(pending.len());
         let mut requests = Vec::with_capacity(pending.len());
-        let mut without_table = Vec::new();
+        let mut unchecked = Vec::new();
 
         let mut command = Cmd::new();
         for &index in pending {
-            let segment = self.segment(hashes[index]);
-            let head = heads[usize::from(segment)].as_ref();
-            let Some((head, (table, name))) = head.zip(head.and_then(|head| head.usable_table())) else {
-                without_table.push((index, segment));
+            let segment = self.segment_of(hashes[index]);
+            let Some(head) = &heads[usize::from(segment)] else {
+                unchecked.push(UncheckedHash { index, segment });
+                continue;
+            };
+            let Some(NamedTable { table, name }) = head.usable_table() else {
+                unchecked.push(UncheckedHash { index, segment });
                 continue;
             };
 
@@ -359,20 +438,20 @@ impl HostedBloom {
             });
         }
 
-        let mut segments: Vec<u16> = without_table.iter().map(|(_, segment)| *segment).collect();
+        let mut segments: Vec<u16> = unchecked.iter().map(|hash| hash.segment).collect();
         segments.sort_unstable();
         segments.dedup();
 
         let get = KeyedCommand::new(["GET"]);
         for segment in segments {
-            commands.push_keyed(&get, self.keys[usize::from(segment)].head.as_bytes());
+            commands.push_keyed(&get, self.segment_keys[usize::from(segment)].head.as_bytes());
             requests.push(Request::Head { segment });
         }
 
         CheckBatch {
             commands,
             requests,
-            without_table,
+            unchecked,
         }
     }
 
@@ -382,85 +461,32 @@ impl HostedBloom {
     }
 
     /// Returns a random token that is unique in practice.
-    fn token(&self) -> u64 {
+    fn random_token(&self) -> u64 {
         RandomState::new().hash_one(self.id)
     }
 }
 
-/// Returns whether all `bits` are set in a block, or `None` if the block is incomplete.
-fn has_bits(block: &[u8], bits: &[u64; rule::WORDS]) -> Option<bool> {
-    let (words, []) = block.as_chunks::<8>() else {
+/// Returns whether the bits of `masks` are set in the words of `block`, or `None` if the block is incomplete.
+fn has_bits(block: &[u8], masks: &[u64; rule::WORDS]) -> Option<bool> {
+    if block.len() as u64 != BLOCK_BYTES {
         return None;
-    };
-
-    let words: &[[u8; 8]; rule::WORDS] = words.try_into().ok()?;
-    Some(
-        words
-            .iter()
-            .zip(bits)
-            .all(|(word, bits)| u64::from_le_bytes(*word) & bits == *bits),
-    )
-}
-
-impl Membership for HostedBloom {
-    fn capability(&self) -> Capability {
-        Capability::new(self.redis.backend()).shared(true).durable(true)
     }
 
-    fn look(&self, _: u64) -> Option<Answer> {
-        None
-    }
-
-    async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
-        let mut answers = vec![Answer::Maybe; hashes.len()];
-        let mut pending: Vec<_> = (0..hashes.len()).collect();
-        add(&self.counters.checked, hashes.len());
-
-        for _ in 0..MAX_ATTEMPTS {
-            pending = self.check_once(hashes, &pending, &mut answers).await?;
-            if pending.is_empty() {
-                return Ok(answers);
-            }
+    let (words, _) = block.as_chunks::<8>();
+    for (word, mask) in words.iter().zip(masks) {
+        if u64::from_le_bytes(*word) & mask != *mask {
+            return Some(false);
         }
-
-        // Rebuilds replace the tables as fast as they are read. The remaining answers stay `Maybe`.
-        add(&self.counters.unknown, pending.len());
-        Ok(answers)
     }
 
-    async fn announce(&self, hashes: &[u64]) -> Result<Announced> {
-        // A closed handle fails even without hashes.
-        self.redis.connection()?;
-        self.add(hashes).await?;
-        // The servers remember every announced key for `in_doubt`, whether or not its write is settled.
-        Ok(Announced::fire_and_forget())
-    }
-
-    async fn state(&self) -> Result<State> {
-        self.read_state().await
-    }
-
-    /// Needs memory for the whole table in this process, and twice as much on the servers while it runs.
-    ///
-    /// # Cancel safety
-    ///
-    /// As in the contract. The tables of a dropped call are deleted in the background. If the runtime has
-    /// ended, the next rebuild deletes them.
-    async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
-        self.build(plan, scan).await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.redis.close().await;
-        Ok(())
-    }
+    Some(true)
 }
 
 impl fmt::Debug for HostedBloom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HostedBloom")
             .field("redis", &self.redis)
-            .field("head", &self.keys[0].head)
+            .field("head", &self.segment_keys[0].head)
             .finish_non_exhaustive()
     }
 }

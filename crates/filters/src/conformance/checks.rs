@@ -1,7 +1,7 @@
 //! Conformance cases for checking keys and for *announcing* them, which adds a key before its row is written.
 //! An announcement is *settled* once the database has responded.
 //!
-//! The fixture `f` wraps the filter. `f.rebuild(n, keys)` builds it for `n` keys at a rate of 1 %.
+//! `fixture` wraps the filter. `fixture.rebuild(n, keys)` builds it for `n` keys at a rate of 1 %.
 //! `keys(seed, count)` returns a set of hashes, and `absent_keys()` some that are never added.
 
 use super::{Case, Fixture, ScriptedScan, absent_keys, keys, kind_of, plan};
@@ -25,9 +25,9 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
-async fn nothing_is_known_at_first(f: Fixture) {
-    f.assert_maybe(&absent_keys()).await;
-    let state = f.state().await;
+async fn nothing_is_known_at_first(fixture: Fixture) {
+    fixture.assert_maybe(&absent_keys()).await;
+    let state = fixture.state().await;
 
     assert_eq!(
         state,
@@ -38,101 +38,102 @@ async fn nothing_is_known_at_first(f: Fixture) {
     );
 }
 
-async fn an_announced_key_is_found_without_a_filter(f: Fixture) {
-    f.announce(&keys(1, 10)).await.settle();
-    f.assert_maybe(&keys(1, 10)).await;
-    f.assert_maybe(&absent_keys()).await;
+async fn an_announced_key_is_found_without_a_filter(fixture: Fixture) {
+    fixture.announce(&keys(1, 10)).await.settle();
+    fixture.assert_maybe(&keys(1, 10)).await;
+    fixture.assert_maybe(&absent_keys()).await;
 }
 
-async fn the_keys_of_a_scan_are_found(f: Fixture) {
-    let rebuilt = f.rebuild(20_000, keys(1, 20_000)).await;
+async fn the_keys_of_a_scan_are_found(fixture: Fixture) {
+    let rebuilt = fixture.rebuild(20_000, keys(1, 20_000)).await;
     assert_eq!((rebuilt.epoch, rebuilt.scanned, rebuilt.carried), (1, 20_000, 0));
-    f.assert_maybe(&keys(1, 20_000)).await;
+    fixture.assert_maybe(&keys(1, 20_000)).await;
 }
 
-async fn absent_keys_are_denied_at_the_planned_rate(f: Fixture) {
-    f.rebuild(20_000, keys(1, 20_000)).await;
+async fn absent_keys_are_denied_at_the_planned_rate(fixture: Fixture) {
+    fixture.rebuild(20_000, keys(1, 20_000)).await;
     let absent_keys = keys(2, 20_000);
-    let positives = (f.maybe_ratio(&absent_keys).await * 20_000.0).round() as u64;
+    let positives = (fixture.maybe_ratio(&absent_keys).await * 20_000.0).round() as u64;
 
     let (lower_bound, _) = Observed {
         positives,
         trials: 20_000,
     }
-    .interval();
+    .interval(); // The 95 % confidence interval of the rate.
 
-    // A blocked filter has a rate that is higher by a third.
+    // The planned rate is 1 %. That of a blocked filter may be higher by a third.
     assert!(lower_bound < 0.015, "{positives} of 20000");
 }
 
-async fn an_announced_key_is_found_at_once(f: Fixture) {
-    f.rebuild(1_000, keys(1, 500)).await;
+async fn an_announced_key_is_found_at_once(fixture: Fixture) {
+    fixture.rebuild(1_000, keys(1, 500)).await;
 
     for key in keys(2, 200) {
-        let announced = f.announce(&[key]).await;
-        assert_eq!(f.check(&[key]).await, [Answer::Maybe]);
+        let announced = fixture.announce(&[key]).await;
+        assert_eq!(fixture.check(&[key]).await, [Answer::Maybe]);
         announced.settle();
-        assert_eq!(f.check(&[key]).await, [Answer::Maybe]);
+        assert_eq!(fixture.check(&[key]).await, [Answer::Maybe]);
     }
 
-    f.assert_maybe(&keys(1, 500)).await;
-    f.assert_maybe(&keys(2, 200)).await;
+    fixture.assert_maybe(&keys(1, 500)).await;
+    fixture.assert_maybe(&keys(2, 200)).await;
 }
 
-async fn an_announcement_does_not_affect_other_keys(f: Fixture) {
-    f.rebuild(10_000, keys(1, 1_000)).await;
-    f.announce(&keys(2, 1_000)).await.settle();
-    f.assert_absent(&absent_keys()).await;
-    f.assert_maybe(&keys(1, 1_000)).await;
+async fn an_announcement_does_not_affect_other_keys(fixture: Fixture) {
+    fixture.rebuild(10_000, keys(1, 1_000)).await;
+    fixture.announce(&keys(2, 1_000)).await.settle();
+    fixture.assert_absent(&absent_keys()).await;
+    fixture.assert_maybe(&keys(1, 1_000)).await;
 }
 
-async fn answers_come_in_the_order_of_the_keys(f: Fixture) {
-    f.rebuild(100_000, keys(1, 1_000)).await;
+async fn answers_come_in_the_order_of_the_keys(fixture: Fixture) {
+    fixture.rebuild(100_000, keys(1, 1_000)).await;
     let known = keys(1, 1_000);
     let absent_keys = absent_keys();
 
+    // Triples of a known, an absent and a known key.
     let mixed: Vec<_> = known
         .iter()
         .zip(&absent_keys)
         .flat_map(|(known, absent)| [*known, *absent, *known])
         .collect();
 
-    let answers = f.check(&mixed).await;
-    for answers in answers.chunks(3) {
-        assert_eq!((answers[0], answers[2]), (Answer::Maybe, Answer::Maybe));
+    let answers = fixture.check(&mixed).await;
+    for triple in answers.chunks(3) {
+        assert_eq!((triple[0], triple[2]), (Answer::Maybe, Answer::Maybe));
     }
 
     let denied = answers
         .chunks(3)
-        .filter(|answers| answers[1] == Answer::Absent)
+        .filter(|triple| triple[1] == Answer::Absent)
         .count();
     assert!(denied > 950, "{denied}");
 }
 
-async fn many_keys_are_announced_at_once(f: Fixture) {
-    f.rebuild(60_000, keys(1, 10)).await;
+async fn many_keys_are_announced_at_once(fixture: Fixture) {
+    fixture.rebuild(60_000, keys(1, 10)).await;
     let mut many = keys(2, 30_000);
     many.extend(keys(2, 30_000));
-    f.announce(&many).await.settle();
-    f.assert_maybe(&many).await;
-    f.assert_absent(&absent_keys()).await;
+    fixture.announce(&many).await.settle();
+    fixture.assert_maybe(&many).await;
+    fixture.assert_absent(&absent_keys()).await;
 
-    let state = f.state().await;
+    let state = fixture.state().await;
     assert!((27_000..33_000).contains(&state.len), "{state:?}");
 }
 
-async fn no_keys_have_no_answers(f: Fixture) {
-    assert_eq!(f.check(&[]).await, []);
-    f.announce(&[]).await.settle();
-    assert_eq!(f.rebuild(10, ScriptedScan::default()).await.scanned, 0);
-    assert_eq!(f.check(&[]).await, []);
-    f.announce(&[]).await.settle();
-    f.assert_absent(&absent_keys()).await;
+async fn no_keys_have_no_answers(fixture: Fixture) {
+    assert_eq!(fixture.check(&[]).await, []);
+    fixture.announce(&[]).await.settle();
+    assert_eq!(fixture.rebuild(10, ScriptedScan::default()).await.scanned, 0);
+    assert_eq!(fixture.check(&[]).await, []);
+    fixture.announce(&[]).await.settle();
+    fixture.assert_absent(&absent_keys()).await;
 }
 
-async fn the_state_describes_the_filter(f: Fixture) {
-    f.rebuild(20_000, keys(1, 10_000)).await;
-    let state = f.state().await;
+async fn the_state_describes_the_filter(fixture: Fixture) {
+    fixture.rebuild(20_000, keys(1, 10_000)).await;
+    let state = fixture.state().await;
     assert!(!state.rebuilding && !state.is_overloaded());
     assert_eq!((state.epoch, state.planned), (1, 20_000));
     assert!((9_500..=10_500).contains(&state.len), "{state:?}");
@@ -146,36 +147,36 @@ async fn the_state_describes_the_filter(f: Fixture) {
     );
 }
 
-async fn the_state_reports_an_overload(f: Fixture) {
-    f.rebuild(1_000, keys(1, 1_000)).await;
-    let before = f.state().await;
-    f.announce(&keys(2, 4_000)).await.settle();
+async fn the_state_reports_an_overload(fixture: Fixture) {
+    fixture.rebuild(1_000, keys(1, 1_000)).await;
+    let before = fixture.state().await;
+    fixture.announce(&keys(2, 4_000)).await.settle();
 
-    let after = f.state().await;
+    let after = fixture.state().await;
     assert!(
         after.is_overloaded() && after.expected_rate > before.expected_rate,
         "{before:?} {after:?}"
     );
-    f.assert_maybe(&keys(1, 1_000)).await;
-    f.assert_maybe(&keys(2, 4_000)).await;
+    fixture.assert_maybe(&keys(1, 1_000)).await;
+    fixture.assert_maybe(&keys(2, 4_000)).await;
 }
 
-async fn the_state_counts_unsettled_keys(f: Fixture) {
-    let before = f.state().await.unsettled;
-    let announced = f.announce(&keys(1, 3)).await;
-    assert_eq!(f.state().await.unsettled, before + 3);
+async fn the_state_counts_unsettled_keys(fixture: Fixture) {
+    let before = fixture.state().await.unsettled;
+    let announced = fixture.announce(&keys(1, 3)).await;
+    assert_eq!(fixture.state().await.unsettled, before + 3);
     announced.settle();
 }
 
-async fn after_close_everything_is_closed(f: Fixture) {
-    f.rebuild(10, keys(1, 10)).await;
-    let filter = &f.filter;
+async fn after_close_everything_is_closed(fixture: Fixture) {
+    fixture.rebuild(10, keys(1, 10)).await;
+    let filter = &fixture.filter;
 
     for _ in 0..2 {
         filter.close().await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(kind_of(filter.check(&keys(1, 1)).await), ErrorKind::Closed);
 
-        // A closed handle learns of no more rows.
+        // A closed handle misses new rows, so it must not answer `Absent`.
         assert!(
             absent_keys()
                 .into_iter()

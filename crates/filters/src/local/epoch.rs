@@ -10,7 +10,7 @@ use crate::{AnyFilter, Filter, Kind, Plan};
 
 /// The bits per key for keys added to a static filter after it was built. Journals depend on this value, so
 /// it must never change.
-const LATE_BITS: f64 = 16.0;
+const BITS_PER_LATE_KEY: f64 = 16.0;
 
 /// The filters that are current at one time.
 #[derive(Debug, Default)]
@@ -21,23 +21,23 @@ pub(super) struct CurrentFilters {
     pub(super) next: Option<Arc<Epoch>>,
 }
 
-/// A filter. Static kinds consist of the part that was built and the keys added later.
+/// One version of the filter. A key is present if either part has it.
 #[derive(Debug)]
 pub(super) struct Epoch {
     pub(super) number: u64,
     /// The built part of a static filter. Not set before the build, and for other kinds.
-    base: OnceLock<AnyFilter>,
+    static_part: OnceLock<AnyFilter>,
     /// The part that accepts new keys.
-    live: AnyFilter,
+    mutable_part: AnyFilter,
 }
 
 impl Epoch {
     /// Creates an empty filter.
     pub(super) fn new(number: u64, kind: Kind, plan: Plan, late_keys: u64) -> Result<Self> {
-        let live = if kind.is_static() {
+        let mutable_part = if kind.is_static() {
             // The static part is built only after the scan.
             plan.check_fixed_rate(kind)?;
-            let plan = Plan::for_bits(late_keys, LATE_BITS)?;
+            let plan = Plan::for_bits(late_keys, BITS_PER_LATE_KEY)?;
             AnyFilter::build(Kind::Bloom, plan, &[])?
         } else {
             AnyFilter::build(kind, plan, &[])?
@@ -45,86 +45,108 @@ impl Epoch {
 
         Ok(Self {
             number,
-            base: OnceLock::new(),
-            live,
+            static_part: OnceLock::new(),
+            mutable_part,
         })
     }
 
     /// Restores a stored filter, and adds the keys from its journal.
     pub(super) fn restore(number: u64, filter: AnyFilter, late_keys: u64, journaled: &[u64]) -> Result<Self> {
-        let (base, live) = if filter.kind().is_static() {
-            let live = AnyFilter::build(Kind::Bloom, Plan::for_bits(late_keys, LATE_BITS)?, &[])?;
-            (OnceLock::from(filter), live)
+        let (static_part, mutable_part) = if filter.kind().is_static() {
+            let mutable_part =
+                AnyFilter::build(Kind::Bloom, Plan::for_bits(late_keys, BITS_PER_LATE_KEY)?, &[])?;
+            (OnceLock::from(filter), mutable_part)
         } else {
             (OnceLock::new(), filter)
         };
 
         // Add all of them, even those that the static part contains. Some were added before that part was
         // built, and other keys without a journal record rely on their bits.
-        if let Some(live) = live.as_insert() {
+        if let Some(mutable_part) = mutable_part.as_insert() {
             for hash in journaled {
-                live.insert_hash(*hash);
+                mutable_part.insert_hash(*hash);
             }
         }
-        Ok(Self { number, base, live })
+        Ok(Self {
+            number,
+            static_part,
+            mutable_part,
+        })
     }
 
     /// Returns whether the key may be present.
     #[inline]
     pub(super) fn contains(&self, hash: u64) -> bool {
-        self.live.contains_hash(hash) || self.base.get().is_some_and(|base| base.contains_hash(hash))
+        self.mutable_part.contains_hash(hash)
+            || self
+                .static_part
+                .get()
+                .is_some_and(|part| part.contains_hash(hash))
     }
 
     pub(super) fn contains_many(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        self.live.contains_hashes(hashes, found);
+        self.mutable_part.contains_hashes(hashes, found);
 
-        if let Some(base) = self.base.get() {
-            let mut in_base = Vec::with_capacity(hashes.len());
-            base.contains_hashes(hashes, &mut in_base);
-            for (found, in_base) in found.iter_mut().zip(in_base) {
-                *found |= in_base;
+        if let Some(static_part) = self.static_part.get() {
+            let mut found_in_static_part = Vec::with_capacity(hashes.len());
+            static_part.contains_hashes(hashes, &mut found_in_static_part);
+            for (found, found_in_static_part) in found.iter_mut().zip(found_in_static_part) {
+                *found |= found_in_static_part;
             }
         }
     }
 
     /// Adds a key. Returns `false` if nothing changed.
     pub(super) fn insert(&self, hash: u64) -> bool {
-        // A key in the static part is not needed in the live part. Both parts exist for the same time.
-        !self.base.get().is_some_and(|base| base.contains_hash(hash))
-            && self.live.as_insert().is_some_and(|live| live.insert_hash(hash))
+        // A key in the static part is not needed in the mutable part, because both are dropped together.
+        if self
+            .static_part
+            .get()
+            .is_some_and(|part| part.contains_hash(hash))
+        {
+            return false;
+        }
+
+        self.mutable_part
+            .as_insert()
+            .is_some_and(|part| part.insert_hash(hash))
     }
 
     /// Builds the static part.
-    pub(super) fn build(&self, kind: Kind, plan: Plan, hashes: &[u64]) -> Result<()> {
-        let base = AnyFilter::build(kind, plan, hashes)?;
+    pub(super) fn build_static_part(&self, kind: Kind, plan: Plan, hashes: &[u64]) -> Result<()> {
+        let static_part = AnyFilter::build(kind, plan, hashes)?;
 
         // Only one rebuild runs at a time, and it calls this once.
-        let _ = self.base.set(base);
+        let _ = self.static_part.set(static_part);
         Ok(())
     }
 
     /// Encodes the part that the journal does not contain.
     pub(super) fn encode(&self, hasher: u64) -> Vec<u8> {
-        self.base.get().unwrap_or(&self.live).encode(hasher)
+        self.static_part
+            .get()
+            .unwrap_or(&self.mutable_part)
+            .encode(hasher)
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.live.len() + self.base.get().map_or(0, Filter::len)
+        self.mutable_part.len() + self.static_part.get().map_or(0, Filter::len)
     }
 
     /// Returns the number of keys that the filter may have. For a static kind, these are the built and the
     /// later keys.
     pub(super) fn planned(&self) -> u64 {
-        self.live.planned() + self.base.get().map_or(0, Filter::len)
+        self.mutable_part.planned() + self.static_part.get().map_or(0, Filter::len)
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        (self.live.size_bytes() + self.base.get().map_or(0, Filter::size_bytes)) as u64
+        (self.mutable_part.size_bytes() + self.static_part.get().map_or(0, Filter::size_bytes)) as u64
     }
 
     pub(super) fn expected_rate(&self) -> f64 {
-        // An absent key is a false positive unless both parts deny it.
-        let denial_rate = |filter: &AnyFilter| 1.0 - filter.expected_rate();
-        1.0 - denial_rate(&self.live) * self.base.get().map_or(1.0, denial_rate)
+        // An absent key is a false positive unless both parts report it as absent.
+        let mutable_rate = self.mutable_part.expected_rate();
+        let static_rate = self.static_part.get().map_or(0.0, Filter::expected_rate);
+        1.0 - (1.0 - mutable_rate) * (1.0 - static_rate)
     }
 }

@@ -16,7 +16,7 @@ use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 
-use super::journal::{Journal, JournalHeader};
+use super::journal::{Journal, JournalHeader, ReopenedJournal};
 use crate::AnyFilter;
 
 /// A directory that this process uses.
@@ -34,7 +34,7 @@ pub(super) struct FilterDirectory {
 struct Lock(File);
 
 impl Lock {
-    fn take(directory: &Path) -> Result<Self> {
+    fn acquire(directory: &Path) -> Result<Self> {
         let path = directory.join("lock");
         let file = File::create(&path).map_err(|error| io_error("open", &path, error))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| {
@@ -56,10 +56,12 @@ impl Drop for Lock {
 /// The open journals.
 #[derive(Debug, Default)]
 pub(super) struct Journals {
+    /// The journal of the epoch in use.
     pub(super) serving: Option<Journal>,
+    /// The journal of the epoch that a rebuild is creating.
     pub(super) next: Option<Journal>,
     /// The number of batches of keys that this process has added. Writers use it to wait for a sync.
-    pub(super) added: u64,
+    pub(super) additions: u64,
 }
 
 impl Journals {
@@ -91,7 +93,7 @@ impl FilterDirectory {
     /// system.
     pub(super) fn open(directory: &Path, hasher: u64, synced: bool) -> Result<(Self, Option<StoredFilter>)> {
         fs::create_dir_all(directory).map_err(|error| io_error("open", directory, error))?;
-        let lock = Lock::take(directory)?;
+        let lock = Lock::acquire(directory)?;
 
         // Each journal replaces `epoch` and `late_keys` by its own values.
         let header = JournalHeader {
@@ -109,10 +111,10 @@ impl FilterDirectory {
             _lock: lock,
         };
 
-        let found = files
+        let stored = files
             .read_stored()
             .map_err(|error| io_error("open", directory, error))?;
-        Ok((files, found))
+        Ok((files, stored))
     }
 
     fn read_stored(&mut self) -> io::Result<Option<StoredFilter>> {
@@ -131,33 +133,37 @@ impl FilterDirectory {
         };
 
         let header = JournalHeader { epoch, ..self.header };
-        match Journal::open(&self.path(epoch, "journal"), header) {
-            Ok(Some((journal, JournalHeader { late_keys, .. }, journaled))) => {
-                self.journals.get_mut().serving = Some(journal);
+        let ReopenedJournal {
+            journal,
+            late_keys,
+            hashes,
+        } = match Journal::open(&self.path(epoch, "journal"), header) {
+            Ok(Some(reopened)) => reopened,
+            Ok(None) => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
 
-                Ok(Some(StoredFilter {
-                    epoch,
-                    filter,
-                    late_keys,
-                    journaled,
-                }))
-            }
-            Ok(None) => Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        self.journals.get_mut().serving = Some(journal);
+        Ok(Some(StoredFilter {
+            epoch,
+            filter,
+            late_keys,
+            journaled: hashes,
+        }))
     }
 
-    /// Returns whether the directory belongs to this `hasher`. The first hasher is recorded if the directory
-    /// has none.
-    pub(super) fn belongs_to(&self, hasher: u64) -> Result<bool> {
+    /// Records the fingerprint `hasher` in the directory, unless it has one already. Returns `false` if it
+    /// has another one.
+    pub(super) fn claim_for_hasher(&self, hasher: u64) -> Result<bool> {
         let path = self.directory.join("hasher");
-        let own = format!("{hasher:016x}\n");
+        let line = format!("{hasher:016x}\n");
 
         match fs::read_to_string(&path) {
-            Ok(known) => Ok(known == own),
+            Ok(stored_line) => Ok(stored_line == line),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.write_atomically(&path, own.as_bytes()).map(|()| true)
+                self.write_atomically(&path, line.as_bytes())?;
+                Ok(true)
             }
             Err(error) => Err(io_error("build", &path, error)),
         }
@@ -165,28 +171,29 @@ impl FilterDirectory {
 
     /// Returns the highest epoch for which there are files.
     pub(super) fn last_epoch(&self) -> u64 {
-        let epochs = fs::read_dir(&self.directory)
+        self.entries()
+            .filter_map(|entry| epoch_of(&entry))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns the entries of the directory, without those that cannot be read.
+    fn entries(&self) -> impl Iterator<Item = fs::DirEntry> {
+        fs::read_dir(&self.directory)
             .into_iter()
             .flatten()
-            .filter_map(|entry| {
-                let name = entry.ok()?.file_name().into_string().ok()?;
-                name.split_once('.')?.0.parse().ok()
-            });
-        epochs.max().unwrap_or(0)
+            .filter_map(io::Result::ok)
     }
 
     /// Creates the journal of a new epoch, for a filter that takes up to `late_keys` keys after its build.
     pub(super) fn begin(&self, epoch: u64, late_keys: u64) -> Result<()> {
         let path = self.path(epoch, "journal");
-        let journal = Journal::create(
-            &path,
-            JournalHeader {
-                epoch,
-                late_keys,
-                ..self.header
-            },
-        )
-        .map_err(|error| io_error("rebuild", &path, error))?;
+        let header = JournalHeader {
+            epoch,
+            late_keys,
+            ..self.header
+        };
+        let journal = Journal::create(&path, header).map_err(|error| io_error("rebuild", &path, error))?;
 
         self.journals.lock().next = Some(journal);
         Ok(())
@@ -203,16 +210,10 @@ impl FilterDirectory {
         &self.directory
     }
 
-    /// Removes the files of all epochs except `kept`.
-    pub(super) fn remove_other_epochs(&self, kept: u64) {
-        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let epoch: Option<u64> = name
-                .to_str()
-                .and_then(|name| name.split_once('.'))
-                .and_then(|(epoch, _)| epoch.parse().ok());
-
-            if epoch.is_some_and(|epoch| epoch != kept) {
+    /// Removes the files of all epochs except `current_epoch`.
+    pub(super) fn remove_other_epochs(&self, current_epoch: u64) {
+        for entry in self.entries() {
+            if epoch_of(&entry).is_some_and(|epoch| epoch != current_epoch) {
                 // A file that cannot be removed is tried again next time.
                 let _ = fs::remove_file(entry.path());
             }
@@ -232,11 +233,12 @@ impl FilterDirectory {
         let mut journals = self.journals.lock();
         journals.next = None;
 
-        journals.serving.take().map_or(Ok(()), |mut journal| {
-            journal
-                .close()
-                .map_err(|error| io_error("close", &self.directory, error))
-        })
+        let Some(mut journal) = journals.serving.take() else {
+            return Ok(());
+        };
+        journal
+            .close()
+            .map_err(|error| io_error("close", &self.directory, error))
     }
 
     fn path(&self, epoch: u64, extension: &str) -> PathBuf {
@@ -246,16 +248,23 @@ impl FilterDirectory {
     /// Writes a file atomically.
     fn write_atomically(&self, path: &Path, bytes: &[u8]) -> Result<()> {
         let write = || {
-            let new = path.with_extension("new");
-            let mut file = File::create(&new)?;
+            let temporary = path.with_extension("new");
+            let mut file = File::create(&temporary)?;
             file.write_all(bytes)?;
             file.sync_all()?;
-            fs::rename(&new, path)?;
+            fs::rename(&temporary, path)?;
             File::open(&self.directory)?.sync_all()
         };
 
         write().map_err(|error| io_error("rebuild", path, error))
     }
+}
+
+/// Returns the epoch of a file whose name is `<epoch>.<extension>`.
+fn epoch_of(entry: &fs::DirEntry) -> Option<u64> {
+    let name = entry.file_name();
+    let (stem, _extension) = name.to_str()?.split_once('.')?;
+    stem.parse().ok()
 }
 
 pub(super) fn io_error(op: &'static str, path: &Path, error: io::Error) -> Error {

@@ -1,9 +1,9 @@
 //! The journal of keys that were added after a filter was stored. Each version of the filter, an *epoch*, has
 //! a journal of its own.
 //!
-//! A header is followed by 12 bytes per key: its hash, and a check of 32 bits. The check is taken from the
+//! A header is followed by 12 bytes per key: its hash, and a checksum of 32 bits. The checksum is taken from the
 //! XXH3 of the hash, seeded by the epoch and the position. A clean shutdown is marked by a record that
-//! contains the number of preceding records, with an inverted check. Numbers are little-endian. The header
+//! contains the number of preceding records, with an inverted checksum. Numbers are little-endian. The header
 //! has 48 bytes:
 //!
 //! | bytes | what |
@@ -42,8 +42,17 @@ pub(super) struct Journal {
     /// Keys whose write has failed. The filter contains them, so no caller would add them again.
     unwritten: Vec<u64>,
     /// Whether the remains of a failed write could not be removed.
-    broken: bool,
+    is_broken: bool,
     buffer: Vec<u8>,
+}
+
+/// The journal of an earlier process, and its content.
+#[derive(Debug)]
+pub(super) struct ReopenedJournal {
+    pub(super) journal: Journal,
+    /// The value in its [header](JournalHeader::late_keys).
+    pub(super) late_keys: u64,
+    pub(super) hashes: Vec<u64>,
 }
 
 /// Identifies a journal; stored in its header.
@@ -53,7 +62,8 @@ pub(super) struct JournalHeader {
     /// The current boot of the system; 0 if unknown.
     pub(super) boot_id: u64,
     pub(super) hasher: u64,
-    /// The journal must be read into a filter of this size. Keys that changed no bits of the filter have no
+    /// The size, in keys, of the extra filter that takes the keys added to a static (immutable) filter. The
+    /// journal must be read into a filter of this size. Keys that changed no bits of the filter have no
     /// record, and might be missing in a filter of another size.
     pub(super) late_keys: u64,
     /// Whether each record is on disk before it is acknowledged.
@@ -66,37 +76,28 @@ impl JournalHeader {
         encoded[..5].copy_from_slice(&MAGIC);
         encoded[5] = self.synced.into();
 
-        for (index, number) in [self.epoch, self.boot_id, self.hasher, self.late_keys]
-            .into_iter()
-            .enumerate()
-        {
-            encoded[8 + index * 8..16 + index * 8].copy_from_slice(&number.to_le_bytes());
-        }
+        encoded[8..16].copy_from_slice(&self.epoch.to_le_bytes());
+        encoded[16..24].copy_from_slice(&self.boot_id.to_le_bytes());
+        encoded[24..32].copy_from_slice(&self.hasher.to_le_bytes());
+        encoded[32..40].copy_from_slice(&self.late_keys.to_le_bytes());
 
-        let check = xxh3_64(&encoded[..HEADER_LEN - 8]);
-        encoded[HEADER_LEN - 8..].copy_from_slice(&check.to_le_bytes());
+        let checksum = xxh3_64(&encoded[..HEADER_LEN - 8]);
+        encoded[HEADER_LEN - 8..].copy_from_slice(&checksum.to_le_bytes());
         encoded
     }
 
     /// Parses the output of `encode`. Returns `None` for anything else.
     fn decode(encoded: &[u8; HEADER_LEN]) -> Option<Self> {
-        let number = |offset| {
-            encoded[offset..]
-                .first_chunk()
-                .map(|bytes| u64::from_le_bytes(*bytes))
-        };
-        let epoch = number(8)?;
-        let boot_id = number(16)?;
-        let hasher = number(24)?;
-        let late_keys = number(32)?;
-
+        let (words, _) = encoded.as_chunks::<8>();
         let header = Self {
-            epoch,
-            boot_id,
-            hasher,
-            late_keys,
             synced: encoded[5] == 1,
+            epoch: u64::from_le_bytes(words[1]),
+            boot_id: u64::from_le_bytes(words[2]),
+            hasher: u64::from_le_bytes(words[3]),
+            late_keys: u64::from_le_bytes(words[4]),
         };
+
+        // Encoding it again verifies the magic bytes, the version and the checksum.
         (header.encode() == *encoded).then_some(header)
     }
 }
@@ -118,17 +119,14 @@ impl Journal {
             epoch: header.epoch,
             records: 0,
             unwritten: Vec::new(),
-            broken: false,
+            is_broken: false,
             buffer: Vec::new(),
         })
     }
 
-    /// Opens an existing journal, and returns its header and keys. Returns `None`, and changes nothing, if
+    /// Opens an existing journal, and reads its keys. Returns `None`, and changes nothing, if
     /// keys may be missing. `late_keys` is taken from the journal, not from `header`.
-    pub(super) fn open(
-        path: &Path,
-        header: JournalHeader,
-    ) -> io::Result<Option<(Self, JournalHeader, Vec<u64>)>> {
+    pub(super) fn open(path: &Path, header: JournalHeader) -> io::Result<Option<ReopenedJournal>> {
         let bytes = fs::read(path)?;
         let file = OpenOptions::new().write(true).open(path)?;
 
@@ -142,7 +140,7 @@ impl Journal {
             epoch: header.epoch,
             records,
             unwritten: Vec::new(),
-            broken: false,
+            is_broken: false,
             buffer: Vec::new(),
         };
 
@@ -154,7 +152,12 @@ impl Journal {
         journal.file.write_all(&header.encode())?;
         journal.file.sync_all()?;
         journal.file.seek(SeekFrom::End(0))?;
-        Ok(Some((journal, header, hashes)))
+
+        Ok(Some(ReopenedJournal {
+            journal,
+            late_keys: header.late_keys,
+            hashes,
+        }))
     }
 
     /// Adds keys, including those whose earlier write failed.
@@ -169,10 +172,10 @@ impl Journal {
 
         self.buffer.clear();
         for (index, hash) in (self.records..).zip(&self.unwritten) {
-            push_record(&mut self.buffer, *hash, check(*hash, self.epoch, index));
+            push_record(&mut self.buffer, *hash, checksum(*hash, self.epoch, index));
         }
 
-        self.write()?;
+        self.write_buffer()?;
         self.records += self.unwritten.len() as u64;
         self.unwritten.clear();
         Ok(())
@@ -183,19 +186,16 @@ impl Journal {
         self.append(&[])?;
         self.buffer.clear();
 
-        push_record(
-            &mut self.buffer,
-            self.records,
-            !check(self.records, self.epoch, self.records),
-        );
+        let inverted_checksum = !checksum(self.records, self.epoch, self.records);
+        push_record(&mut self.buffer, self.records, inverted_checksum);
 
-        self.write()?;
+        self.write_buffer()?;
         self.file.sync_all()
     }
 
     /// Accepts no more keys.
     pub(super) fn mark_broken(&mut self) {
-        self.broken = true;
+        self.is_broken = true;
     }
 
     /// Returns a file handle for syncing.
@@ -205,7 +205,7 @@ impl Journal {
     }
 
     fn check_intact(&self) -> io::Result<()> {
-        if self.broken {
+        if self.is_broken {
             return Err(io::Error::other(
                 "an earlier write failed, and could not be undone",
             ));
@@ -215,12 +215,12 @@ impl Journal {
 
     /// Writes `buffer` to the file. After a failure, it removes what was written of it, so that the keys can
     /// be written again.
-    fn write(&mut self) -> io::Result<()> {
-        let written = self.file.write_all(&self.buffer);
-        if written.is_err() {
-            self.broken = self.unwritten.len() > MAX_UNWRITTEN || self.truncate_to_records().is_err();
+    fn write_buffer(&mut self) -> io::Result<()> {
+        let result = self.file.write_all(&self.buffer);
+        if result.is_err() {
+            self.is_broken = self.unwritten.len() > MAX_UNWRITTEN || self.truncate_to_records().is_err();
         }
-        written
+        result
     }
 
     /// Removes everything after the last complete record.
@@ -233,46 +233,47 @@ impl Journal {
 
 /// Returns the checksum of the record at `index`, which counts from 0. `seed` is the epoch in a journal, and
 /// the fingerprint of the hasher in the ledger.
-pub(super) fn check(hash: u64, seed: u64, index: u64) -> u32 {
+pub(super) fn checksum(hash: u64, seed: u64, index: u64) -> u32 {
     xxh3_64_with_seed(&hash.to_le_bytes(), seed.rotate_left(40) ^ index) as u32
 }
 
-pub(super) fn push_record(out: &mut Vec<u8>, hash: u64, check: u32) {
+pub(super) fn push_record(out: &mut Vec<u8>, hash: u64, checksum: u32) {
     out.extend_from_slice(&hash.to_le_bytes());
-    out.extend_from_slice(&check.to_le_bytes());
+    out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Splits a record into its hash and its check.
+/// Splits a record into its hash and its checksum.
 pub(super) fn decode_record(record: &[u8; RECORD_LEN]) -> (u64, u32) {
-    let [a, b, c, d, e, f, g, h, check @ ..] = *record;
+    let [a, b, c, d, e, f, g, h, checksum @ ..] = *record;
     (
         u64::from_le_bytes([a, b, c, d, e, f, g, h]),
-        u32::from_le_bytes(check),
+        u32::from_le_bytes(checksum),
     )
 }
 
 /// Reads the header and the keys from `bytes`. Returns `None` if they are damaged, belong to another journal
 /// than `header`, or may lack keys at the end.
 fn replay(bytes: &[u8], header: JournalHeader) -> Option<(JournalHeader, Vec<u64>)> {
-    let (encoded, rest) = bytes.split_first_chunk()?;
-    let written = JournalHeader::decode(encoded)?;
-    if (written.epoch, written.hasher) != (header.epoch, header.hasher) {
+    let (encoded, body) = bytes.split_first_chunk()?;
+    let stored = JournalHeader::decode(encoded)?;
+    if stored.epoch != header.epoch || stored.hasher != header.hasher {
         return None;
     }
 
-    let (records, _) = rest.as_chunks::<RECORD_LEN>();
+    let (records, _) = body.as_chunks::<RECORD_LEN>();
     let mut hashes = Vec::with_capacity(records.len());
 
-    let mut closed = false;
+    let mut was_closed = false;
     for (index, record) in (0..).zip(records) {
-        let (hash, found) = decode_record(record);
-        let expected = check(hash, header.epoch, index);
+        let (hash, stored_checksum) = decode_record(record);
+        let expected = checksum(hash, header.epoch, index);
         let is_last = index + 1 == records.len() as u64;
+        let is_shutdown_mark = stored_checksum == !expected && hash == index;
 
-        if found == expected {
+        if stored_checksum == expected {
             hashes.push(hash);
-        } else if found == !expected && hash == index && is_last {
-            closed = true;
+        } else if is_shutdown_mark && is_last {
+            was_closed = true;
         } else {
             return None;
         }
@@ -280,14 +281,17 @@ fn replay(bytes: &[u8], header: JournalHeader) -> Option<(JournalHeader, Vec<u64
 
     // Without a clean end or syncs, the last records may have been only in the page cache, which survives a
     // process but not a reboot.
-    let same_boot = written.boot_id == header.boot_id && header.boot_id != 0;
-    (closed || same_boot || written.synced).then_some((
-        JournalHeader {
-            late_keys: written.late_keys,
-            ..header
-        },
-        hashes,
-    ))
+    let is_same_boot = stored.boot_id == header.boot_id && header.boot_id != 0;
+    let is_complete = was_closed || is_same_boot || stored.synced;
+    if !is_complete {
+        return None;
+    }
+
+    let header = JournalHeader {
+        late_keys: stored.late_keys,
+        ..header
+    };
+    Some((header, hashes))
 }
 
 #[cfg(test)]
@@ -384,7 +388,7 @@ mod tests {
             .for_each(|number| bytes.extend(number.to_le_bytes()));
 
         for index in 0..3 {
-            push_record(&mut bytes, 40 + index, check(40 + index, HEADER.epoch, index));
+            push_record(&mut bytes, 40 + index, checksum(40 + index, HEADER.epoch, index));
         }
         assert_eq!(replayed(&bytes, HEADER), None);
     }
@@ -410,12 +414,14 @@ mod tests {
         journal.close().unwrap();
 
         let later = JournalHeader { boot_id: 6, ..HEADER };
-        let (mut journal, _, hashes) = Journal::open(&path, later).unwrap().unwrap();
+        let ReopenedJournal {
+            mut journal, hashes, ..
+        } = Journal::open(&path, later).unwrap().unwrap();
         assert_eq!(hashes, [1, 2]);
         journal.append(&[3]).unwrap();
         drop(journal);
 
-        let (_, _, hashes) = Journal::open(&path, later).unwrap().unwrap();
+        let ReopenedJournal { hashes, .. } = Journal::open(&path, later).unwrap().unwrap();
         assert_eq!(hashes, [1, 2, 3]);
     }
 }

@@ -1,9 +1,8 @@
 //! The ledger: a file with the keys of writes that the database has not confirmed ("settled") yet. After a
 //! crash, the next process reads it, so that its rebuilds keep these keys.
 //!
-//! The file consists of slots of 12 bytes. Each is a record as in a journal, but with a check that is seeded
-//! by the fingerprint of the hasher and the number of the slot. A write occupies its slots until it is
-//! settled or its time in doubt is over. Its keys stay in the file until another write reuses the slots. The
+//! The file consists of slots of 12 bytes. Each has the hash of a key, and a checksum that is seeded by the fingerprint of the hasher and the number of the slot. A write occupies its slots until it is
+//! settled or has expired. Its keys stay in the file until another write reuses the slots. The
 //! next process then carries over a few more keys than necessary.
 
 use std::{
@@ -17,7 +16,7 @@ use backends::Result;
 
 use super::{
     files::io_error,
-    journal::{RECORD_LEN, check, decode_record, push_record},
+    journal::{RECORD_LEN, checksum, decode_record, push_record},
     pending_writes::Write,
 };
 
@@ -27,9 +26,9 @@ pub(super) struct Ledger {
     path: PathBuf,
     file: File,
     hasher: u64,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     /// The number of slots in the file.
-    slots: u32,
+    slot_count: u32,
     buffer: Vec<u8>,
 }
 
@@ -52,44 +51,47 @@ impl Ledger {
         };
 
         let (file, bytes) = read().map_err(|error| io_error("open", &path, error))?;
-        let mut free = Vec::new();
-        let mut taken = Vec::new();
+        let mut free_slots = Vec::new();
+        let mut used_slots = Vec::new();
 
         let mut hashes = Vec::new();
-        for (slot, bytes) in (0..).zip(bytes.as_chunks().0) {
-            let (hash, found) = decode_record(bytes);
-            if found == check(hash, hasher, slot.into()) {
-                taken.push(slot);
+        let (records, _) = bytes.as_chunks::<RECORD_LEN>();
+        for (slot, record) in (0..).zip(records) {
+            let (hash, stored_checksum) = decode_record(record);
+            if stored_checksum == checksum(hash, hasher, slot.into()) {
+                used_slots.push(slot);
                 hashes.push(hash);
             } else {
-                free.push(slot);
+                free_slots.push(slot);
             }
         }
 
-        let slots = (free.len() + taken.len()) as u32;
+        let slot_count = (free_slots.len() + used_slots.len()) as u32;
         let ledger = Self {
             path,
             file,
             hasher,
-            free,
-            slots,
+            free_slots,
+            slot_count,
             buffer: Vec::new(),
         };
 
-        Ok((
-            ledger,
-            Write {
-                hashes: hashes.into(),
-                slots: taken.into(),
-            },
-        ))
+        let inherited = Write {
+            hashes: hashes.into(),
+            slots: used_slots.into(),
+        };
+        Ok((ledger, inherited))
     }
 
     /// Writes the keys of a write, and returns their slots.
     pub(super) fn insert(&mut self, hashes: &[u64]) -> Result<Box<[u32]>> {
-        let mut slots = self.free.split_off(self.free.len().saturating_sub(hashes.len()));
-        let new_slots = self.slots..self.slots + (hashes.len() - slots.len()) as u32;
-        self.slots = new_slots.end;
+        // Reuse free slots first, and grow the file for the remaining keys.
+        let reused_count = hashes.len().min(self.free_slots.len());
+        let mut slots = self.free_slots.split_off(self.free_slots.len() - reused_count);
+
+        let new_count = (hashes.len() - reused_count) as u32;
+        let new_slots = self.slot_count..self.slot_count + new_count;
+        self.slot_count = new_slots.end;
         slots.extend(new_slots);
 
         match self.write(hashes, &slots) {
@@ -103,7 +105,7 @@ impl Ledger {
 
     /// Frees slots.
     pub(super) fn release(&mut self, slots: &[u32]) {
-        self.free.extend_from_slice(slots);
+        self.free_slots.extend_from_slice(slots);
     }
 
     /// Returns a file handle for syncing.
@@ -115,15 +117,19 @@ impl Ledger {
         let mut hashes = hashes.iter();
 
         // One system call for each run of adjacent slots.
-        for slots in slots.chunk_by(|slot, next| slot + 1 == *next) {
+        for run in slots.chunk_by(|slot, next| slot + 1 == *next) {
             self.buffer.clear();
 
-            for (slot, hash) in slots.iter().zip(&mut hashes) {
-                push_record(&mut self.buffer, *hash, check(*hash, self.hasher, (*slot).into()));
+            for (slot, hash) in run.iter().zip(&mut hashes) {
+                push_record(
+                    &mut self.buffer,
+                    *hash,
+                    checksum(*hash, self.hasher, (*slot).into()),
+                );
             }
 
-            self.file
-                .write_all_at(&self.buffer, u64::from(slots[0]) * RECORD_LEN as u64)?;
+            let offset = u64::from(run[0]) * RECORD_LEN as u64;
+            self.file.write_all_at(&self.buffer, offset)?;
         }
 
         Ok(())

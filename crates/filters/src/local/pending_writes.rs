@@ -22,7 +22,8 @@ use crate::membership::PendingWrite;
 /// The keys of announced writes: those still running, and those in doubt until their time is over.
 pub(super) struct PendingWrites {
     clock: Box<dyn Clock>,
-    in_doubt: Duration,
+    /// How long a write stays in doubt.
+    time_in_doubt: Duration,
     max_keys: usize,
     writes: Mutex<Writes>,
 }
@@ -31,15 +32,21 @@ pub(super) struct PendingWrites {
 struct Writes {
     next_id: u64,
     running: HashMap<u64, Write>,
-    /// The writes in doubt, each with the end of that time, oldest first.
-    doubtful: VecDeque<(Time, Write)>,
+    /// The writes in doubt, oldest first.
+    in_doubt: VecDeque<WriteInDoubt>,
     /// The number of keys in these writes.
-    keys: usize,
+    key_count: usize,
     /// The writes that the last process left. They do not count towards the limit, because this process
     /// cannot settle them.
-    inherited: Option<(Time, Write)>,
+    inherited: Option<WriteInDoubt>,
     /// The file from which the next process reads them; `None` without a directory.
     ledger: Option<Ledger>,
+}
+
+/// A write that the database may still apply until `expires_at`.
+struct WriteInDoubt {
+    write: Write,
+    expires_at: Time,
 }
 
 /// The keys of a write, and their slots in the ledger.
@@ -50,10 +57,10 @@ pub(super) struct Write {
 }
 
 impl PendingWrites {
-    pub(super) fn new(clock: Box<dyn Clock>, in_doubt: Duration, max_keys: usize) -> Self {
+    pub(super) fn new(clock: Box<dyn Clock>, time_in_doubt: Duration, max_keys: usize) -> Self {
         Self {
             clock,
-            in_doubt,
+            time_in_doubt,
             max_keys,
             writes: Mutex::default(),
         }
@@ -61,10 +68,13 @@ impl PendingWrites {
 
     /// Records writes in `ledger` from now on. `inherited` holds the writes that the last process had
     /// started. The database may still apply them, so they are in doubt from now on.
-    pub(super) fn inherit(&self, (ledger, inherited): (Ledger, Write)) {
-        let until = self.clock.now() + self.in_doubt;
+    pub(super) fn inherit(&self, ledger: Ledger, inherited: Write) {
+        let expires_at = self.clock.now() + self.time_in_doubt;
         let mut writes = self.writes.lock();
-        writes.inherited = Some((until, inherited));
+        writes.inherited = Some(WriteInDoubt {
+            write: inherited,
+            expires_at,
+        });
         writes.ledger = Some(ledger);
     }
 
@@ -78,26 +88,28 @@ impl PendingWrites {
         let mut writes = self.writes.lock();
         writes.remove_expired(self.clock.now());
 
-        if writes.keys + hashes.len() > self.max_keys {
-            let message = format!("{} unsettled writes, of at most {}", writes.keys, self.max_keys);
+        if writes.key_count + hashes.len() > self.max_keys {
+            let message = format!(
+                "{} unsettled writes, of at most {}",
+                writes.key_count, self.max_keys
+            );
             return Err(Error::new(ErrorKind::Overloaded, "memory", "announce", message));
         }
 
-        let slots = writes
-            .ledger
-            .as_mut()
-            .map(|ledger| ledger.insert(hashes))
-            .transpose()?;
+        let slots = match &mut writes.ledger {
+            Some(ledger) => ledger.insert(hashes)?,
+            None => Box::default(),
+        };
 
         let id = writes.next_id;
         writes.next_id += 1;
-        writes.keys += hashes.len();
+        writes.key_count += hashes.len();
 
         writes.running.insert(
             id,
             Write {
                 hashes: hashes.into(),
-                slots: slots.unwrap_or_default(),
+                slots,
             },
         );
 
@@ -112,29 +124,30 @@ impl PendingWrites {
         let mut writes = self.writes.lock();
         writes.remove_expired(self.clock.now());
 
-        let doubtful = writes
-            .doubtful
+        let in_doubt = writes
+            .in_doubt
             .iter()
             .chain(&writes.inherited)
-            .map(|(_, write)| write);
+            .map(|entry| &entry.write);
 
         writes
             .running
             .values()
-            .chain(doubtful)
+            .chain(in_doubt)
             .flat_map(|write| write.hashes.iter().copied())
             .collect()
     }
 
+    /// Returns the number of keys in unsettled writes.
     pub(super) fn len(&self) -> usize {
         let mut writes = self.writes.lock();
         writes.remove_expired(self.clock.now());
 
-        writes.keys
-            + writes
-                .inherited
-                .as_ref()
-                .map_or(0, |(_, write)| write.hashes.len())
+        let inherited_keys = writes
+            .inherited
+            .as_ref()
+            .map_or(0, |entry| entry.write.hashes.len());
+        writes.key_count + inherited_keys
     }
 
     /// Returns a file handle for syncing the ledger, if there is one.
@@ -142,20 +155,21 @@ impl PendingWrites {
         self.writes.lock().ledger.as_ref().map(Ledger::sync_handle)
     }
 
-    /// Ends a running write: removes it if it was `settled`, and otherwise puts it in doubt.
-    fn finish(&self, id: u64, settled: bool) {
+    /// Removes a running write, because the database has responded.
+    fn settle(&self, id: u64) {
         let mut writes = self.writes.lock();
-        let Some(write) = writes.running.remove(&id) else {
-            return;
-        };
+        if let Some(write) = writes.running.remove(&id) {
+            writes.key_count -= write.hashes.len();
+            writes.free_slots(&write);
+        }
+    }
 
-        if settled {
-            writes.keys -= write.hashes.len();
-            writes.free(&write);
-        } else {
-            writes
-                .doubtful
-                .push_back((self.clock.now() + self.in_doubt, write));
+    /// Puts a write in doubt, if it is still running.
+    fn put_in_doubt(&self, id: u64) {
+        let mut writes = self.writes.lock();
+        if let Some(write) = writes.running.remove(&id) {
+            let expires_at = self.clock.now() + self.time_in_doubt;
+            writes.in_doubt.push_back(WriteInDoubt { write, expires_at });
         }
     }
 }
@@ -163,20 +177,20 @@ impl PendingWrites {
 impl Writes {
     /// Removes the writes whose time in doubt is over.
     fn remove_expired(&mut self, now: Time) {
-        while self.doubtful.front().is_some_and(|(until, _)| *until <= now) {
-            let Some((_, write)) = self.doubtful.pop_front() else {
+        while self.in_doubt.front().is_some_and(|entry| entry.expires_at <= now) {
+            let Some(WriteInDoubt { write, .. }) = self.in_doubt.pop_front() else {
                 break;
             };
-            self.keys -= write.hashes.len();
-            self.free(&write);
+            self.key_count -= write.hashes.len();
+            self.free_slots(&write);
         }
 
-        if let Some((_, write)) = self.inherited.take_if(|(until, _)| *until <= now) {
-            self.free(&write);
+        if let Some(WriteInDoubt { write, .. }) = self.inherited.take_if(|entry| entry.expires_at <= now) {
+            self.free_slots(&write);
         }
     }
 
-    fn free(&mut self, write: &Write) {
+    fn free_slots(&mut self, write: &Write) {
         if let Some(ledger) = &mut self.ledger {
             ledger.release(&write.slots);
         }
@@ -193,13 +207,13 @@ pub(super) struct RegisteredWrite {
 
 impl PendingWrite for RegisteredWrite {
     fn settled(self: Box<Self>) {
-        self.pending_writes.finish(self.id, true);
+        self.pending_writes.settle(self.id);
     }
 }
 
 impl Drop for RegisteredWrite {
     fn drop(&mut self) {
         // This does nothing if `settled` has already removed the write.
-        self.pending_writes.finish(self.id, false);
+        self.pending_writes.put_in_doubt(self.id);
     }
 }

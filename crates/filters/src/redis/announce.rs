@@ -17,9 +17,9 @@ use backends::{
 
 use super::{
     HostedBloom,
-    head::{CachedHead, Table},
+    head::{CachedHead, NamedTable, Table},
     script::Script,
-    stats::add,
+    stats::increment,
 };
 use crate::blocked::rule;
 
@@ -36,9 +36,9 @@ const ADDED: i64 = 1;
 
 /// A range of the sorted hashes that all belong to one segment.
 #[derive(Clone, Debug)]
-struct SegmentHashes {
+struct Part {
     segment: u16,
-    hashes: Range<usize>,
+    range: Range<usize>,
 }
 
 /// The result of adding the hashes of one segment.
@@ -53,31 +53,17 @@ enum Outcome {
 
 impl HostedBloom {
     /// Adds `hashes` to their segments, and repeats those whose cached head was outdated.
-    pub(super) async fn add(&self, hashes: &[u64]) -> Result<()> {
-        let mut hashes: Vec<_> = hashes.iter().map(|hash| (self.segment(*hash), *hash)).collect();
-        hashes.sort_unstable();
-        hashes.dedup();
+    pub(super) async fn add_hashes(&self, hashes: &[u64]) -> Result<()> {
+        let (hashes, mut pending) = self.group_by_segment(hashes);
 
-        // The hashes are sorted by segment, so those of each segment are one range.
-        let mut pending = Vec::new();
-        let mut first = 0;
-        for group in hashes.chunk_by(|one, other| one.0 == other.0) {
-            pending.push(SegmentHashes {
-                segment: group[0].0,
-                hashes: first..first + group.len(),
-            });
-            first += group.len();
-        }
-
-        let hashes: Vec<_> = hashes.into_iter().map(|(_, hash)| hash).collect();
         for attempt in 0..MAX_ATTEMPTS {
             if attempt > 0 {
-                add(&self.counters.repeated, pending.len());
+                increment(&self.counters.repeated, pending.len());
             }
 
             pending = self.add_once(&hashes, &pending).await?;
             if pending.is_empty() {
-                add(&self.counters.announced, hashes.len());
+                increment(&self.counters.announced, hashes.len());
                 return Ok(());
             }
         }
@@ -91,23 +77,48 @@ impl HostedBloom {
         ))
     }
 
-    /// Makes one attempt to add the `pending` parts. Returns the parts that must be repeated.
-    async fn add_once(&self, hashes: &[u64], pending: &[SegmentHashes]) -> Result<Vec<SegmentHashes>> {
-        let cached = self.cached.load_full();
-        let head_of = |part: &SegmentHashes| cached[usize::from(part.segment)].clone();
-        let parts: Vec<_> = pending
+    /// Sorts `hashes` by segment, without duplicates. Returns them, and one part for each of their segments.
+    fn group_by_segment(&self, hashes: &[u64]) -> (Vec<u64>, Vec<Part>) {
+        let mut pairs: Vec<_> = hashes
             .iter()
-            .flat_map(|part| self.split(part, head_of(part).as_deref()))
+            .map(|hash| (self.segment_of(*hash), *hash))
             .collect();
+        pairs.sort_unstable();
+        pairs.dedup();
+
+        let mut sorted = Vec::with_capacity(pairs.len());
+        let mut parts: Vec<Part> = Vec::new();
+        for (index, (segment, hash)) in pairs.into_iter().enumerate() {
+            sorted.push(hash);
+            match parts.last_mut() {
+                Some(part) if part.segment == segment => part.range.end += 1,
+                _ => parts.push(Part {
+                    segment,
+                    range: index..index + 1,
+                }),
+            }
+        }
+
+        (sorted, parts)
+    }
+
+    /// Makes one attempt to add the `pending` parts. Returns the parts that must be repeated.
+    async fn add_once(&self, hashes: &[u64], pending: &[Part]) -> Result<Vec<Part>> {
+        let heads = self.heads.load_full();
+        let head_of = |part: &Part| {
+            heads[usize::from(part.segment)]
+                .as_deref()
+                .unwrap_or(&self.empty_head)
+        };
+
+        let mut parts = Vec::with_capacity(pending.len());
+        for part in pending {
+            parts.extend(split_for_script(part, head_of(part)));
+        }
 
         let add_arguments = |index: usize, command: &mut Cmd| {
-            let part: &SegmentHashes = &parts[index];
-            self.append_arguments(
-                part.segment,
-                head_of(part).as_deref(),
-                &hashes[part.hashes.clone()],
-                command,
-            );
+            let part = &parts[index];
+            self.append_arguments(part.segment, head_of(part), &hashes[part.range.clone()], command);
         };
 
         let results = match Wait::for_ack(self.ack, self.ack_timeout) {
@@ -120,30 +131,25 @@ impl HostedBloom {
         };
 
         let mut retry = Vec::new();
-        let mut orphans = Vec::new();
+        let mut orphaned_tables = Vec::new();
         for (part, result) in parts.iter().zip(results) {
-            match self.outcome(part.segment, result)? {
-                Outcome::Done => continue,
-                Outcome::Outdated => {}
+            match self.handle_reply(part.segment, result?)? {
+                Outcome::Done => {}
+                Outcome::Outdated => retry.push(part.clone()),
                 Outcome::NoHead => {
-                    let cached = head_of(part);
-                    let tables = cached
-                        .iter()
-                        .flat_map(|cached| [&cached.serving, &cached.building]);
-                    orphans.extend(tables.flatten().map(|(_, name)| name.clone()));
+                    orphaned_tables.extend(head_of(part).tables().map(|table| table.name.clone()));
+                    retry.push(part.clone());
                 }
             }
-
-            retry.push(part.clone());
         }
 
-        self.drop_orphans(orphans).await?;
+        self.delete_orphaned_tables(orphaned_tables).await?;
         Ok(retry)
     }
 
     /// Deletes tables whose head was lost. Other processes may still read them, although announcements no
     /// longer update them.
-    async fn drop_orphans(&self, mut tables: Vec<String>) -> Result<()> {
+    async fn delete_orphaned_tables(&self, mut tables: Vec<String>) -> Result<()> {
         if tables.is_empty() {
             return Ok(());
         }
@@ -160,76 +166,52 @@ impl HostedBloom {
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
 
-    /// Splits a part so that the `BITFIELD` arguments of each call stay within `MAX_SCRIPT_ARGS` for each
-    /// table. A hash sets up to `positions` bits.
-    fn split(&self, part: &SegmentHashes, cached: Option<&CachedHead>) -> Vec<SegmentHashes> {
-        let positions = cached.map_or(1, |cached| {
-            let positions =
-                |table: &Option<(Table, String)>| table.as_ref().map_or(1, |(table, _)| table.positions);
-            positions(&cached.serving).max(positions(&cached.building))
-        });
-
-        let Range { start, end } = part.hashes.clone();
-        let max_hashes = MAX_SCRIPT_ARGS / (ARGS_PER_BIT * usize::from(positions));
-
-        let first = (start..end).step_by(max_hashes);
-        first
-            .map(|first| SegmentHashes {
-                segment: part.segment,
-                hashes: first..end.min(first + max_hashes),
-            })
-            .collect()
-    }
-
     /// Appends the keys and arguments of `announce.lua`, which documents their order.
-    fn append_arguments(&self, segment: u16, cached: Option<&CachedHead>, hashes: &[u64], command: &mut Cmd) {
-        let keys = &self.keys[usize::from(segment)];
-        let cached = cached.unwrap_or(&self.empty);
-        let tables = [&cached.serving, &cached.building];
+    fn append_arguments(&self, segment: u16, head: &CachedHead, hashes: &[u64], command: &mut Cmd) {
+        let keys = &self.segment_keys[usize::from(segment)];
+        let tables = [head.serving.as_ref(), head.building.as_ref()];
 
-        // Redis keys. The head stands in for a table that does not exist.
+        // The Redis keys.
         command.arg(&keys.head);
-
         for table in tables {
-            command.arg(table.as_ref().map_or(&keys.head, |(_, name)| name));
+            command.arg(keys.name_or_placeholder(table));
         }
-
         command.arg(&keys.recent[0]).arg(&keys.recent[1]);
 
-        // The expected head, and the limits of the window of recent hashes.
-        let is_empty = cached.serving.is_none() && cached.building.is_none();
-        command.arg(&cached.bytes[..]).arg(u8::from(is_empty));
+        // The expected head.
+        let has_no_tables = head.serving.is_none() && head.building.is_none();
+        command.arg(&head.bytes[..]).arg(u8::from(has_no_tables));
+
+        // The limits of the window, and the hashes to append to it.
+        let hash_bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         command.arg(self.settings.in_doubt_ms).arg(self.window_bytes);
+        command.arg(hash_bytes);
 
-        let packed: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_be_bytes()).collect();
-        command.arg(packed);
-
+        // The expected size of each table.
         for table in tables {
-            command.arg(table.as_ref().map_or(0, |(table, _)| table.bytes()));
+            command.arg(table.map_or(0, |named| named.table.bytes()));
         }
 
-        // The arguments of `BITFIELD` for both tables, after their counts.
-        let bits = tables.map(|table| {
-            table
-                .as_ref()
-                .map_or_else(Vec::new, |(table, _)| bits(table, hashes))
+        // The number of `BITFIELD` arguments for each table, and then these arguments.
+        let offsets_by_table = tables.map(|table| match table {
+            Some(NamedTable { table, .. }) => bit_offsets(table, hashes),
+            None => Vec::new(),
         });
-
-        for bits in &bits {
-            command.arg(bits.len() * ARGS_PER_BIT);
+        for offsets in &offsets_by_table {
+            command.arg(offsets.len() * ARGS_PER_BIT);
         }
-
-        for bit in bits.iter().flatten() {
-            command.arg("SET").arg("u1").arg(*bit).arg(1);
+        for offset in offsets_by_table.iter().flatten() {
+            command.arg("SET").arg("u1").arg(*offset).arg(1);
         }
     }
 
-    /// Interprets the reply of the script. If the cached head was outdated, the reply is the current one.
-    fn outcome(&self, segment: u16, result: Result<Value>) -> Result<Outcome> {
-        match result? {
+    /// Interprets the reply of the script. If the cached head was outdated, the reply is the current one,
+    /// which replaces it in the cache.
+    fn handle_reply(&self, segment: u16, reply: Value) -> Result<Outcome> {
+        match reply {
             Value::Int(ADDED) => Ok(Outcome::Done),
             Value::Int(_) => {
-                add(&self.counters.overloaded, 1);
+                increment(&self.counters.overloaded, 1);
                 let message = "too many keys were announced lately";
 
                 Err(Error::new(
@@ -263,21 +245,22 @@ impl HostedBloom {
     ) -> Result<Vec<Result<Value>>> {
         // On a single server, a replica or disk that has the last write has all earlier ones, so only the
         // last call waits. On a cluster, each call may go to another server.
-        let first_durable = if self.redis.backend() == "redis" {
+        let is_single_server = self.redis.backend() == "redis";
+        let first_waiting_call = if is_single_server {
             count.saturating_sub(1)
         } else {
             0
         };
 
-        let mut results = if first_durable == 0 {
+        let mut results = if first_waiting_call == 0 {
             Vec::with_capacity(count)
         } else {
             self.scripts
-                .run(&self.redis, Script::Announce, first_durable, &add_arguments)
+                .run(&self.redis, Script::Announce, first_waiting_call, &add_arguments)
                 .await?
         };
 
-        let durable = (first_durable..count).map(|index| {
+        let waiting_calls = (first_waiting_call..count).map(|index| {
             let add_arguments = &add_arguments;
             async move {
                 let add_arguments = move |command: &mut Cmd| add_arguments(index, command);
@@ -287,27 +270,14 @@ impl HostedBloom {
             }
         });
 
-        for acknowledged in join_all(durable).await {
-            results.push(match acknowledged {
-                Ok(acknowledged) => match missing_ack(self.ack, &acknowledged) {
-                    // A call that changed nothing needs no acknowledgement.
-                    Some(missing_ack) if acknowledged.value == Value::Int(ADDED) => {
-                        add(&self.counters.unacknowledged, 1);
-                        let kind = ErrorKind::Unavailable;
-                        let backend = self.redis.backend();
-
-                        // An announcement can be repeated safely.
-                        Err(Error::new(kind, backend, "announce", missing_ack).with_retry(Retry::Safe))
-                    }
-                    _ => Ok(acknowledged.value),
-                },
-                Err(error) => Err(error),
-            });
+        for result in join_all(waiting_calls).await {
+            results.push(result.and_then(|acknowledged| self.require_ack(acknowledged)));
         }
 
         // If the last call wrote nothing, its wait did not cover the earlier calls, so they must be repeated.
-        if !matches!(results.last(), Some(Ok(Value::Int(ADDED)))) {
-            for result in &mut results[..first_durable] {
+        let has_last_call_written = matches!(results.last(), Some(Ok(Value::Int(ADDED))));
+        if !has_last_call_written {
+            for result in &mut results[..first_waiting_call] {
                 if matches!(result, Ok(Value::Int(ADDED))) {
                     *result = Ok(Value::Nil);
                 }
@@ -316,25 +286,62 @@ impl HostedBloom {
 
         Ok(results)
     }
+
+    /// Returns the reply of a call, or an error if too few replicas or disks have its write.
+    fn require_ack(&self, acknowledged: Acknowledged) -> Result<Value> {
+        // A call that changed nothing needs no acknowledgement.
+        if acknowledged.value == Value::Int(ADDED)
+            && let Some(message) = missing_ack(self.ack, &acknowledged)
+        {
+            increment(&self.counters.unacknowledged, 1);
+            let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "announce", message);
+
+            // An announcement can be repeated safely.
+            return Err(error.with_retry(Retry::Safe));
+        }
+
+        Ok(acknowledged.value)
+    }
 }
 
-/// Returns the bits of `hashes` in `table`, numbered as on a server: from the highest bit of each byte.
-fn bits(table: &Table, hashes: &[u64]) -> Vec<u64> {
-    let mut bits = Vec::with_capacity(hashes.len() * usize::from(table.positions));
+/// Splits a part so that the `BITFIELD` arguments of each call stay within `MAX_SCRIPT_ARGS` for each table.
+fn split_for_script(part: &Part, head: &CachedHead) -> impl Iterator<Item = Part> + use<> {
+    let bits_per_hash = head
+        .tables()
+        .map(|named| named.table.positions)
+        .max()
+        .unwrap_or(1);
+    let max_hashes = MAX_SCRIPT_ARGS / (ARGS_PER_BIT * usize::from(bits_per_hash));
+
+    let segment = part.segment;
+    let end = part.range.end;
+    part.range.clone().step_by(max_hashes).map(move |start| Part {
+        segment,
+        range: start..end.min(start + max_hashes),
+    })
+}
+
+/// Returns the offsets of the bits that `hashes` set in `table`, numbered as on a server: from the highest bit
+/// of each byte.
+fn bit_offsets(table: &Table, hashes: &[u64]) -> Vec<u64> {
+    let mut offsets = Vec::with_capacity(hashes.len() * usize::from(table.positions));
     for hash in hashes {
+        // All bits of a hash lie in one block, which consists of 64-bit words.
         let block = table.block(*hash);
-        for (word, mut remaining) in (0..).zip(block.bits) {
-            while remaining != 0 {
-                let bit = u64::from(remaining.trailing_zeros());
+        for (word_index, mut mask) in (0..).zip(block.bits) {
+            let word_offset = block.index * rule::BITS + word_index * 64;
+
+            while mask != 0 {
+                let lowest_bit = u64::from(mask.trailing_zeros());
+                mask ^= 1 << lowest_bit;
 
                 // `^ 7` reverses the order of the bits within a byte.
-                bits.push(block.index * rule::BITS + word * 64 + (bit ^ 7));
-                remaining &= remaining - 1;
+                offsets.push(word_offset + (lowest_bit ^ 7));
             }
         }
     }
 
-    bits
+    offsets
 }
 
 /// Describes which acknowledgement is missing, if any.
@@ -343,21 +350,23 @@ fn missing_ack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
         replicas, fsynced, ..
     } = *acknowledged;
 
-    match ack {
-        _ if ack.is_satisfied(replicas, fsynced) => None,
-        Ack::Fsync {
-            local,
-            replicas: wanted,
-        } => Some(format!(
-            "on the disks of {replicas} of {wanted} replicas{}",
-            if local && !fsynced {
-                ", and not on the master's"
-            } else {
-                ""
-            }
-        )),
-        _ => Some(format!("received by {replicas} replicas")),
+    if ack.is_satisfied(replicas, fsynced) {
+        return None;
     }
+
+    let Ack::Fsync {
+        local,
+        replicas: required,
+    } = ack
+    else {
+        return Some(format!("received by {replicas} replicas"));
+    };
+
+    let mut message = format!("on the disks of {replicas} of {required} replicas");
+    if local && !fsynced {
+        message.push_str(", and not on the master's");
+    }
+    Some(message)
 }
 
 /// Runs all futures concurrently, and returns their results in order.
@@ -401,7 +410,7 @@ mod tests {
         for hash in (1..100_u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
             let block = table.block(hash);
             let mut string = vec![0_u8; 640];
-            for bit in bits(&table, &[hash]) {
+            for bit in bit_offsets(&table, &[hash]) {
                 string[bit as usize / 8] |= 0x80 >> (bit % 8);
             }
 

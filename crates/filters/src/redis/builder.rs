@@ -1,4 +1,7 @@
 //! The builder of a [`HostedBloom`] filter on Redis.
+//!
+//! A writer *announces* (adds) a key before it writes the row to the database. The servers remember announced
+//! keys for some time, while their writes are *in doubt*, so that a rebuild of the filter keeps these keys.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -12,13 +15,14 @@ use backends::{Ack, Error, ErrorKind, Redis, Result};
 use super::{
     HostedBloom,
     head::{CachedHead, FilterSettings, Head, SegmentKeys},
-    script::Hashes,
+    script::Scripts,
     stats::Counters,
 };
 use crate::{Xxh3, fingerprint};
 
 /// The maximum number of segments. A cluster has no use for more.
 const MAX_SEGMENTS: u16 = 4_096;
+const MIN_LEASE_MS: u32 = 10;
 
 /// Builds a [`HostedBloom`] filter.
 #[derive(Clone, Debug)]
@@ -176,12 +180,11 @@ impl HostedBuilder {
             return invalid("segments must be from 1 to 4096");
         }
 
-        let millis = |time: Duration| u32::try_from(time.as_millis()).ok().filter(|millis| *millis > 0);
-        let Some(in_doubt_ms) = millis(self.in_doubt) else {
+        let Some(in_doubt_ms) = positive_millis(self.in_doubt) else {
             return invalid("in_doubt must be from 1 ms to 49 days");
         };
 
-        let Some(lease_ms) = millis(self.lease).filter(|millis| *millis >= 10) else {
+        let Some(lease_ms) = positive_millis(self.lease).filter(|millis| *millis >= MIN_LEASE_MS) else {
             return invalid("a lease must last from 10 ms to 49 days");
         };
 
@@ -195,25 +198,16 @@ impl HostedBuilder {
             hasher: self.hasher,
         };
 
-        let keys: Box<[_]> = (0..self.segments)
+        let segment_keys: Box<[_]> = (0..self.segments)
             .map(|segment| SegmentKeys::new(&self.prefix, segment))
             .collect();
 
-        // Each segment keeps its recent hashes in two strings, the *windows*, each for one period of time.
-        // All windows share the limit. A window gets a sixteenth more than its share, because hashes are
-        // distributed unevenly. It takes 8 bytes for each hash and 8 for a leading mark, up to the 512 MiB of
-        // a Redis string.
-        let share = self.max_unsettled.div_ceil(2 * u64::from(self.segments));
-        let window_bytes = share
-            .saturating_add(share / 16)
-            .saturating_mul(8)
-            .saturating_add(8)
-            .min(512 << 20);
+        let window_bytes = self.max_window_bytes();
 
         Ok(HostedBloom {
-            empty: CachedHead::new(Head::empty(settings), &keys[0]),
-            cached: ArcSwap::new(Arc::new(vec![None; keys.len()])),
-            scripts: Hashes::new(),
+            empty_head: CachedHead::new(Head::empty(settings), &segment_keys[0]),
+            heads: ArcSwap::new(Arc::new(vec![None; segment_keys.len()])),
+            scripts: Scripts::new(),
             id: RandomState::new().hash_one(&self.prefix),
             is_rebuilding: AtomicBool::new(false),
             counters: Counters::default(),
@@ -221,11 +215,33 @@ impl HostedBuilder {
             ack_timeout: self.ack_timeout,
             redis,
             settings,
-            keys,
+            segment_keys,
             window_bytes,
             lease_ms,
         })
     }
+
+    /// Returns the maximum size of a *window*. Each segment has two of these strings, each with the hashes
+    /// that were announced in one period of time. All windows together hold `max_unsettled` hashes.
+    fn max_window_bytes(&self) -> u64 {
+        const HASH_BYTES: u64 = 8;
+        const HEADER_BYTES: u64 = 8;
+        const MAX_STRING_BYTES: u64 = 512 << 20;
+
+        let windows = 2 * u64::from(self.segments);
+        let mean_hashes = self.max_unsettled.div_ceil(windows);
+
+        // Allow a sixteenth more, because hashes are distributed unevenly.
+        let max_hashes = mean_hashes.saturating_add(mean_hashes / 16);
+        let bytes = max_hashes.saturating_mul(HASH_BYTES).saturating_add(HEADER_BYTES);
+        bytes.min(MAX_STRING_BYTES)
+    }
+}
+
+/// Returns `duration` in milliseconds, or `None` if that is 0 or does not fit.
+fn positive_millis(duration: Duration) -> Option<u32> {
+    let millis = u32::try_from(duration.as_millis()).ok()?;
+    (millis > 0).then_some(millis)
 }
 
 /// Returns the error for a filter whose servers were not probed.

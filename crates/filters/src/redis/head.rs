@@ -28,7 +28,9 @@ use crate::{
 const MAGIC: u8 = 194;
 const VERSION: u8 = 1;
 const TABLE_LEN: usize = 34;
-const HEAD_LEN: usize = 16 + 2 * TABLE_LEN;
+/// The number of bytes before the first table.
+const SETTINGS_LEN: usize = 16;
+const HEAD_LEN: usize = SETTINGS_LEN + 2 * TABLE_LEN;
 
 /// The number of bytes in a block.
 pub(super) const BLOCK_BYTES: u64 = rule::BITS / 8;
@@ -39,7 +41,9 @@ const MAX_TABLE_BYTES: u64 = 512 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FilterSettings {
     pub(super) segments: u16,
+    /// How long newly added keys are remembered, so that a rebuild can carry them over.
     pub(super) in_doubt_ms: u32,
+    /// The fingerprint of the hasher.
     pub(super) hasher: u64,
 }
 
@@ -50,6 +54,7 @@ pub(super) struct Table {
     pub(super) epoch: u64,
     /// A random number that distinguishes this table from every other one with the same epoch.
     pub(super) token: u64,
+    /// The size of the table in blocks of 512 bits. All bits of a key lie in one block.
     pub(super) blocks: u64,
     /// The planned number of keys of the whole filter, not of this segment.
     pub(super) planned: u64,
@@ -57,6 +62,7 @@ pub(super) struct Table {
     pub(super) positions: u16,
 }
 
+/// The record of a segment, decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) settings: FilterSettings,
@@ -85,6 +91,7 @@ impl Table {
         self.blocks * BLOCK_BYTES
     }
 
+    /// Returns the block of a key, and the bits that the key sets in it.
     pub(super) fn block(&self, hash: u64) -> Block {
         rule::block(hash, self.blocks, self.positions.into())
     }
@@ -98,7 +105,8 @@ impl Table {
             positions,
         }) = table
         else {
-            return out.extend_from_slice(&[0; TABLE_LEN]);
+            out.extend_from_slice(&[0; TABLE_LEN]);
+            return;
         };
 
         for number in [epoch, token, blocks, planned] {
@@ -109,34 +117,36 @@ impl Table {
 
     /// Returns `Ok(None)` for zeros, which mean that there is no table, and `Err` for invalid bytes.
     fn decode(bytes: &[u8]) -> Result<Option<Self>, ()> {
-        let positions = u16::from_be_bytes([bytes[32], bytes[33]]);
-        let epoch = read_u64(bytes, 0);
-        let token = read_u64(bytes, 8);
-        let blocks = read_u64(bytes, 16);
-
         if bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
 
-        let is_valid = epoch > 0
-            && (1..=MAX_TABLE_BYTES / BLOCK_BYTES).contains(&blocks)
-            && (1..=crate::MAX_POSITIONS).contains(&positions.into());
-
         let table = Self {
-            epoch,
-            token,
-            blocks,
+            epoch: read_u64(bytes, 0),
+            token: read_u64(bytes, 8),
+            blocks: read_u64(bytes, 16),
             planned: read_u64(bytes, 24),
-            positions,
+            positions: u16::from_be_bytes([bytes[32], bytes[33]]),
         };
-        if is_valid { Ok(Some(table)) } else { Err(()) }
+
+        if table.is_valid() {
+            Ok(Some(table))
+        } else {
+            Err(())
+        }
+    }
+
+    fn is_valid(&self) -> bool {
+        let has_valid_size = (1..=MAX_TABLE_BYTES / BLOCK_BYTES).contains(&self.blocks);
+        let has_valid_positions = (1..=crate::MAX_POSITIONS).contains(&self.positions.into());
+        self.epoch > 0 && has_valid_size && has_valid_positions
     }
 }
 
 fn read_u64(bytes: &[u8], offset: usize) -> u64 {
-    bytes[offset..offset + 8]
-        .iter()
-        .fold(0, |number, byte| number << 8 | u64::from(*byte))
+    let mut number = [0; 8];
+    number.copy_from_slice(&bytes[offset..offset + 8]);
+    u64::from_be_bytes(number)
 }
 
 impl Head {
@@ -183,28 +193,28 @@ impl Head {
             _ => return error(ErrorKind::Corrupt, "not the head of a filter".to_owned()),
         }
 
-        let found = FilterSettings {
+        let stored = FilterSettings {
             segments: u16::from_be_bytes([bytes[2], bytes[3]]),
             in_doubt_ms: u32::from_be_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]),
             hasher: read_u64(bytes, 8),
         };
 
-        if found.hasher != settings.hasher {
+        if stored.hasher != settings.hasher {
             return error(
                 ErrorKind::Config,
                 "made with another hasher, or another seed".to_owned(),
             );
         }
 
-        if found != settings {
+        if stored != settings {
             let message = format!(
                 "made with {} segments and {} ms in doubt, not {} and {}",
-                found.segments, found.in_doubt_ms, settings.segments, settings.in_doubt_ms
+                stored.segments, stored.in_doubt_ms, settings.segments, settings.in_doubt_ms
             );
             return error(ErrorKind::Config, message);
         }
 
-        let (serving, building) = bytes[16..].split_at(TABLE_LEN);
+        let (serving, building) = bytes[SETTINGS_LEN..].split_at(TABLE_LEN);
         match (Table::decode(serving), Table::decode(building)) {
             (Ok(serving), Ok(building)) => Ok(Self {
                 settings,
@@ -225,7 +235,7 @@ pub(super) struct SegmentKeys {
     /// `{prefix:segment}:`. The braces put all keys of the segment into one slot of a cluster.
     key_prefix: String,
     pub(super) head: String,
-    /// The keys that were announced in the current window of time, and in the one before.
+    /// The hashes that were added in the current period of time, and in the one before.
     pub(super) recent: [String; 2],
     /// Temporary strings of the script that fills a table.
     pub(super) scratch: [String; 2],
@@ -257,19 +267,36 @@ impl SegmentKeys {
         format!("{}b{}:{:016x}", self.key_prefix, table.epoch, table.token)
     }
 
+    /// Returns the name of `table` as a key of a script. A script takes a fixed number of keys, so the key of
+    /// the head is the placeholder for a table that does not exist.
+    pub(super) fn name_or_placeholder<'a>(&'a self, table: Option<&'a NamedTable>) -> &'a str {
+        match table {
+            Some(table) => &table.name,
+            None => &self.head,
+        }
+    }
+
     /// Returns the name of the lock for rebuilds. Only that of segment 0 is used.
     pub(super) fn lock(&self) -> String {
         format!("{}rebuild", self.key_prefix)
     }
 }
 
-/// A head that was read, with the names of its tables.
+/// A table, and the Redis key that holds its bits.
+#[derive(Debug)]
+pub(super) struct NamedTable {
+    pub(super) table: Table,
+    pub(super) name: String,
+}
+
+/// A head that was read from a server, with the names of its tables.
 #[derive(Debug)]
 pub(super) struct CachedHead {
     pub(super) head: Head,
+    /// The encoded `head`, which scripts compare with the one on the server.
     pub(super) bytes: Vec<u8>,
-    pub(super) serving: Option<(Table, String)>,
-    pub(super) building: Option<(Table, String)>,
+    pub(super) serving: Option<NamedTable>,
+    pub(super) building: Option<NamedTable>,
     /// Whether the table in use was found to be missing.
     pub(super) is_lost: AtomicBool,
 }
@@ -279,15 +306,30 @@ impl CachedHead {
         Self {
             head,
             bytes: head.encode(),
-            serving: head.serving.map(|table| (table, keys.serving(&table))),
-            building: head.building.map(|table| (table, keys.building(&table))),
+            serving: head.serving.map(|table| NamedTable {
+                table,
+                name: keys.serving(&table),
+            }),
+            building: head.building.map(|table| NamedTable {
+                table,
+                name: keys.building(&table),
+            }),
             is_lost: AtomicBool::new(false),
         }
     }
 
-    /// Returns the serving table and its name, unless it was found to be missing.
-    pub(super) fn usable_table(&self) -> Option<&(Table, String)> {
-        self.serving.as_ref().filter(|_| !self.is_lost.load(Relaxed))
+    /// Returns the tables that the segment has: the serving one, then the one being built.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &NamedTable> {
+        self.serving.iter().chain(&self.building)
+    }
+
+    /// Returns the serving table, unless it was found to be missing.
+    pub(super) fn usable_table(&self) -> Option<&NamedTable> {
+        if self.is_lost.load(Relaxed) {
+            return None;
+        }
+
+        self.serving.as_ref()
     }
 }
 

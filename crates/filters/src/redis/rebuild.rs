@@ -35,7 +35,7 @@ use tokio::{
 use super::{
     HostedBloom,
     head::{CachedHead, Head, Table},
-    script::{Script, by_text},
+    script::{Script, eval_command},
 };
 use crate::{Plan, Rebuilt, Scan, blocked::rule, format};
 
@@ -59,6 +59,335 @@ const DONE: i64 = 1;
 const HEAD_CHANGED: i64 = 0;
 
 const OP: &str = "rebuild";
+
+impl HostedBloom {
+    pub(super) async fn run_rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
+        // A closed handle fails here.
+        self.redis.connection()?;
+        if self.is_rebuilding.swap(true, Ordering::AcqRel) {
+            return Err(self.conflict("another rebuild runs".to_owned()));
+        }
+
+        let guard = RebuildGuard(&self.is_rebuilding);
+        let mut lock = Lock::new(self);
+        lock.acquire().await?;
+
+        let result = self.rebuild_under_lock(plan, scan, &mut lock).await;
+        lock.release().await;
+        drop(guard);
+        result
+    }
+
+    async fn rebuild_under_lock(
+        &self,
+        plan: Plan,
+        scan: &mut dyn Scan,
+        lock: &mut Lock<'_>,
+    ) -> Result<Rebuilt> {
+        self.refresh_heads(OP).await?;
+        let epoch = self.last_epoch() + 1;
+
+        let total_bits = plan.table_bits(crate::Kind::Blocked)?;
+        let Some(table) = Table::new(
+            plan,
+            total_bits,
+            self.settings.segments,
+            epoch,
+            self.random_token(),
+        ) else {
+            let message = format!(
+                "{total_bits} bits in {} segments: each would be longer than a string of the server, 512 MiB",
+                self.settings.segments
+            );
+            return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));
+        };
+
+        let mut bits = SegmentBits::new(table, self.settings.segments)?;
+        // While this is set, releasing or dropping the lock also deletes the unfinished tables.
+        lock.building = Some(table);
+        let rebuilt = self.fill_and_swap(&mut bits, scan, lock).await?;
+        lock.building = None;
+        Ok(rebuilt)
+    }
+
+    /// Returns the highest *epoch* (number of a rebuild) in the cached heads, or 0 without any table.
+    fn last_epoch(&self) -> u64 {
+        let heads = self.heads.load();
+        let tables = heads.iter().flatten().flat_map(|head| head.tables());
+        tables.map(|named| named.table.epoch).max().unwrap_or(0)
+    }
+
+    /// Takes steps 2 to 5.
+    async fn fill_and_swap(
+        &self,
+        bits: &mut SegmentBits,
+        scan: &mut dyn Scan,
+        lock: &mut Lock<'_>,
+    ) -> Result<Rebuilt> {
+        let (heads, carried) = self.open_tables(bits, lock).await?;
+        let scanned = self.scan_into(bits, scan, lock).await?;
+
+        let pieces: Vec<_> = (0..self.settings.segments)
+            .flat_map(|segment| bits.pieces(segment))
+            .collect();
+        for batch in pieces.chunks(PIECES_PER_BATCH) {
+            lock.renew_if_due().await?;
+            self.send_pieces(bits, &heads, batch, lock).await?;
+        }
+
+        lock.renew_if_due().await?;
+        self.swap_tables(bits, &heads, lock).await?;
+        Ok(Rebuilt::new(bits.table.epoch, scanned, carried))
+    }
+
+    /// Sets the bits of all keys of `scan`, and returns the number of these keys.
+    async fn scan_into(
+        &self,
+        bits: &mut SegmentBits,
+        scan: &mut dyn Scan,
+        lock: &mut Lock<'_>,
+    ) -> Result<u64> {
+        let mut batch = Vec::new();
+        let mut scanned = 0;
+        loop {
+            lock.renew_if_due().await?;
+            batch.clear();
+            let has_more = lock.renew_during(scan.next(&mut batch)).await??;
+
+            scanned += batch.len() as u64;
+            for hash in &batch {
+                bits.set(self.segment_of(*hash), *hash);
+            }
+
+            if !has_more {
+                return Ok(scanned);
+            }
+        }
+    }
+
+    /// Creates the new table of each segment, and carries over the recently announced keys. From then on,
+    /// announcements add their keys to the new table as well.
+    ///
+    /// Returns the current head of each segment, and the number of carried keys.
+    async fn open_tables(
+        &self,
+        bits: &mut SegmentBits,
+        lock: &mut Lock<'_>,
+    ) -> Result<(Vec<Arc<CachedHead>>, u64)> {
+        let mut pending: Vec<u16> = (0..self.settings.segments).collect();
+        let mut opened = vec![None; pending.len()];
+
+        let mut carried = Vec::new();
+        for _ in 0..MAX_ATTEMPTS {
+            let heads = self.heads.load_full();
+            let head_of = |segment: u16| heads[usize::from(segment)].as_deref();
+            let add_arguments = |index: usize, command: &mut Cmd| {
+                let segment = pending[index];
+                self.append_open_arguments(segment, head_of(segment), bits.table, command);
+            };
+
+            let results = lock
+                .run_script(Script::Open, pending.len(), add_arguments)
+                .await?;
+            let mut retry = Vec::new();
+            for (&segment, result) in pending.iter().zip(results) {
+                match result? {
+                    // The table is open. The reply has the *windows*: strings of recently announced hashes.
+                    Value::Array(windows) => {
+                        let new_head = self.head_while_building(head_of(segment), bits.table);
+                        opened[usize::from(segment)] = Some(self.cache_new_head(segment, new_head));
+
+                        let hashes = self.decode_windows(windows)?;
+                        carried.extend(hashes.into_iter().map(|hash| (segment, hash)));
+                    }
+                    // The cached head was outdated, and this is the current one.
+                    Value::BulkString(head) => {
+                        self.update_head(segment, &head)?;
+                        retry.push(segment);
+                    }
+                    _ => return Err(self.unexpected_reply(OP)),
+                }
+            }
+
+            pending = retry;
+
+            if pending.is_empty() {
+                carried.sort_unstable();
+                carried.dedup();
+                for (segment, hash) in &carried {
+                    bits.set(*segment, *hash);
+                }
+                return Ok((opened.into_iter().flatten().collect(), carried.len() as u64));
+            }
+        }
+
+        Err(self.conflict("the heads change as fast as they are read".to_owned()))
+    }
+
+    /// Appends the keys and arguments of `open.lua`.
+    fn append_open_arguments(
+        &self,
+        segment: u16,
+        cached: Option<&CachedHead>,
+        table: Table,
+        command: &mut Cmd,
+    ) {
+        let keys = &self.segment_keys[usize::from(segment)];
+        // An earlier rebuild may have left an unfinished table.
+        let unfinished_table = cached.and_then(|cached| cached.building.as_ref());
+        let expected_head: &[u8] = match cached {
+            Some(cached) => &cached.bytes,
+            None => &[],
+        };
+        let new_head = self.head_while_building(cached, table);
+
+        command
+            .arg(&keys.head)
+            .arg(keys.name_or_placeholder(unfinished_table))
+            .arg(keys.building(&table));
+        command
+            .arg(&keys.recent[0])
+            .arg(&keys.recent[1])
+            .arg(&keys.filled);
+        command
+            .arg(expected_head)
+            .arg(new_head.encode())
+            .arg(table.bytes());
+    }
+
+    /// Returns the hashes in the `windows` of a segment. Each has 8 bytes, after a header of the same size.
+    fn decode_windows(&self, windows: Vec<Value>) -> Result<Vec<u64>> {
+        let mut hashes = Vec::new();
+        for window in windows {
+            let Value::BulkString(bytes) = window else {
+                return Err(self.unexpected_reply(OP));
+            };
+
+            let (words, _) = bytes.as_chunks::<8>();
+            hashes.extend(words.iter().skip(1).map(|word| u64::from_be_bytes(*word)));
+        }
+
+        Ok(hashes)
+    }
+
+    /// Merges `pieces` into the new tables of their segments.
+    async fn send_pieces(
+        &self,
+        bits: &SegmentBits,
+        heads: &[Arc<CachedHead>],
+        pieces: &[Piece],
+        lock: &mut Lock<'_>,
+    ) -> Result<()> {
+        let add_arguments = |index: usize, command: &mut Cmd| {
+            let piece = &pieces[index];
+            let segment = usize::from(piece.segment);
+            let keys = &self.segment_keys[segment];
+
+            let words = &bits.words[piece.words.clone()];
+            let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+            let word_offset = piece.words.start - segment * bits.words_per_segment();
+            let byte_offset = word_offset * 8;
+            let piece_number = word_offset / PIECE_WORDS;
+
+            command.arg(&keys.head).arg(keys.building(&bits.table));
+            command.arg(&keys.scratch).arg(&keys.filled);
+            command.arg(&heads[segment].bytes[..]).arg(bits.table.bytes());
+            command.arg(byte_offset).arg(bytes).arg(piece_number);
+        };
+
+        let results = lock.run_script(Script::Fill, pieces.len(), add_arguments).await?;
+        results
+            .into_iter()
+            .try_for_each(|result| self.check_reply(&result?))
+    }
+
+    /// Puts the new table of each segment into use.
+    async fn swap_tables(
+        &self,
+        bits: &SegmentBits,
+        heads: &[Arc<CachedHead>],
+        lock: &mut Lock<'_>,
+    ) -> Result<()> {
+        let table = bits.table;
+        let swapped_head = |segment: usize| Head {
+            serving: Some(table),
+            building: None,
+            ..heads[segment].head
+        };
+
+        let add_arguments = |segment: usize, command: &mut Cmd| {
+            let keys = &self.segment_keys[segment];
+            let cached = &heads[segment];
+            let old_table = keys.name_or_placeholder(cached.serving.as_ref());
+
+            command
+                .arg(&keys.head)
+                .arg(old_table)
+                .arg(keys.building(&table))
+                .arg(keys.serving(&table));
+
+            command.arg(&keys.filled);
+            command
+                .arg(&cached.bytes[..])
+                .arg(swapped_head(segment).encode())
+                .arg(table.bytes());
+            // The script compares this with the number of pieces that have arrived.
+            command.arg(bits.pieces(segment as u16).count());
+        };
+
+        let results = lock.run_script(Script::Swap, heads.len(), add_arguments).await?;
+        // Cache the head of every segment that was swapped, even if another segment failed.
+        let mut outcome = Ok(());
+        for (segment, result) in (0..).zip(results) {
+            match result.and_then(|value| self.check_reply(&value)) {
+                Ok(()) => {
+                    self.cache_new_head(segment, swapped_head(usize::from(segment)));
+                }
+                Err(error) => outcome = Err(error),
+            }
+        }
+
+        outcome
+    }
+
+    /// Returns the head of a segment while `table` is being built.
+    fn head_while_building(&self, cached: Option<&CachedHead>, table: Table) -> Head {
+        let head = cached.map_or(self.empty_head.head, |cached| cached.head);
+        Head {
+            building: Some(table),
+            ..head
+        }
+    }
+
+    /// Caches a head that this rebuild has written.
+    fn cache_new_head(&self, segment: u16, head: Head) -> Arc<CachedHead> {
+        let cached = Arc::new(CachedHead::new(head, &self.segment_keys[usize::from(segment)]));
+        self.cache_head(segment, Some(&cached));
+        cached
+    }
+
+    /// Turns a reply of `fill.lua` or `swap.lua` into a result.
+    fn check_reply(&self, reply: &Value) -> Result<()> {
+        match reply {
+            Value::Int(DONE) => Ok(()),
+            Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
+            Value::Int(_) => {
+                let message = "a server has lost what was being built";
+                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
+                Err(error.with_retry(Retry::Safe))
+            }
+            _ => Err(self.unexpected_reply(OP)),
+        }
+    }
+
+    fn taken_over(&self) -> Error {
+        self.conflict("another rebuild took over, or a server has lost this one".to_owned())
+    }
+
+    fn conflict(&self, message: String) -> Error {
+        Error::new(ErrorKind::Conflict, self.redis.backend(), OP, message)
+    }
+}
 
 /// Ensures that a handle runs only one rebuild. Dropping it allows the next one.
 struct RebuildGuard<'a>(&'a AtomicBool);
@@ -87,6 +416,12 @@ struct SegmentBits {
     table: Table,
 }
 
+/// A range of `SegmentBits::words` within one segment, which one call of a script sends.
+struct Piece {
+    segment: u16,
+    words: Range<usize>,
+}
+
 impl SegmentBits {
     fn new(table: Table, segments: u16) -> Result<Self> {
         Ok(Self {
@@ -95,32 +430,40 @@ impl SegmentBits {
         })
     }
 
-    fn words_of_segment(&self) -> usize {
+    fn words_per_segment(&self) -> usize {
         self.table.blocks as usize * rule::WORDS
     }
 
     fn set(&mut self, segment: u16, hash: u64) {
         let block = self.table.block(hash);
-        let first = usize::from(segment) * self.words_of_segment() + block.index as usize * rule::WORDS;
+        let first = usize::from(segment) * self.words_per_segment() + block.index as usize * rule::WORDS;
         for (word, bits) in self.words[first..first + rule::WORDS].iter_mut().zip(block.bits) {
             *word |= bits;
         }
     }
 
-    /// Returns the pieces of a segment that have any bits set, as ranges of `words`.
-    fn pieces(&self, segment: u16) -> impl Iterator<Item = Range<usize>> {
-        let len = self.words_of_segment();
-        let first = usize::from(segment) * len;
-        (first..first + len)
+    /// Returns the pieces of a segment that have any bits set.
+    fn pieces(&self, segment: u16) -> impl Iterator<Item = Piece> {
+        let segment_start = usize::from(segment) * self.words_per_segment();
+        let segment_end = segment_start + self.words_per_segment();
+
+        (segment_start..segment_end)
             .step_by(PIECE_WORDS)
-            .map(move |start| start..(first + len).min(start + PIECE_WORDS))
-            .filter(|piece| self.words[piece.clone()].iter().any(|word| *word != 0))
+            .map(move |start| Piece {
+                segment,
+                words: start..segment_end.min(start + PIECE_WORDS),
+            })
+            .filter(|piece| !self.is_blank(piece))
+    }
+
+    fn is_blank(&self, piece: &Piece) -> bool {
+        self.words[piece.words.clone()].iter().all(|word| *word == 0)
     }
 }
 
 impl<'a> Lock<'a> {
     fn new(filter: &'a HostedBloom) -> Self {
-        let holder = (u128::from(filter.id) << 64 | u128::from(filter.token())).to_be_bytes();
+        let holder = (u128::from(filter.id) << 64 | u128::from(filter.random_token())).to_be_bytes();
         Self {
             filter,
             holder,
@@ -137,20 +480,21 @@ impl<'a> Lock<'a> {
 
         let arguments = |_, command: &mut Cmd| {
             command
-                .arg(filter.keys[0].lock())
+                .arg(filter.segment_keys[0].lock())
                 .arg(&holder[..])
                 .arg(filter.lease_ms);
         };
 
-        match filter
+        let mut results = filter
             .scripts
             .run(&filter.redis, Script::Lock, 1, arguments)
-            .await?
-            .pop()
-        {
+            .await?;
+        match results.pop() {
             Some(Ok(Value::Int(LOCK_ACQUIRED))) => {}
-            Some(Ok(Value::Int(for_ms))) => {
-                return Err(filter.conflict(format!("another rebuild runs, or died within {for_ms} ms")));
+            Some(Ok(Value::Int(remaining_ms))) => {
+                return Err(
+                    filter.conflict(format!("another rebuild runs, or died within {remaining_ms} ms"))
+                );
             }
             Some(Err(error)) => return Err(error),
             _ => return Err(filter.unexpected_reply(OP)),
@@ -163,7 +507,7 @@ impl<'a> Lock<'a> {
 
     /// Renews the lock when it is due. If a server does not respond, the rebuild continues: another rebuild
     /// that takes over changes the heads, which this one detects.
-    async fn renew(&mut self) -> Result<()> {
+    async fn renew_if_due(&mut self) -> Result<()> {
         if Instant::now() < self.renew_at {
             return Ok(());
         }
@@ -185,14 +529,14 @@ impl<'a> Lock<'a> {
         loop {
             match timeout_at(self.renew_at, &mut work).await {
                 Ok(done) => return Ok(done),
-                Err(_) => self.renew().await?,
+                Err(_) => self.renew_if_due().await?,
             }
         }
     }
 
-    /// Runs `script` like [`Hashes::run`](super::script::Hashes::run). While a slot moves, a cluster refuses
+    /// Runs `script` like [`Scripts::run`](super::script::Scripts::run). While a slot moves, a cluster refuses
     /// scripts that name a missing key; they are repeated until the slot has moved.
-    async fn run(
+    async fn run_script(
         &mut self,
         script: Script,
         count: usize,
@@ -200,30 +544,26 @@ impl<'a> Lock<'a> {
     ) -> Result<Vec<Result<Value>>> {
         let filter = self.filter;
         let deadline = Instant::now() + SLOT_MOVE_TIMEOUT;
-        let mut results = self
-            .renew_during(filter.scripts.run(&filter.redis, script, count, &add_arguments))
-            .await??;
+        let calls = filter.scripts.run(&filter.redis, script, count, &add_arguments);
+        let mut results = self.renew_during(calls).await??;
 
         loop {
             let is_refused = |index: &usize| matches!(&results[*index], Err(error) if is_slot_moving(error));
 
-            let refused: Vec<_> = (0..count).filter(is_refused).collect();
-            if refused.is_empty() || Instant::now() >= deadline {
+            let refused_calls: Vec<_> = (0..count).filter(is_refused).collect();
+            if refused_calls.is_empty() || Instant::now() >= deadline {
                 return Ok(results);
             }
 
             self.renew_during(sleep(SLOT_MOVE_PAUSE)).await?;
             let add_arguments =
-                |retry_index: usize, command: &mut Cmd| add_arguments(refused[retry_index], command);
-            let retry = self
-                .renew_during(
-                    filter
-                        .scripts
-                        .run(&filter.redis, script, refused.len(), add_arguments),
-                )
-                .await??;
+                |retry_index: usize, command: &mut Cmd| add_arguments(refused_calls[retry_index], command);
+            let calls = filter
+                .scripts
+                .run(&filter.redis, script, refused_calls.len(), add_arguments);
+            let retry_results = self.renew_during(calls).await??;
 
-            for (index, result) in refused.iter().zip(retry) {
+            for (index, result) in refused_calls.iter().zip(retry_results) {
                 results[*index] = result;
             }
         }
@@ -232,32 +572,31 @@ impl<'a> Lock<'a> {
     /// Returns the commands that delete the unfinished table and release the lock.
     fn cleanup_commands(&self) -> Batch {
         let filter = self.filter;
-        let mut batch = Batch::with_capacity(1 + filter.keys.len());
+        let mut batch = Batch::with_capacity(1 + filter.segment_keys.len());
 
-        let cached = filter.cached.load();
-        for (keys, cached) in filter.keys.iter().zip(cached.iter()) {
-            let Some(table) = self.building else { break };
-
-            // The script acts only if the server has exactly this head. It has another one if the segment was
-            // not opened, was already swapped, or was taken over by another rebuild.
-            let head = filter.next_head(cached.as_deref(), table);
-
-            batch.push(&by_text(Script::Abandon, |command| {
-                command
-                    .arg(&keys.head)
-                    .arg(keys.building(&table))
-                    .arg(&keys.filled);
-
-                let without_table = Head {
+        if let Some(table) = self.building {
+            let heads = filter.heads.load();
+            for (keys, cached) in filter.segment_keys.iter().zip(heads.iter()) {
+                // The script acts only if the server has exactly this head. It has another one if the segment
+                // was not opened, was already swapped, or was taken over by another rebuild.
+                let expected_head = filter.head_while_building(cached.as_deref(), table);
+                let new_head = Head {
                     building: None,
-                    ..head
+                    ..expected_head
                 };
-                command.arg(head.encode()).arg(without_table.encode());
-            }));
+
+                batch.push(&eval_command(Script::Abandon, |command| {
+                    command
+                        .arg(&keys.head)
+                        .arg(keys.building(&table))
+                        .arg(&keys.filled);
+                    command.arg(expected_head.encode()).arg(new_head.encode());
+                }));
+            }
         }
 
-        batch.push(&by_text(Script::Unlock, |command| {
-            command.arg(filter.keys[0].lock()).arg(&self.holder[..]);
+        batch.push(&eval_command(Script::Unlock, |command| {
+            command.arg(filter.segment_keys[0].lock()).arg(&self.holder[..]);
         }));
         batch
     }
@@ -283,283 +622,5 @@ impl Drop for Lock<'_> {
 
         let batch = self.cleanup_commands();
         runtime.spawn(async move { connection.send(OP, &batch).await });
-    }
-}
-
-impl HostedBloom {
-    pub(super) async fn build(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
-        // A closed handle fails here.
-        self.redis.connection()?;
-        if self.is_rebuilding.swap(true, Ordering::AcqRel) {
-            return Err(self.conflict("another rebuild runs".to_owned()));
-        }
-
-        let guard = RebuildGuard(&self.is_rebuilding);
-        let mut lock = Lock::new(self);
-        lock.acquire().await?;
-
-        let built = self.build_locked(plan, scan, &mut lock).await;
-        lock.release().await;
-        drop(guard);
-        built
-    }
-
-    async fn build_locked(&self, plan: Plan, scan: &mut dyn Scan, lock: &mut Lock<'_>) -> Result<Rebuilt> {
-        self.read_heads(OP).await?;
-        let cached = self.cached.load_full();
-        let last = cached
-            .iter()
-            .flatten()
-            .flat_map(|cached| [cached.head.serving, cached.head.building]);
-        let epoch = last.flatten().map(|table| table.epoch).max().unwrap_or(0) + 1;
-
-        let total_bits = plan.table_bits(crate::Kind::Blocked)?;
-        let Some(table) = Table::new(plan, total_bits, self.settings.segments, epoch, self.token()) else {
-            let message = format!(
-                "{total_bits} bits in {} segments: each would be longer than a string of the server, 512 MiB",
-                self.settings.segments
-            );
-            return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));
-        };
-
-        let mut bits = SegmentBits::new(table, self.settings.segments)?;
-        // While this is set, releasing or dropping the lock also deletes the unfinished tables.
-        lock.building = Some(table);
-        let built = self.fill_and_swap(&mut bits, scan, lock).await?;
-        lock.building = None;
-        Ok(built)
-    }
-
-    async fn fill_and_swap(
-        &self,
-        bits: &mut SegmentBits,
-        scan: &mut dyn Scan,
-        lock: &mut Lock<'_>,
-    ) -> Result<Rebuilt> {
-        let (segments, carried) = self.open(bits, lock).await?;
-        let mut batch = Vec::new();
-
-        let mut scanned = 0;
-        loop {
-            lock.renew().await?;
-            batch.clear();
-            let has_more = lock.renew_during(scan.next(&mut batch)).await??;
-            scanned += batch.len() as u64;
-            for hash in &batch {
-                bits.set(self.segment(*hash), *hash);
-            }
-
-            if !has_more {
-                break;
-            }
-        }
-
-        let pieces: Vec<_> = (0..self.settings.segments)
-            .flat_map(|segment| bits.pieces(segment).map(move |piece| (segment, piece)))
-            .collect();
-
-        for pieces in pieces.chunks(PIECES_PER_BATCH) {
-            lock.renew().await?;
-            self.send(bits, &segments, pieces, lock).await?;
-        }
-
-        lock.renew().await?;
-        self.swap(bits, &segments, lock).await?;
-        Ok(Rebuilt::new(bits.table.epoch, scanned, carried))
-    }
-
-    /// Creates the new table of each segment, and carries over the recently announced keys. From then on,
-    /// announcements add their keys to the new table as well.
-    ///
-    /// Returns the current head of each segment, and the number of carried keys.
-    async fn open(&self, bits: &mut SegmentBits, lock: &mut Lock<'_>) -> Result<(Vec<Arc<CachedHead>>, u64)> {
-        let mut pending: Vec<u16> = (0..self.settings.segments).collect();
-        let mut opened = vec![None; pending.len()];
-
-        let mut carried = Vec::new();
-        for _ in 0..MAX_ATTEMPTS {
-            let heads = self.cached.load_full();
-            let new_head = |segment: u16| self.next_head(heads[usize::from(segment)].as_deref(), bits.table);
-
-            let add_arguments = |index: usize, command: &mut Cmd| {
-                let keys = &self.keys[usize::from(pending[index])];
-                let cached = heads[usize::from(pending[index])].as_deref();
-                // An earlier rebuild may have left an unfinished table. If not, the head stands in for its
-                // key.
-                let stale = cached.and_then(|cached| cached.building.as_ref());
-                command
-                    .arg(&keys.head)
-                    .arg(stale.map_or(&keys.head, |(_, name)| name));
-                command
-                    .arg(keys.building(&bits.table))
-                    .arg(&keys.recent[0])
-                    .arg(&keys.recent[1]);
-                command.arg(&keys.filled);
-                command.arg(cached.map_or(&[][..], |cached| &cached.bytes));
-                command
-                    .arg(new_head(pending[index]).encode())
-                    .arg(bits.table.bytes());
-            };
-
-            let results = lock.run(Script::Open, pending.len(), add_arguments).await?;
-            let mut retry = Vec::new();
-            for (&segment, result) in pending.iter().zip(results) {
-                match result? {
-                    // The table is open. The reply has the *windows*: strings of recently announced hashes.
-                    Value::Array(windows) => {
-                        opened[usize::from(segment)] = Some(self.install(segment, new_head(segment)));
-
-                        for window in windows {
-                            let Value::BulkString(window) = window else {
-                                return Err(self.unexpected_reply(OP));
-                            };
-
-                            // The first eight bytes are the mark of the window.
-                            let hashes = window.as_chunks().0.iter().skip(1);
-                            carried.extend(hashes.map(|hash| (segment, u64::from_be_bytes(*hash))));
-                        }
-                    }
-                    // The cached head was outdated, and this is the current one.
-                    Value::BulkString(head) => {
-                        self.update_head(segment, &head)?;
-                        retry.push(segment);
-                    }
-                    _ => return Err(self.unexpected_reply(OP)),
-                }
-            }
-
-            pending = retry;
-
-            if pending.is_empty() {
-                carried.sort_unstable();
-                carried.dedup();
-                for (segment, hash) in &carried {
-                    bits.set(*segment, *hash);
-                }
-                return Ok((opened.into_iter().flatten().collect(), carried.len() as u64));
-            }
-        }
-
-        Err(self.conflict("the heads change as fast as they are read".to_owned()))
-    }
-
-    /// Merges `pieces` into the new tables of their segments.
-    async fn send(
-        &self,
-        bits: &SegmentBits,
-        heads: &[Arc<CachedHead>],
-        pieces: &[(u16, Range<usize>)],
-        lock: &mut Lock<'_>,
-    ) -> Result<()> {
-        let add_arguments = |index: usize, command: &mut Cmd| {
-            let (segment, piece) = &pieces[index];
-            let keys = &self.keys[usize::from(*segment)];
-            let words = &bits.words[piece.clone()];
-            command.arg(&keys.head).arg(keys.building(&bits.table));
-            command.arg(&keys.scratch).arg(&keys.filled);
-            command
-                .arg(&heads[usize::from(*segment)].bytes[..])
-                .arg(bits.table.bytes());
-
-            // The remaining arguments: the offset of the piece in its table in bytes, its bits, and its
-            // number.
-            let first = piece.start - usize::from(*segment) * bits.words_of_segment();
-            command.arg(first * 8);
-
-            command.arg(
-                words
-                    .iter()
-                    .flat_map(|word| word.to_le_bytes())
-                    .collect::<Vec<u8>>(),
-            );
-
-            command.arg(first / PIECE_WORDS);
-        };
-
-        let results = lock.run(Script::Fill, pieces.len(), add_arguments).await?;
-        results
-            .into_iter()
-            .try_for_each(|result| self.check_reply(&result?))
-    }
-
-    /// Puts the new table of each segment into use.
-    async fn swap(&self, bits: &SegmentBits, heads: &[Arc<CachedHead>], lock: &mut Lock<'_>) -> Result<()> {
-        let table = bits.table;
-        let next = |segment: usize| Head {
-            serving: Some(table),
-            building: None,
-            ..heads[segment].head
-        };
-
-        let add_arguments = |segment: usize, command: &mut Cmd| {
-            let keys = &self.keys[segment];
-            let cached = &heads[segment];
-            // The head stands in for the key of a table that does not exist.
-            let old = cached.serving.as_ref().map_or(&keys.head, |(_, name)| name);
-
-            command
-                .arg(&keys.head)
-                .arg(old)
-                .arg(keys.building(&table))
-                .arg(keys.serving(&table));
-
-            command.arg(&keys.filled);
-            command
-                .arg(&cached.bytes[..])
-                .arg(next(segment).encode())
-                .arg(table.bytes());
-            // The script compares this with the number of pieces that have arrived.
-            command.arg(bits.pieces(segment as u16).count());
-        };
-
-        let results = lock.run(Script::Swap, heads.len(), add_arguments).await?;
-        // Cache the head of every segment that was swapped, even if another segment failed.
-        let mut swapped = Ok(());
-        for (segment, result) in (0..).zip(results) {
-            match result.and_then(|value| self.check_reply(&value)) {
-                Ok(()) => drop(self.install(segment, next(usize::from(segment)))),
-                Err(error) => swapped = Err(error),
-            }
-        }
-
-        swapped
-    }
-
-    /// Returns the head of a segment while `table` is being built.
-    fn next_head(&self, cached: Option<&CachedHead>, table: Table) -> Head {
-        let head = cached.map_or(self.empty.head, |cached| cached.head);
-        Head {
-            building: Some(table),
-            ..head
-        }
-    }
-
-    /// Caches a head that this rebuild has written.
-    fn install(&self, segment: u16, head: Head) -> Arc<CachedHead> {
-        let cached = Arc::new(CachedHead::new(head, &self.keys[usize::from(segment)]));
-        self.cache_head(segment, Some(&cached));
-        cached
-    }
-
-    /// Turns a reply of `fill.lua` or `swap.lua` into a result.
-    fn check_reply(&self, reply: &Value) -> Result<()> {
-        match reply {
-            Value::Int(DONE) => Ok(()),
-            Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
-            Value::Int(_) => {
-                let message = "a server has lost what was being built";
-                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
-                Err(error.with_retry(Retry::Safe))
-            }
-            _ => Err(self.unexpected_reply(OP)),
-        }
-    }
-
-    fn taken_over(&self) -> Error {
-        self.conflict("another rebuild took over, or a server has lost this one".to_owned())
-    }
-
-    fn conflict(&self, message: String) -> Error {
-        Error::new(ErrorKind::Conflict, self.redis.backend(), OP, message)
     }
 }

@@ -50,7 +50,7 @@ impl Script {
     }
 
     /// Returns how many of the arguments of a call are Redis keys.
-    const fn keys(self) -> usize {
+    const fn key_count(self) -> usize {
         match self {
             Self::Open => 6,
             Self::Announce | Self::Fill | Self::Swap => 5,
@@ -68,21 +68,25 @@ impl Script {
     }
 }
 
-/// The SHA-1 hashes that identify the scripts on a server, in the order of the variants of `Script`.
+/// Runs the scripts on a server.
 #[derive(Debug)]
-pub(super) struct Hashes([String; Script::ALL.len()]);
+pub(super) struct Scripts {
+    /// The SHA-1 hashes that identify the scripts, in the order of the variants of `Script`.
+    hashes: [String; Script::ALL.len()],
+}
 
-impl Hashes {
+impl Scripts {
     pub(super) fn new() -> Self {
-        Self(Script::ALL.map(|script| ::redis::Script::new(script.text()).get_hash().to_owned()))
+        let hashes = Script::ALL.map(|script| ::redis::Script::new(script.text()).get_hash().to_owned());
+        Self { hashes }
     }
 
-    fn by_hash(&self, script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
+    fn evalsha_command(&self, script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
         let mut command = Cmd::new();
         command
             .arg("EVALSHA")
-            .arg(&self.0[script as usize])
-            .arg(script.keys());
+            .arg(&self.hashes[script as usize])
+            .arg(script.key_count());
         add_arguments(&mut command);
         command
     }
@@ -99,7 +103,7 @@ impl Hashes {
         let connection = redis.connection()?;
         let mut batch = Batch::with_capacity(count);
         for index in 0..count {
-            batch.push(&self.by_hash(script, |command| add_arguments(index, command)));
+            batch.push(&self.evalsha_command(script, |command| add_arguments(index, command)));
         }
 
         let replies = connection.send(script.op(), &batch).await;
@@ -107,17 +111,19 @@ impl Hashes {
             .into_iter()
             .map(|reply| reply.map(Reply::into_value))
             .collect();
-        let is_unknown = |result: &Result<Value>| matches!(result, Err(error) if is_unknown_script(error));
-        let unknown: Vec<_> = (0..count).filter(|index| is_unknown(&results[*index])).collect();
 
-        if !unknown.is_empty() {
-            let mut batch = Batch::with_capacity(unknown.len());
-            for index in &unknown {
-                batch.push(&by_text(script, |command| add_arguments(*index, command)));
+        // Repeat the calls whose server did not know the script, this time with its text.
+        let is_unknown = |result: &Result<Value>| matches!(result, Err(error) if is_unknown_script(error));
+        let retry_indices: Vec<_> = (0..count).filter(|index| is_unknown(&results[*index])).collect();
+
+        if !retry_indices.is_empty() {
+            let mut batch = Batch::with_capacity(retry_indices.len());
+            for index in &retry_indices {
+                batch.push(&eval_command(script, |command| add_arguments(*index, command)));
             }
 
             let replies = connection.send(script.op(), &batch).await;
-            for (index, reply) in unknown.into_iter().zip(replies) {
+            for (index, reply) in retry_indices.into_iter().zip(replies) {
                 results[index] = reply.map(Reply::into_value);
             }
         }
@@ -133,24 +139,21 @@ impl Hashes {
         wait: Wait,
         add_arguments: impl Fn(&mut Cmd) + Send + Sync,
     ) -> Result<Acknowledged> {
-        match redis
-            .durable(script.op(), &self.by_hash(script, &add_arguments), wait)
-            .await
-        {
+        let command = self.evalsha_command(script, &add_arguments);
+        match redis.durable(script.op(), &command, wait).await {
             Err(error) if is_unknown_script(&error) => {
-                redis
-                    .durable(script.op(), &by_text(script, &add_arguments), wait)
-                    .await
+                let command = eval_command(script, &add_arguments);
+                redis.durable(script.op(), &command, wait).await
             }
-            acknowledged => acknowledged,
+            result => result,
         }
     }
 }
 
 /// Creates a call with the text of the script, for a server that may not have it cached.
-pub(super) fn by_text(script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
+pub(super) fn eval_command(script: Script, add_arguments: impl FnOnce(&mut Cmd)) -> Cmd {
     let mut command = Cmd::new();
-    command.arg("EVAL").arg(script.text()).arg(script.keys());
+    command.arg("EVAL").arg(script.text()).arg(script.key_count());
     add_arguments(&mut command);
     command
 }

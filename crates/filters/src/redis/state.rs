@@ -4,11 +4,14 @@
 //! The filter is split into segments, each with a *head* that names its table of bits.
 
 use ::redis::{Cmd, Value};
-use backends::{Result, redis_1::Batch};
+use backends::{
+    Result,
+    redis_1::{Batch, Reply},
+};
 
 use super::{
     HostedBloom,
-    head::{BLOCK_BYTES, Table},
+    head::{BLOCK_BYTES, NamedTable, Table},
 };
 use crate::{State, blocked::rule, rate};
 
@@ -16,73 +19,60 @@ use crate::{State, blocked::rule, rate};
 /// counted.
 const MAX_COUNTED_BYTES: u64 = 64 << 20;
 
+/// What a server reports about one segment.
+struct SegmentCounts {
+    /// The number of set bits in the counted part of the table.
+    set_bits: u64,
+    /// The actual size of the table; 0 if it is gone.
+    table_bytes: u64,
+    /// The sizes of the two *windows*, the strings with the recently added hashes.
+    window_bytes: [u64; 2],
+}
+
+/// The result of one attempt to read the state.
+struct StateAttempt {
+    state: State,
+    /// Whether a head names a table that is gone or truncated.
+    has_missing_table: bool,
+}
+
 impl HostedBloom {
     pub(super) async fn read_state(&self) -> Result<State> {
-        match self.read_state_once().await? {
-            (state, true) => Ok(state),
-            // A table was lost, or was replaced after the heads were read. Try once more.
-            (_, false) => self.read_state_once().await.map(|(state, _)| state),
+        let attempt = self.read_state_once().await?;
+        if !attempt.has_missing_table {
+            return Ok(attempt.state);
         }
+
+        // A table was lost, or was replaced after the heads were read. Try once more.
+        Ok(self.read_state_once().await?.state)
     }
 
-    /// Returns the state, and whether all tables named by the heads exist.
-    async fn read_state_once(&self) -> Result<(State, bool)> {
-        let rebuilding = self.read_heads("state").await?;
-        let cached = self.cached.load_full();
-
-        let tables = || {
-            cached
-                .iter()
-                .map(|cached| cached.as_ref().and_then(|cached| cached.serving.as_ref()))
-        };
-
-        let max_per_segment = (MAX_COUNTED_BYTES / u64::from(self.settings.segments)).max(BLOCK_BYTES);
-        // The number of bytes to count in a table, in whole blocks.
-        let counted = |table: &Table| table.bytes().min(max_per_segment / BLOCK_BYTES * BLOCK_BYTES);
-        let mut batch = Batch::with_capacity(self.keys.len() * 4);
-
-        // Four numbers for each segment: the set bits, the size of the table, and the sizes of both windows.
-        let mut command = Cmd::new();
-        for (keys, table) in self.keys.iter().zip(tables()) {
-            // A segment without a table uses its head as a placeholder, so that every segment has four
-            // replies.
-            let (name, last) = table.map_or((&keys.head, 0), |(table, name)| (name, counted(table) - 1));
-            command.clear();
-            batch.push(command.arg("BITCOUNT").arg(name).arg(0).arg(last));
-
-            for name in [name, &keys.recent[0], &keys.recent[1]] {
-                command.clear();
-                batch.push(command.arg("STRLEN").arg(name));
-            }
-        }
-
-        let mut counts = Vec::with_capacity(batch.len());
-        for reply in self.redis.connection()?.send("state", &batch).await {
-            let Value::Int(count) = reply?.into_value() else {
-                return Err(self.unexpected_reply("state"));
-            };
-            counts.push(u64::try_from(count).unwrap_or_default());
-        }
-
+    async fn read_state_once(&self) -> Result<StateAttempt> {
         let mut state = State::none();
-        let mut all_exist = true;
-        let mut len = 0.0;
-        let mut rate_sum = 0.0;
-        state.rebuilding = rebuilding;
+        state.rebuilding = self.refresh_heads("state").await?;
 
-        for ([set_bits, table_bytes, windows @ ..], table) in counts.as_chunks::<4>().0.iter().zip(tables()) {
-            // A window of recently announced keys has 8 bytes for each, and a mark of the same size.
-            for window_bytes in windows {
+        let heads = self.heads.load_full();
+        let tables: Vec<Option<&NamedTable>> =
+            heads.iter().map(|head| head.as_ref()?.serving.as_ref()).collect();
+        let counts = self.read_counts(&tables).await?;
+
+        let mut has_missing_table = false;
+        let mut estimated_keys = 0.0;
+        let mut rate_sum = 0.0;
+        for (counts, table) in counts.iter().zip(tables) {
+            // A window has 8 bytes for each hash, after a header of the same size.
+            for window_bytes in counts.window_bytes {
                 state.unsettled += (window_bytes / 8).saturating_sub(1);
             }
 
-            let existing = table.filter(|(table, _)| table.bytes() == *table_bytes);
-            all_exist &= existing.is_some() == table.is_some();
-
-            let Some((table, _)) = existing else {
-                // Without a table, every answer is `Maybe`.
-                rate_sum += 1.0;
-                continue;
+            let table = match table {
+                Some(NamedTable { table, .. }) if table.bytes() == counts.table_bytes => table,
+                _ => {
+                    has_missing_table |= table.is_some();
+                    // Without a table, every answer is `Maybe`: a false-positive rate of 1.
+                    rate_sum += 1.0;
+                    continue;
+                }
             };
 
             state.epoch = state.epoch.max(table.epoch);
@@ -90,27 +80,80 @@ impl HostedBloom {
             state.size_bytes += table.bytes();
 
             let positions = table.positions.into();
-            let segment_keys = estimate_keys(*set_bits, counted(table) * 8, positions) * table.blocks as f64;
-            len += segment_keys;
-            rate_sum += rate::blocked(table.blocks, segment_keys.round() as u64, positions);
+            let keys_per_block = estimate_keys(counts.set_bits, self.counted_bytes(table) * 8, positions);
+            let keys_in_segment = keys_per_block * table.blocks as f64;
+            estimated_keys += keys_in_segment;
+            rate_sum += rate::blocked(table.blocks, keys_in_segment.round() as u64, positions);
         }
 
-        state.len = len.round() as u64;
-        state.expected_rate = rate_sum / self.keys.len() as f64;
-        Ok((state, all_exist))
+        state.len = estimated_keys.round() as u64;
+        state.expected_rate = rate_sum / self.segment_keys.len() as f64;
+        Ok(StateAttempt {
+            state,
+            has_missing_table,
+        })
     }
 
-    /// Reads the heads of all segments. Returns whether a rebuild is running.
-    pub(super) async fn read_heads(&self, op: &'static str) -> Result<bool> {
-        let mut batch = Batch::with_capacity(self.keys.len() + 1);
+    /// Reads the counts of all segments. `tables` has the serving table of each.
+    async fn read_counts(&self, tables: &[Option<&NamedTable>]) -> Result<Vec<SegmentCounts>> {
+        const COMMANDS_PER_SEGMENT: usize = 4;
+
+        let mut batch = Batch::with_capacity(tables.len() * COMMANDS_PER_SEGMENT);
         let mut command = Cmd::new();
-        for keys in &self.keys {
+        for (keys, table) in self.segment_keys.iter().zip(tables) {
+            // A segment without a table sends the same commands, so that all have as many replies.
+            let (name, last_byte) = match table {
+                Some(NamedTable { table, name }) => (name, self.counted_bytes(table) - 1),
+                None => (&keys.head, 0),
+            };
+
+            command.clear();
+            batch.push(command.arg("BITCOUNT").arg(name).arg(0).arg(last_byte));
+
+            for key in [name, &keys.recent[0], &keys.recent[1]] {
+                command.clear();
+                batch.push(command.arg("STRLEN").arg(key));
+            }
+        }
+
+        let mut numbers = Vec::with_capacity(batch.len());
+        for reply in self.redis.connection()?.send("state", &batch).await {
+            let Value::Int(number) = reply?.into_value() else {
+                return Err(self.unexpected_reply("state"));
+            };
+            numbers.push(u64::try_from(number).unwrap_or_default());
+        }
+
+        let (segments, _) = numbers.as_chunks::<COMMANDS_PER_SEGMENT>();
+        let counts = segments
+            .iter()
+            .map(|&[set_bits, table_bytes, window_bytes @ ..]| SegmentCounts {
+                set_bits,
+                table_bytes,
+                window_bytes,
+            });
+        Ok(counts.collect())
+    }
+
+    /// Returns the number of bytes at the start of `table` in which bits are counted: whole blocks, and at
+    /// least one.
+    fn counted_bytes(&self, table: &Table) -> u64 {
+        let max_bytes = MAX_COUNTED_BYTES / u64::from(self.settings.segments);
+        let max_blocks = (max_bytes / BLOCK_BYTES).max(1);
+        table.bytes().min(max_blocks * BLOCK_BYTES)
+    }
+
+    /// Reads and caches the heads of all segments. Returns whether a rebuild holds its lock.
+    pub(super) async fn refresh_heads(&self, op: &'static str) -> Result<bool> {
+        let mut batch = Batch::with_capacity(self.segment_keys.len() + 1);
+        let mut command = Cmd::new();
+        for keys in &self.segment_keys {
             command.clear();
             batch.push(command.arg("GET").arg(&keys.head));
         }
 
         command.clear();
-        batch.push(command.arg("EXISTS").arg(self.keys[0].lock()));
+        batch.push(command.arg("EXISTS").arg(self.segment_keys[0].lock()));
 
         let mut replies = self.redis.connection()?.send(op, &batch).await.into_iter();
         for (segment, reply) in (0..self.settings.segments).zip(replies.by_ref()) {
@@ -121,11 +164,8 @@ impl HostedBloom {
             }
         }
 
-        match replies
-            .next()
-            .transpose()?
-            .map(backends::redis_1::Reply::into_value)
-        {
+        let lock_reply = replies.next().transpose()?;
+        match lock_reply.map(Reply::into_value) {
             Some(Value::Int(exists)) => Ok(exists > 0),
             _ => Err(self.unexpected_reply(op)),
         }
@@ -139,10 +179,11 @@ fn set_ratio_per_key(positions: u32) -> f64 {
 
 /// Estimates the number of keys in a block from the share of set bits. Keys are distributed over blocks as in
 /// a Poisson process, so `e^(-keys * set_ratio_per_key)` of the bits are zero.
-fn estimate_keys(set: u64, bits: u64, positions: u32) -> f64 {
+fn estimate_keys(set_bits: u64, total_bits: u64, positions: u32) -> f64 {
     // A full table counts as having half a zero bit, which keeps the logarithm finite.
-    let zero = (bits.saturating_sub(set) as f64).max(0.5) / bits as f64;
-    -zero.ln() / set_ratio_per_key(positions)
+    let zero_bits = (total_bits.saturating_sub(set_bits) as f64).max(0.5);
+    let zero_ratio = zero_bits / total_bits as f64;
+    -zero_ratio.ln() / set_ratio_per_key(positions)
 }
 
 #[cfg(test)]

@@ -51,6 +51,6 @@ counters! {
     unacknowledged,
 }
 
-pub(super) fn add(counter: &AtomicU64, count: usize) {
+pub(super) fn increment(counter: &AtomicU64, count: usize) {
     counter.fetch_add(count as u64, Relaxed);
 }
