@@ -127,9 +127,9 @@ impl crate::Args {
 
         self.rows.size.check(MIN_PAYLOAD)?;
         // Only to refuse a size that no filter can have.
-        self.plan(self.planned())?;
+        self.plan(self.planned_keys())?;
 
-        if self.filter.hash == HashName::Sip && self.filter_is_kept() {
+        if self.filter.hash == HashName::Sip && self.is_filter_persistent() {
             bench::print_error(
                 "cache-filter: --hash sip: the hashes of the standard library may change in its next release, and a stored or shared filter is then rebuilt; xxh3 is stable",
             );
@@ -142,15 +142,16 @@ impl crate::Args {
         let backend = self.backend;
         let db = self.db;
         let entries = &self.cache.entries;
-        let use_server = "use --backend redis or redis-cluster, or --filter hosted";
-        let no_capacity = "the server decides how much it holds";
+        let server_advice = "use --backend redis or redis-cluster, or --filter hosted";
+        let capacity_advice = "the server decides how much it holds";
 
+        // Each entry has a flag, whether it conflicts, and the advice for the user.
         let flags = [
-            ("--url", self.url.is_some() && !self.uses_redis(), use_server),
+            ("--url", self.url.is_some() && !self.uses_redis(), server_advice),
             (
                 "--capacity",
                 entries.capacity.is_some() && !backend.is_memory(),
-                no_capacity,
+                capacity_advice,
             ),
             (
                 "--policy",
@@ -178,49 +179,46 @@ impl crate::Args {
     }
 
     fn check_filter(&self) -> Result<(), String> {
-        let args = &self.filter;
-        let none = args.filter == FilterName::None && !args.compare_filters;
-        let is_local = matches!(args.filter, FilterName::Local(_));
+        const NOTHING_TO_BUILD: &str = "there is nothing to build; use --filter bloom";
+        const ON_SERVER: &str = "the server keeps it; use a filter in memory, like --filter bloom";
+        const FIXED: &str = "this filter has a fixed value; leave it out, or use --filter bloom";
 
-        let use_other = if args.filter == FilterName::Hosted {
-            "the server keeps it; use a filter in memory, like --filter bloom"
-        } else {
-            "there is nothing to build; use --filter bloom"
+        let args = &self.filter;
+        let filter_flag = format!("--filter {}", args.filter);
+
+        if args.filter == FilterName::None && !args.compare_filters {
+            let flags = [
+                ("--bits", args.bits.is_some(), NOTHING_TO_BUILD),
+                ("--positions", args.positions.is_some(), NOTHING_TO_BUILD),
+                ("--total-bits", args.total_bits.is_some(), NOTHING_TO_BUILD),
+                ("--fpr", args.fpr.is_some(), NOTHING_TO_BUILD),
+                ("--memory", args.memory.is_some(), NOTHING_TO_BUILD),
+                ("--rebuild-every", args.rebuild_every.is_some(), NOTHING_TO_BUILD),
+                ("--lose-keys", self.faults.lose_keys.is_some(), NOTHING_TO_BUILD),
+            ];
+            check_conflicts(&filter_flag, &flags)?;
+        }
+
+        let is_local = matches!(args.filter, FilterName::Local(_));
+        let has_fixed_size = !args.filter.has_bits();
+        let has_fixed_positions = !args.filter.has_positions();
+        let folder_advice = match args.filter {
+            FilterName::Hosted => ON_SERVER,
+            _ => NOTHING_TO_BUILD,
         };
 
-        let leave_out = "this filter has a fixed value; leave it out, or use --filter bloom";
         let flags = [
-            ("--bits", args.bits.is_some() && none, use_other),
-            ("--positions", args.positions.is_some() && none, use_other),
-            ("--total-bits", args.total_bits.is_some() && none, use_other),
-            (
-                "--total-bits",
-                args.total_bits.is_some() && !args.filter.has_bits(),
-                leave_out,
-            ),
-            ("--fpr", args.fpr.is_some() && none, use_other),
-            ("--memory", args.memory.is_some() && none, use_other),
-            ("--rebuild-every", args.rebuild_every.is_some() && none, use_other),
-            ("--lose-keys", self.faults.lose_keys.is_some() && none, use_other),
-            ("--folder", args.folder.is_some() && !is_local, use_other),
+            ("--total-bits", args.total_bits.is_some() && has_fixed_size, FIXED),
+            ("--folder", args.folder.is_some() && !is_local, folder_advice),
             (
                 "--positions",
-                args.positions.is_some() && !args.filter.has_positions(),
-                leave_out,
+                args.positions.is_some() && has_fixed_positions,
+                FIXED,
             ),
-            (
-                "--bits",
-                args.bits.is_some() && !args.filter.has_bits(),
-                leave_out,
-            ),
-            (
-                "--memory",
-                args.memory.is_some() && !args.filter.has_bits(),
-                leave_out,
-            ),
+            ("--bits", args.bits.is_some() && has_fixed_size, FIXED),
+            ("--memory", args.memory.is_some() && has_fixed_size, FIXED),
         ];
-
-        check_conflicts(&format!("--filter {}", args.filter), &flags)?;
+        check_conflicts(&filter_flag, &flags)?;
 
         if args.folder.is_some() && self.faults.lose_keys.is_some() {
             return Err("--lose-keys does not go with --folder: the next run would continue with a filter that lacks rows; \
@@ -229,15 +227,24 @@ impl crate::Args {
         }
 
         if args.compare_filters {
-            let useless = [
-                ("--json, --report and --hgrm", self.run.output.is_file()),
-                ("--rebuild-every", args.rebuild_every.is_some()),
-                ("--folder", args.folder.is_some()),
-                ("--lose-keys", self.faults.lose_keys.is_some()),
-                ("--writes", self.rows.writes > 0.0),
-            ];
+            self.check_comparison_flags()?;
+        }
 
-            if let Some((flag, _)) = useless.into_iter().find(|(_, is_given)| *is_given) {
+        Ok(())
+    }
+
+    /// Refuses flags that have no effect with `--compare-filters`.
+    fn check_comparison_flags(&self) -> Result<(), String> {
+        let ineffective_flags = [
+            ("--json, --report and --hgrm", self.run.output.is_file()),
+            ("--rebuild-every", self.filter.rebuild_every.is_some()),
+            ("--folder", self.filter.folder.is_some()),
+            ("--lose-keys", self.faults.lose_keys.is_some()),
+            ("--writes", self.rows.writes > 0.0),
+        ];
+
+        for (flag, is_given) in ineffective_flags {
+            if is_given {
                 return Err(format!(
                     "--compare-filters measures only the filters, so {flag} has no effect"
                 ));
@@ -253,7 +260,7 @@ impl crate::Args {
     }
 
     /// Whether the filter is stored outside this process, in a directory or on a server.
-    fn filter_is_kept(&self) -> bool {
+    fn is_filter_persistent(&self) -> bool {
         self.filter.folder.is_some() || self.filter.filter == FilterName::Hosted
     }
 
@@ -261,7 +268,7 @@ impl crate::Args {
         AnyHasher::new(self.filter.hash, self.filter.hash_seed)
     }
 
-    /// The flags that decide what is measured.
+    /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         self.cache.entries.describe(report);
         self.rows.size.describe(report);
@@ -284,7 +291,7 @@ impl crate::Args {
                 format!("{}, seed {}", self.filter.hash, self.filter.hash_seed),
             );
 
-            if let Ok(plan) = self.plan(self.planned()) {
+            if let Ok(plan) = self.plan(self.planned_keys()) {
                 if self.filter.filter.has_bits() {
                     report.add_flag("bits", format!("{:.4}", plan.bits()));
                 }

@@ -9,7 +9,7 @@ use filters::DynMembership;
 
 use crate::{
     hasher::AnyHasher,
-    row::{ABSENT, ABSENT_KEYS},
+    row::{ABSENT_KEY_COUNT, FIRST_ABSENT_KEY},
     table::Table,
 };
 
@@ -19,10 +19,11 @@ pub(crate) struct Queries {
     pub(crate) hasher: AnyHasher,
     pub(crate) keys: Keys,
     /// The share of the queries that are for existing rows.
-    pub(crate) present: f64,
+    pub(crate) present_share: f64,
     pub(crate) batch: usize,
 }
 
+// The input of an operation is the seed from which it draws its keys. `op` returns whether it succeeded.
 impl Part for Queries {
     type Input = u64;
 
@@ -32,17 +33,17 @@ impl Part for Queries {
 
     async fn op(&self, seed: &u64) -> bool {
         let mut rng = Rng::new(*seed, 0);
-        let mut hash = || {
-            let key = if rng.unit() < self.present {
+        let mut next_hash = || {
+            let key = if rng.unit() < self.present_share {
                 self.keys.choose(&mut rng)
             } else {
-                ABSENT + rng.below(ABSENT_KEYS)
+                FIRST_ABSENT_KEY + rng.below(ABSENT_KEY_COUNT)
             };
-            self.hasher.of(key)
+            self.hasher.hash_key(key)
         };
 
         if self.batch == 1 {
-            let hash = hash();
+            let hash = next_hash();
             // `look` answers without waiting, or returns `None` if the answer needs a round trip.
             return match black_box(self.filter.look(hash)) {
                 Some(_) => true,
@@ -50,7 +51,7 @@ impl Part for Queries {
             };
         }
 
-        let hashes: Vec<u64> = (0..self.batch).map(|_| hash()).collect();
+        let hashes: Vec<u64> = (0..self.batch).map(|_| next_hash()).collect();
         self.filter.check(&hashes).await.is_ok()
     }
 }

@@ -11,68 +11,77 @@ use cachekit::settled;
 use filters::{Answer, Membership};
 
 use crate::{
-    row::{INSERTED, is_value_of},
+    row::{FIRST_INSERTED_KEY, is_value_of},
     state::RunState,
 };
 
 /// The maximum number of initial rows, and of inserted rows, that are read through the cache. The limit is
 /// lower with servers.
-const SAMPLE_IN_MEMORY: u64 = 100_000;
-const SAMPLE_OF_SERVERS: u64 = 10_000;
+const MAX_SAMPLE_IN_MEMORY: u64 = 100_000;
+const MAX_SAMPLE_WITH_SERVERS: u64 = 10_000;
 /// The number of keys read at once.
 const BATCH: usize = 256;
+/// The number of keys in one query of the filter.
+const FILTER_BATCH: usize = 4_096;
 
 /// The results of the check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalCheck {
-    /// The number of rows in the database, and how many of them the filter denied. `None` if they were not
-    /// scanned.
-    pub(crate) scanned: Option<(u64, u64)>,
-    /// The number of rows read through the cache; of these, rows that the run inserted, rows that were not
-    /// found, and rows with a wrong value.
+    /// `None` if the database was not scanned.
+    pub(crate) scan: Option<ScanCounts>,
+    /// The number of rows that were read through the cache.
     pub(crate) read: u64,
+    /// How many of these the run had inserted.
     pub(crate) inserted: u64,
-    pub(crate) lost: u64,
-    pub(crate) wrong: u64,
-    /// Why a rebuild failed.
-    pub(crate) rebuild: Option<String>,
+    pub(crate) not_found: u64,
+    pub(crate) wrong_values: u64,
+    /// Why a rebuild of the filter failed.
+    pub(crate) rebuild_error: Option<String>,
     /// The reason why the check could not be completed.
-    pub(crate) failed: Option<String>,
+    pub(crate) check_error: Option<String>,
+}
+
+/// The number of rows in the database, and how many of them the filter denied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScanCounts {
+    pub(crate) scanned: u64,
+    pub(crate) denied: u64,
 }
 
 impl FinalCheck {
     pub(crate) fn invariants(&self, interrupted: bool) -> Vec<Invariant> {
         let mut invariants = Vec::new();
         let mut invariant = |name: &str, held, detail| invariants.push(Invariant::new(name, held, detail));
-        if let Some((scanned, denied)) = self.scanned {
+        if let Some(ScanCounts { scanned, denied }) = self.scan {
             let detail = format!("{} of {} rows denied", grouped(denied), grouped(scanned));
             invariant("the filter knows every row of the database", denied == 0, detail);
         }
 
         let detail = format!(
             "{} of {} rows not found, {} of another row; {} of them were inserted by this run",
-            grouped(self.lost),
+            grouped(self.not_found),
             grouped(self.read),
-            grouped(self.wrong),
+            grouped(self.wrong_values),
             grouped(self.inserted)
         );
 
         invariant(
             "rows are found after the run",
-            self.lost == 0 && self.wrong == 0,
+            self.not_found == 0 && self.wrong_values == 0,
             detail,
         );
 
-        if let Some(error) = &self.rebuild {
+        if let Some(error) = &self.rebuild_error {
             invariant("every rebuild came to its end", false, error.clone());
         }
 
-        // After an interruption, writes may still be in progress.
-        if !interrupted || self.failed.is_none() {
-            let detail = self.failed.clone().unwrap_or_else(|| "all of it".to_owned());
+        // After an interruption, writes may still be in progress, so an error of the check proves nothing.
+        let is_inconclusive = interrupted && self.check_error.is_some();
+        if !is_inconclusive {
+            let detail = self.check_error.clone().unwrap_or_else(|| "all of it".to_owned());
             invariant(
                 "filter, cache and database were read after the run",
-                self.failed.is_none(),
+                self.check_error.is_none(),
                 detail,
             );
         }
@@ -84,62 +93,61 @@ impl FinalCheck {
 impl<T: Store<u64, Bytes>> RunState<T> {
     pub(crate) fn check(&self, interrupted: bool) -> FinalCheck {
         wait_on(&self.handle, async {
-            let mut checked = FinalCheck::default();
-            if let Err(error) = self.run_checks(interrupted, &mut checked).await {
-                checked.failed = Some(format!("{error:#}"));
+            let mut result = FinalCheck::default();
+            if let Err(error) = self.run_checks(interrupted, &mut result).await {
+                result.check_error = Some(format!("{error:#}"));
             }
-            checked
+            result
         })
     }
 
-    async fn run_checks(&self, interrupted: bool, checked: &mut FinalCheck) -> anyhow::Result<()> {
-        self.rebuilds.end().await;
-        checked.rebuild = self.rebuilds.error();
+    async fn run_checks(&self, interrupted: bool, result: &mut FinalCheck) -> anyhow::Result<()> {
+        self.rebuilds.stop().await;
+        result.rebuild_error = self.rebuilds.error();
         settled(&self.cache).await.map_err(anyhow::Error::msg)?;
 
         // After Ctrl-C, do not make the user wait for a server to list all its keys.
-        if self.in_memory || !interrupted {
-            checked.scanned = self.scan().await?;
+        if self.is_all_in_memory || !interrupted {
+            result.scan = self.scan_database().await?;
         }
 
-        let max_sample = if self.in_memory {
-            SAMPLE_IN_MEMORY
+        let max_sample = if self.is_all_in_memory {
+            MAX_SAMPLE_IN_MEMORY
         } else {
-            SAMPLE_OF_SERVERS
-        };
-        let sample = |count: u64| {
-            (0..count).step_by(usize::try_from(count.div_ceil(max_sample).max(1)).unwrap_or(usize::MAX))
+            MAX_SAMPLE_WITH_SERVERS
         };
 
-        let rows: Vec<u64> = sample(self.keys.count()).collect();
-        let inserted = sample(self.inserts.begun()).filter(|number| self.inserts.is_done(*number));
-        let inserted: Vec<u64> = inserted.map(|number| INSERTED + number).collect();
-        checked.inserted = inserted.len() as u64;
+        let rows: Vec<u64> = evenly_spaced(self.keys.count(), max_sample).collect();
+        let inserted: Vec<u64> = evenly_spaced(self.inserts.started_count(), max_sample)
+            .filter(|number| self.inserts.is_done(*number))
+            .map(|number| FIRST_INSERTED_KEY + number)
+            .collect();
+        result.inserted = inserted.len() as u64;
 
         for keys in rows.chunks(BATCH).chain(inserted.chunks(BATCH)) {
             for (key, value) in keys.iter().zip(self.cache.get_many(keys).await) {
-                checked.read += 1;
+                result.read += 1;
                 match value? {
-                    None => checked.lost += 1,
-                    Some(value) if !is_value_of(&value, *key) => checked.wrong += 1,
+                    None => result.not_found += 1,
+                    Some(value) if !is_value_of(&value, *key) => result.wrong_values += 1,
                     Some(_) => {}
                 }
             }
         }
 
         // A database on a server is reused by later runs, which expect only the initial rows.
+        let inserted_keys = FIRST_INSERTED_KEY..FIRST_INSERTED_KEY + self.inserts.started_count();
         self.cache
             .source()
             .inner
             .rows
-            .delete_inserted(inserted_all(self))
+            .delete_inserted(inserted_keys)
             .await?;
         Ok(())
     }
 
-    /// Asks the filter for every row of the database. Returns the number of rows and of denied ones; `None`
-    /// without a filter.
-    async fn scan(&self) -> Result<Option<(u64, u64)>> {
+    /// Asks the filter for every row of the database. Returns `None` without a filter.
+    async fn scan_database(&self) -> Result<Option<ScanCounts>> {
         let Some(filter) = &self.filter else {
             return Ok(None);
         };
@@ -150,8 +158,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         let mut denied = 0;
 
         while scan.next(&mut hashes).await? {
-            for hashes in hashes.chunks(4_096) {
-                let answers = filter.inner.check(hashes).await?;
+            for batch in hashes.chunks(FILTER_BATCH) {
+                let answers = filter.inner.check(batch).await?;
                 denied += answers
                     .into_iter()
                     .filter(|answer| *answer == Answer::Absent)
@@ -162,13 +170,14 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             hashes.clear();
         }
 
-        Ok(Some((scanned, denied)))
+        Ok(Some(ScanCounts { scanned, denied }))
     }
 }
 
-/// The keys of all rows that the run started to insert.
-fn inserted_all<T: Store<u64, Bytes>>(shared: &RunState<T>) -> impl Iterator<Item = u64> + Send + use<T> {
-    (0..shared.inserts.begun()).map(|number| INSERTED + number)
+/// Returns at most `max_len` evenly spaced numbers below `end`.
+fn evenly_spaced(end: u64, max_len: u64) -> impl Iterator<Item = u64> {
+    let step = end.div_ceil(max_len).max(1);
+    (0..end).step_by(usize::try_from(step).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]
@@ -177,37 +186,43 @@ mod tests {
 
     #[test]
     fn what_was_denied_or_not_found_breaks_the_run() {
-        let held = |checked: FinalCheck| checked.invariants(false).iter().all(|invariant| invariant.held);
-        let whole = FinalCheck {
-            scanned: Some((10, 0)),
+        let held = |result: FinalCheck| result.invariants(false).iter().all(|invariant| invariant.held);
+        let passed = FinalCheck {
+            scan: Some(ScanCounts {
+                scanned: 10,
+                denied: 0,
+            }),
             read: 10,
             ..FinalCheck::default()
         };
 
-        assert!(held(whole.clone()));
+        assert!(held(passed.clone()));
         assert!(!held(FinalCheck {
-            scanned: Some((10, 1)),
-            ..whole.clone()
+            scan: Some(ScanCounts {
+                scanned: 10,
+                denied: 1
+            }),
+            ..passed.clone()
         }));
         assert!(!held(FinalCheck {
-            lost: 1,
-            ..whole.clone()
+            not_found: 1,
+            ..passed.clone()
         }));
         assert!(!held(FinalCheck {
-            wrong: 1,
-            ..whole.clone()
+            wrong_values: 1,
+            ..passed.clone()
         }));
         assert!(!held(FinalCheck {
-            failed: Some("the server is gone".to_owned()),
-            ..whole.clone()
+            check_error: Some("the server is gone".to_owned()),
+            ..passed.clone()
         }));
 
-        let cut = FinalCheck {
-            failed: Some("the server is gone".to_owned()),
-            ..whole
+        let incomplete = FinalCheck {
+            check_error: Some("the server is gone".to_owned()),
+            ..passed
         };
         assert!(
-            cut.invariants(true).iter().all(|invariant| invariant.held),
+            incomplete.invariants(true).iter().all(|invariant| invariant.held),
             "an interrupted run has no verdict"
         );
     }

@@ -9,12 +9,13 @@ use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, rate::Observed};
 use crate::{
     Args,
     filter_name::FilterName,
-    report::{percent, theory},
-    row::{ABSENT, ABSENT_KEYS},
+    report::{percent, theoretical_rate},
+    row::{ABSENT_KEY_COUNT, FIRST_ABSENT_KEY},
 };
 
 /// The least number of absent keys: enough to measure a rate of 0.1 % with an error of about a tenth.
 const MIN_ABSENT_KEYS: u64 = 1_000_000;
+const MAX_ABSENT_KEYS: u64 = 10_000_000;
 /// The maximum number of keys that are queried one by one.
 const MAX_TIMED: usize = 4_000_000;
 /// The number of keys that are queried at once.
@@ -43,32 +44,14 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     let items = args.rows.items;
     let hasher = args.hasher();
     let plan = args.plan(items).map_err(Usage)?;
-    let present: Vec<u64> = (0..items).map(|key| hasher.of(key)).collect();
-    let absent_count = items.clamp(MIN_ABSENT_KEYS, 10_000_000);
-    let absent_key = |index| ABSENT + Rng::new(args.run.seed, index).below(ABSENT_KEYS);
+    let present: Vec<u64> = (0..items).map(|key| hasher.hash_key(key)).collect();
+    let absent_count = items.clamp(MIN_ABSENT_KEYS, MAX_ABSENT_KEYS);
+    let absent_key = |index| FIRST_ABSENT_KEY + Rng::new(args.run.seed, index).below(ABSENT_KEY_COUNT);
     let absent: Vec<u64> = (0..absent_count)
-        .map(|index| hasher.of(absent_key(index)))
+        .map(|index| hasher.hash_key(absent_key(index)))
         .collect();
 
-    bench::print(&format!(
-        "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
-        grouped(items),
-        grouped(absent_count),
-        plan.bits(),
-        plan.positions(),
-        args.filter.hash,
-        "kind",
-        "bits/key",
-        "MiB",
-        "rate",
-        "95 % interval",
-        "theory",
-        "false neg",
-        "build s",
-        "hit ns",
-        "miss ns",
-        "batched ns"
-    ))?;
+    print_header(args, plan, absent_count)?;
 
     let mut status = ExitStatus::Ok;
     for &kind in Kind::all() {
@@ -77,7 +60,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
                 if row.denied > 0 {
                     status = ExitStatus::Invariant;
                 }
-                bench::print(&row.show(items))?;
+                bench::print(&row.format(items))?;
             }
             // The kind does not support this rate or this number of keys.
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported) => {
@@ -96,43 +79,45 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(status)
 }
 
+fn print_header(args: &Args, plan: Plan, absent_count: u64) -> anyhow::Result<()> {
+    bench::print(&format!(
+        "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
+        grouped(args.rows.items),
+        grouped(absent_count),
+        plan.bits(),
+        plan.positions(),
+        args.filter.hash,
+        "kind",
+        "bits/key",
+        "MiB",
+        "rate",
+        "95 % interval",
+        "theory",
+        "false neg",
+        "build s",
+        "hit ns",
+        "miss ns",
+        "batched ns"
+    ))?;
+
+    Ok(())
+}
+
 fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::Result<Row> {
     let clock = PreciseClock::new();
     let began = clock.now();
     let filter = AnyFilter::build(kind, plan, present)?;
     let build = clock.now().since(began);
 
-    let one_by_one = |hashes: &[u64]| {
-        let part = |hashes: &[u64]| {
-            for hash in hashes {
-                black_box(filter.contains_hash(*hash));
-            }
-        };
-        typical(&clock, &hashes[..hashes.len().min(MAX_TIMED)], part)
-    };
+    let hit_ns = time_single_queries(&clock, &filter, present);
+    let miss_ns = time_single_queries(&clock, &filter, absent);
+    let (positives, batched_ns) = time_batched_queries(&clock, &filter, absent);
+    let (present_found, _) = time_batched_queries(&clock, &filter, present);
+    let denied = present.len() as u64 - present_found;
 
-    // Queries in batches. Returns the number of positive answers, and the nanoseconds per key.
-    let found = |hashes: &[u64]| {
-        let mut found = Vec::with_capacity(BATCH);
-        let mut count = 0;
-        let part = |hashes: &[u64]| {
-            for batch in hashes.chunks(BATCH) {
-                filter.contains_hashes(batch, &mut found);
-                count += found.iter().filter(|found| **found).count() as u64;
-            }
-        };
-
-        let nanos = typical(&clock, hashes, part);
-        (count, nanos)
-    };
-
-    let hit_ns = one_by_one(present);
-    let miss_ns = one_by_one(absent);
-    let (positives, batched_ns) = found(absent);
-    let denied = present.len() as u64 - found(present).0;
     let bytes = filter.size_bytes() as u64;
     let keys = present.len() as u64;
-    let theory = theory(FilterName::Local(kind), bytes, keys, plan.positions());
+    let theory = theoretical_rate(FilterName::Local(kind), bytes, keys, plan.positions());
 
     Ok(Row {
         kind,
@@ -150,24 +135,49 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     })
 }
 
-/// Calls `part` on up to 64 chunks of `hashes`, and returns the median of their nanoseconds per hash. Other
-/// processes slow down some of the chunks, which would distort a mean.
-fn typical(clock: &PreciseClock, hashes: &[u64], mut part: impl FnMut(&[u64])) -> f64 {
-    const PARTS: usize = 64;
+/// Queries the hashes one by one, and returns the nanoseconds per query.
+fn time_single_queries(clock: &PreciseClock, filter: &AnyFilter, hashes: &[u64]) -> f64 {
+    let hashes = &hashes[..hashes.len().min(MAX_TIMED)];
+    median_ns_per_hash(clock, hashes, |chunk| {
+        for hash in chunk {
+            black_box(filter.contains_hash(*hash));
+        }
+    })
+}
 
-    let timed = hashes.chunks(hashes.len().div_ceil(PARTS).max(1)).map(|hashes| {
-        let began = clock.now();
-        part(hashes);
-        clock.now().since(began).as_nanos() as f64 / hashes.len() as f64
+/// Queries the hashes in batches. Returns the number of positive answers, and the nanoseconds per hash.
+fn time_batched_queries(clock: &PreciseClock, filter: &AnyFilter, hashes: &[u64]) -> (u64, f64) {
+    let mut answers = Vec::with_capacity(BATCH);
+    let mut positives = 0;
+    let ns_per_hash = median_ns_per_hash(clock, hashes, |chunk| {
+        for batch in chunk.chunks(BATCH) {
+            filter.contains_hashes(batch, &mut answers);
+            positives += answers.iter().filter(|is_found| **is_found).count() as u64;
+        }
     });
 
-    let mut timed: Vec<f64> = timed.collect();
-    timed.sort_by(f64::total_cmp);
-    timed.get(timed.len() / 2).copied().unwrap_or_default()
+    (positives, ns_per_hash)
+}
+
+/// Calls `run` on up to 64 chunks of `hashes`, and returns the median of their nanoseconds per hash. Other
+/// processes slow down some of the chunks, which would distort a mean.
+fn median_ns_per_hash(clock: &PreciseClock, hashes: &[u64], mut run: impl FnMut(&[u64])) -> f64 {
+    const CHUNKS: usize = 64;
+
+    let chunk_len = hashes.len().div_ceil(CHUNKS).max(1);
+    let mut times = Vec::with_capacity(CHUNKS);
+    for chunk in hashes.chunks(chunk_len) {
+        let began = clock.now();
+        run(chunk);
+        times.push(clock.now().since(began).as_nanos() as f64 / chunk.len() as f64);
+    }
+
+    times.sort_by(f64::total_cmp);
+    times.get(times.len() / 2).copied().unwrap_or_default()
 }
 
 impl Row {
-    fn show(&self, items: u64) -> String {
+    fn format(&self, items: u64) -> String {
         let (low, high) = self.observed.interval();
         format!(
             "{:<10}{:>10.2}{:>10.2}{:>12}{:>26}{:>12}{:>11}{:>9.2}{:>9.1}{:>9.1}{:>11.1}\n",

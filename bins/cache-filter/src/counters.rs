@@ -22,7 +22,7 @@ pub(crate) enum Existence {
     /// The database has the row, and its write has completed.
     Present,
     /// The write of the row is in progress.
-    Unsettled,
+    BeingWritten,
     /// No row ever had the key.
     Absent,
 }
@@ -55,21 +55,21 @@ counts! {
     /// Reads of existing rows.
     present,
     /// Reads of rows whose write was in progress.
-    unsettled,
+    being_written,
     /// Reads of absent keys.
     absent,
     /// Reads that the filter denied.
     denied,
     /// Reads of existing rows that the filter denied.
-    denied_present,
+    false_negatives,
     /// Reads of absent keys for which the filter gave any answer, rather than an error.
     answered_absent,
     /// Reads of absent keys that the filter did not deny.
-    passed_absent,
+    false_positives,
     /// Existing rows that were not found, whether denied or not.
-    lost,
+    not_found,
     /// Reads that returned the value of another row, a damaged value, or a value for an absent key.
-    wrong,
+    wrong_values,
     /// Reads that failed.
     failed,
     /// The number of inserted rows.
@@ -81,7 +81,7 @@ counts! {
 pub(crate) struct Counters(Mutex<Vec<Arc<WorkerCounters>>>);
 
 impl Counters {
-    pub(crate) fn worker(&self) -> Arc<WorkerCounters> {
+    pub(crate) fn add_worker(&self) -> Arc<WorkerCounters> {
         let counts = Arc::<WorkerCounters>::default();
         self.0.lock().push(Arc::clone(&counts));
         counts
@@ -104,7 +104,7 @@ fn increment(count: &AtomicU64) {
 
 impl WorkerCounters {
     /// Counts a completed read. `answer` is that of the filter; `None` if there is none, or if it failed.
-    pub(crate) fn read(
+    pub(crate) fn count_read(
         &self,
         key: u64,
         existence: Existence,
@@ -113,75 +113,97 @@ impl WorkerCounters {
     ) {
         increment(match existence {
             Existence::Present => &self.present,
-            Existence::Unsettled => &self.unsettled,
+            Existence::BeingWritten => &self.being_written,
             Existence::Absent => &self.absent,
         });
 
-        if answer == Some(Answer::Absent) {
+        if let Some(answer) = answer {
+            self.count_answer(existence, answer);
+        }
+        self.count_value(key, existence, value);
+    }
+
+    #[inline]
+    fn count_answer(&self, existence: Existence, answer: Answer) {
+        let is_denied = answer == Answer::Absent;
+        if is_denied {
             increment(&self.denied);
         }
 
-        match (existence, answer) {
-            (Existence::Present, Some(Answer::Absent)) => increment(&self.denied_present),
-            (Existence::Absent, Some(answer)) => {
+        match existence {
+            Existence::Present if is_denied => increment(&self.false_negatives),
+            Existence::Absent => {
                 increment(&self.answered_absent);
-                if answer == Answer::Maybe {
-                    increment(&self.passed_absent);
+                if !is_denied {
+                    increment(&self.false_positives);
                 }
             }
-            _ => {}
-        }
-
-        match (value, existence) {
-            (Err(_), _) => increment(&self.failed),
-            (Ok(None), Existence::Present) => increment(&self.lost),
-            (Ok(Some(_)), Existence::Absent) => increment(&self.wrong),
-            (Ok(Some(value)), _) if !is_value_of(value, key) => increment(&self.wrong),
-            _ => {}
+            Existence::Present | Existence::BeingWritten => {}
         }
     }
 
-    pub(crate) fn inserted(&self) {
+    #[inline]
+    fn count_value(&self, key: u64, existence: Existence, value: &Result<Option<Bytes>>) {
+        match value {
+            Err(_) => increment(&self.failed),
+            Ok(None) => {
+                if existence == Existence::Present {
+                    increment(&self.not_found);
+                }
+            }
+            Ok(Some(value)) => {
+                if existence == Existence::Absent || !is_value_of(value, key) {
+                    increment(&self.wrong_values);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn count_insert(&self) {
         increment(&self.inserted);
     }
 }
 
 impl Totals {
     pub(crate) const fn reads(&self) -> u64 {
-        self.present + self.unsettled + self.absent
+        self.present + self.being_written + self.absent
     }
 
-    /// The false positives among the absent keys.
-    pub(crate) const fn false_positives(&self) -> Observed {
+    /// Returns the observed false-positive rate.
+    pub(crate) const fn observed_rate(&self) -> Observed {
         Observed {
-            positives: self.passed_absent,
+            positives: self.false_positives,
             trials: self.answered_absent,
         }
     }
 
-    pub(crate) fn none_denied(&self) -> Invariant {
+    pub(crate) fn no_row_denied(&self) -> Invariant {
         Invariant {
             name: "no existing row was denied".to_owned(),
-            held: self.denied_present == 0 && self.lost == 0,
+            held: self.false_negatives == 0 && self.not_found == 0,
             detail: format!(
                 "{} of {} reads of existing rows were denied, {} found nothing",
-                grouped(self.denied_present),
+                grouped(self.false_negatives),
                 grouped(self.present),
-                grouped(self.lost)
+                grouped(self.not_found)
             ),
         }
     }
 
-    pub(crate) fn none_wrong(&self) -> Invariant {
+    pub(crate) fn no_wrong_value(&self) -> Invariant {
         Invariant {
             name: "every value is that of its row".to_owned(),
-            held: self.wrong == 0,
-            detail: format!("{} of {} reads", grouped(self.wrong), grouped(self.reads())),
+            held: self.wrong_values == 0,
+            detail: format!(
+                "{} of {} reads",
+                grouped(self.wrong_values),
+                grouped(self.reads())
+            ),
         }
     }
 
     /// Compares the counts of the workers with those of the cache.
-    pub(crate) fn adds_up(&self, stats: &Stats) -> Invariant {
+    pub(crate) fn counts_match(&self, stats: &Stats) -> Invariant {
         let counted_by_cache = stats.filtered + stats.hits + stats.misses;
         Invariant {
             name: "the counts add up".to_owned(),
@@ -203,13 +225,13 @@ mod tests {
     use cache::{Error, ErrorKind};
 
     use super::*;
-    use crate::row::{ABSENT, value};
+    use crate::row::{FIRST_ABSENT_KEY, value};
 
     fn total(reads: &[(u64, Existence, Answer, Result<Option<Bytes>>)]) -> Totals {
         let counters = Counters::default();
-        let worker = counters.worker();
+        let worker = counters.add_worker();
         for (key, existence, answer, value) in reads {
-            worker.read(*key, *existence, Some(*answer), value);
+            worker.count_read(*key, *existence, Some(*answer), value);
         }
         counters.total()
     }
@@ -221,19 +243,19 @@ mod tests {
 
         let all_well = total(&[
             (7, Existence::Present, Answer::Maybe, found()),
-            (7, Existence::Unsettled, Answer::Absent, Ok(None)),
+            (7, Existence::BeingWritten, Answer::Absent, Ok(None)),
             (7, Existence::Present, Answer::Maybe, failed),
-            (ABSENT, Existence::Absent, Answer::Absent, Ok(None)),
-            (ABSENT, Existence::Absent, Answer::Maybe, Ok(None)),
+            (FIRST_ABSENT_KEY, Existence::Absent, Answer::Absent, Ok(None)),
+            (FIRST_ABSENT_KEY, Existence::Absent, Answer::Maybe, Ok(None)),
         ]);
 
         assert!(
-            all_well.none_denied().held && all_well.none_wrong().held,
+            all_well.no_row_denied().held && all_well.no_wrong_value().held,
             "{all_well:?}"
         );
 
         assert_eq!(
-            all_well.false_positives(),
+            all_well.observed_rate(),
             Observed {
                 positives: 1,
                 trials: 2
@@ -244,13 +266,13 @@ mod tests {
         // A fault that hides itself: the filter denies a key that is found nevertheless.
         assert!(
             !total(&[(7, Existence::Present, Answer::Absent, found())])
-                .none_denied()
+                .no_row_denied()
                 .held
         );
 
         assert!(
             !total(&[(7, Existence::Present, Answer::Maybe, Ok(None))])
-                .none_denied()
+                .no_row_denied()
                 .held
         );
     }
@@ -258,41 +280,48 @@ mod tests {
     #[test]
     fn a_read_without_an_answer_of_the_filter_is_no_false_positive() {
         let counters = Counters::default();
-        counters.worker().read(ABSENT, Existence::Absent, None, &Ok(None));
-        assert_eq!(counters.total().false_positives(), Observed::default());
+        counters
+            .add_worker()
+            .count_read(FIRST_ABSENT_KEY, Existence::Absent, None, &Ok(None));
+        assert_eq!(counters.total().observed_rate(), Observed::default());
         assert_eq!((counters.total().absent, counters.total().denied), (1, 0));
     }
 
     #[test]
     fn a_value_of_another_row_breaks_the_run_and_so_does_one_where_there_is_none() {
         let own = value(7, 20);
-        let other = value(ABSENT, 20);
+        let other = value(FIRST_ABSENT_KEY, 20);
 
         assert!(
             !total(&[(8, Existence::Present, Answer::Maybe, Ok(Some(own)))])
-                .none_wrong()
+                .no_wrong_value()
                 .held
         );
 
         assert!(
-            !total(&[(ABSENT, Existence::Absent, Answer::Maybe, Ok(Some(other)))])
-                .none_wrong()
-                .held
+            !total(&[(
+                FIRST_ABSENT_KEY,
+                Existence::Absent,
+                Answer::Maybe,
+                Ok(Some(other))
+            )])
+            .no_wrong_value()
+            .held
         );
     }
 
     #[test]
     fn an_uncounted_read_breaks_the_run() {
-        let seen = total(&[(7, Existence::Unsettled, Answer::Absent, Ok(None))]);
+        let seen = total(&[(7, Existence::BeingWritten, Answer::Absent, Ok(None))]);
         let mut stats = Stats::default();
-        assert!(!seen.adds_up(&stats).held);
+        assert!(!seen.counts_match(&stats).held);
         stats.misses = 1;
         assert!(
-            !seen.adds_up(&stats).held,
+            !seen.counts_match(&stats).held,
             "a denial that the cache did not count"
         );
         stats.misses = 0;
         stats.filtered = 1;
-        assert!(seen.adds_up(&stats).held);
+        assert!(seen.counts_match(&stats).held);
     }
 }

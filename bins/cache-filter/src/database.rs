@@ -10,8 +10,9 @@ use cache::{Floor, Reads, Result, Row, Source, SourceError};
 use cachekit::TimedSource;
 use filters::Scan;
 
-use crate::{hasher::AnyHasher, row::ABSENT, table::Table};
+use crate::{hasher::AnyHasher, row::FIRST_ABSENT_KEY, table::Table};
 
+/// The source from which the cache loads rows, with its calls timed.
 pub(crate) type Database = TimedSource<CountedRows>;
 
 /// Rows that count the loads of absent keys.
@@ -21,6 +22,7 @@ pub(crate) struct CountedRows {
     absent_loads: AtomicU64,
 }
 
+/// Where the rows are stored.
 #[derive(Debug)]
 pub(crate) enum Rows {
     Memory(Arc<Table>),
@@ -77,6 +79,7 @@ impl CountedRows {
 }
 
 impl Source<u64, Bytes> for CountedRows {
+    /// Tells the cache how up to date the results of `load` are.
     fn reads(&self) -> Reads {
         match &self.rows {
             Rows::Memory(_) => Reads::Latest,
@@ -86,7 +89,7 @@ impl Source<u64, Bytes> for CountedRows {
     }
 
     async fn load(&self, key: &u64) -> Result<Row<Bytes>> {
-        if *key >= ABSENT {
+        if *key >= FIRST_ABSENT_KEY {
             self.absent_loads.fetch_add(1, Ordering::Relaxed);
         }
 
@@ -99,7 +102,7 @@ impl Source<u64, Bytes> for CountedRows {
 
     #[cfg_attr(
         not(feature = "scylla"),
-        expect(unused_variables, reason = "the table makes its own")
+        expect(unused_variables, reason = "the table computes values from their keys")
     )]
     async fn store(&self, key: &u64, value: Option<&Bytes>) -> Result<Floor, SourceError> {
         match &self.rows {

@@ -4,7 +4,7 @@
 //! Before the run, each part is measured alone. Such a throughput is a *ceiling*, which the report compares
 //! with the run.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
@@ -55,7 +55,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
     let runtime = Runtime::with_threads(2)?;
 
-    let (database, mut ceilings) = runtime.block_on(database(args, &config))?;
+    let (database, mut ceilings) = runtime.block_on(open_database(args, &config))?;
     match &database.inner.rows {
         Rows::Memory(table) => {
             let table = Arc::clone(table);
@@ -73,9 +73,9 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     let filter = runtime.block_on(filter::open(args, &database.inner.rows))?;
-    let opened = filter.as_ref().map(|(filter, _)| Arc::clone(filter));
+    let filter_to_close = filter.as_ref().map(|(filter, _)| Arc::clone(filter));
 
-    let status = run(
+    let status = open_store_and_measure(
         args,
         Parts {
             config,
@@ -88,24 +88,24 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     );
 
     // Even after a failed run, a hosted filter must be removed from its server, and a stored one closed.
-    let ended = opened.map_or(Ok(()), |filter| runtime.block_on(filter.end()));
+    let closed = filter_to_close.map_or(Ok(()), |filter| runtime.block_on(filter.shut_down()));
     let status = status?;
-    ended.context("the filter cannot be saved")?;
+    closed.context("the filter cannot be saved")?;
     Ok(status)
 }
 
 /// Measures the filter alone, opens the store, and continues with `measure`.
-fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
+fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     if let Some((filter, _)) = &parts.filter {
         let filter = Arc::clone(&filter.inner);
         let hasher = args.hasher();
-        let present = args.rows.present_share;
+        let present_share = args.rows.present_share;
 
         let queries = ceilings::Queries {
             filter,
             hasher,
             keys: parts.keys.clone(),
-            present,
+            present_share,
             batch: args.rows.size.batch,
         };
 
@@ -140,9 +140,9 @@ fn run(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
         reason = "only a server needs an async call"
     )
 )]
-async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
-    // One call of the database in `every` is timed.
-    let (rows, every, ceilings) = match args.db {
+async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
+    // One call of the database in `sampling_interval` is timed.
+    let (rows, sampling_interval, ceilings) = match args.db {
         #[cfg(feature = "scylla")]
         Db::Scylla | Db::ScyllaCluster => {
             let rows = crate::scylla::CqlRows::open(args).await?;
@@ -175,7 +175,7 @@ async fn database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec
     };
 
     Ok((
-        Database::new(CountedRows::new(rows), every).map_err(anyhow::Error::from_boxed)?,
+        Database::new(CountedRows::new(rows), sampling_interval).map_err(anyhow::Error::from_boxed)?,
         ceilings,
     ))
 }
@@ -216,7 +216,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         runtime.block_on(reads)?,
     )?);
 
-    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::hit);
+    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::record_hit);
     let store = store.map_err(anyhow::Error::from_boxed)?;
     let builder = args.cache.entries.cache(database, store, args.run.seed);
 
@@ -226,7 +226,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         None => builder,
     };
 
-    let shared = Arc::new(RunState {
+    let run_state = Arc::new(RunState {
         cache: builder.build()?,
         filter,
         hasher: args.hasher(),
@@ -235,44 +235,34 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         counters: Counters::default(),
         inserts: Inserts::new(insert_capacity(args)),
         rebuilds: Arc::default(),
-        in_memory: !args.uses_redis() && args.db.is_memory(),
+        is_all_in_memory: !args.uses_redis() && args.db.is_memory(),
         handle: runtime.handle().clone(),
-        measured: Mutex::default(),
+        snapshot: Mutex::default(),
     });
 
-    if let Some(every) = args.filter.rebuild_every {
-        let state = Arc::clone(&shared);
-        let settings = RebuildSettings {
-            size: args.size(),
-            min_keys: args.planned(),
-            lost_share: args.faults.lose_keys.unwrap_or_default(),
-            seed: args.run.seed,
-        };
-        shared.rebuilds.start(runtime.handle(), every, move || {
-            rebuild(Arc::clone(&state), settings)
-        });
+    if let Some(interval) = args.filter.rebuild_every {
+        start_rebuilds(args, &run_state, interval);
     }
 
-    let complete = |report: &mut Report| {
+    let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
 
-        // Read the state after the run, and before the report is judged.
-        let state = shared
-            .filter
-            .as_ref()
-            .map(|filter| runtime.block_on(Membership::state(&**filter)));
-        let state = state.and_then(Result::ok);
-        let positions = args.plan(args.planned()).map_or(0, |plan| plan.positions());
+        // The state of the filter after the run.
+        let state = match &run_state.filter {
+            Some(filter) => runtime.block_on(Membership::state(&**filter)).ok(),
+            None => None,
+        };
+        let positions = args.plan(args.planned_keys()).map_or(0, |plan| plan.positions());
 
-        let known = FilterFacts {
+        let filter_facts = FilterFacts {
             initial,
             state,
             name: args.filter.filter,
             positions,
         };
 
-        report::add(args, &shared, &known, report);
+        report::add(args, &run_state, &filter_facts, report);
         report.facts.extend(extra_facts());
 
         if args.uses_redis()
@@ -284,8 +274,24 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         }
     };
 
-    let workload = FilterWorkload(Arc::clone(&shared));
-    binkit::drive("cache-filter", &args.run, &config, workload, complete)
+    let workload = FilterWorkload {
+        state: Arc::clone(&run_state),
+    };
+    binkit::drive("cache-filter", &args.run, &config, workload, complete_report)
+}
+
+/// Starts to rebuild the filter in the background, with a pause of `interval` before each rebuild.
+fn start_rebuilds<T: Store<u64, Bytes>>(args: &Args, run_state: &Arc<RunState<T>>, interval: Duration) {
+    let state = Arc::clone(run_state);
+    let settings = RebuildSettings {
+        size: args.size(),
+        min_keys: args.planned_keys(),
+        lost_share: args.faults.lose_keys.unwrap_or_default(),
+        seed: args.run.seed,
+    };
+    run_state.rebuilds.start(&run_state.handle, interval, move || {
+        rebuild(Arc::clone(&state), settings)
+    });
 }
 
 /// The parameters of the filters that rebuilds create.
@@ -307,9 +313,8 @@ async fn rebuild<T: Store<u64, Bytes>>(
     let filter = state.filter.as_ref().context("there is no filter")?;
 
     // Plan for the initial rows and a quarter more than were inserted, if that exceeds the first plan.
-    let keys = settings
-        .min_keys
-        .max(state.keys.count() + state.inserts.begun() * 5 / 4);
+    let expected_keys = state.keys.count() + state.inserts.started_count() * 5 / 4;
+    let keys = expected_keys.max(settings.min_keys);
     let plan = settings.size.plan(keys).map_err(anyhow::Error::msg)?;
 
     let scan = state.cache.source().inner.rows.scan(state.hasher).await?;

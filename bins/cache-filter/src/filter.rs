@@ -22,6 +22,7 @@ pub(crate) struct TimedFilter {
     hosted: Option<Arc<HostedBloom>>,
     /// Whether the filter answers without a round trip.
     is_local: bool,
+    /// The times of the queries.
     pub(crate) queries: Stage,
     /// The times of the calls that add the keys of new rows.
     announces: Stage,
@@ -47,26 +48,27 @@ impl TimedFilter {
     ) -> Result<Self, BoxError> {
         // Only a filter in memory answers `look`, whatever the hash.
         let is_local = inner.look(0).is_some();
-        let every = cachekit::timed_every(is_local);
+        let sampling_interval = cachekit::timed_every(is_local);
 
         Ok(Self {
             inner,
             hosted,
             is_local,
-            queries: Stage::new(every)?,
+            queries: Stage::new(sampling_interval)?,
             announces: Stage::new(1)?,
         })
     }
 
     /// Removes a hosted filter from the server, and closes a stored one, which remains valid after a restart
     /// of the machine.
-    pub(crate) async fn end(&self) -> Result<()> {
+    pub(crate) async fn shut_down(&self) -> Result<()> {
         match &self.hosted {
             Some(hosted) => hosted.remove().await,
             None => self.inner.close().await,
         }
     }
 
+    /// Returns the lines of the report about the times of the calls.
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
         self.queries
             .fact("filter: queries")
@@ -85,22 +87,23 @@ pub(crate) async fn open(
     let inner: Arc<dyn filters::DynMembership> = match args.filter.filter {
         FilterName::None => return Ok(None),
         FilterName::Local(kind) => {
-            // Room for the keys that are added after the filter is built.
-            let late = args.expected_inserts().max(64);
+            // Static kinds keep the keys that are added after their build in an extra filter of this
+            // capacity.
+            let late_keys = args.expected_inserts().max(64);
             let builder = Local::builder()
                 .kind(kind)
                 .hasher(fingerprint(&hasher))
-                .late_keys(late);
+                .late_keys(late_keys);
 
             let builder = match &args.filter.folder {
                 // The name of the directory includes all parameters, so that a filter for other rows or of
                 // another size is not reused.
-                Some(folder) => {
-                    let plan = args.plan(args.planned()).map_err(Usage)?;
+                Some(directory) => {
+                    let plan = args.plan(args.planned_keys()).map_err(Usage)?;
                     let items = args.rows.items;
                     let bits = plan.total_bits();
                     let positions = plan.positions();
-                    builder.directory(folder.join(format!("{kind}-{items}-{bits}-{positions}")))
+                    builder.directory(directory.join(format!("{kind}-{items}-{bits}-{positions}")))
                 }
                 None => builder,
             };
@@ -119,7 +122,7 @@ pub(crate) async fn open(
         Ok(initial) => Ok(Some((Arc::new(filter), initial))),
         Err(error) => {
             // The first error is more informative.
-            drop(filter.end().await);
+            drop(filter.shut_down().await);
             Err(error)
         }
     }
@@ -138,7 +141,7 @@ async fn fill(
     }
 
     let clock = PreciseClock::new();
-    let plan = args.plan(args.planned()).map_err(Usage)?;
+    let plan = args.plan(args.planned_keys()).map_err(Usage)?;
     let mut scan = LossyScan::of(rows.scan(args.hasher()).await?, args);
     let began = clock.now();
     let rebuilt = filter
@@ -152,9 +155,13 @@ async fn fill(
     })
 }
 
+/// Makes the draws of [`LossyScan`] differ from others with the seed of the run.
+const SEED_SALT: u64 = 0x6c6f_7365;
+
 /// A scan that omits some keys, as requested by `--lose-keys`.
 pub(crate) struct LossyScan {
     pub(crate) scan: Box<dyn Scan>,
+    /// The fraction of the keys to omit.
     pub(crate) share: f64,
     pub(crate) seed: u64,
 }
@@ -172,17 +179,17 @@ impl LossyScan {
 impl Scan for LossyScan {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let before = hashes.len();
+            let len_before = hashes.len();
             while self.scan.next(hashes).await? {
                 if self.share > 0.0 {
                     // The draw depends only on the seed and the hash, so each scan omits the same keys.
-                    let kept = |hash: &u64| Rng::new(self.seed ^ 0x6c6f_7365, *hash).unit() >= self.share;
-                    let new: Vec<u64> = hashes.drain(before..).filter(kept).collect();
-                    hashes.extend(new);
+                    let is_kept = |hash: &u64| Rng::new(self.seed ^ SEED_SALT, *hash).unit() >= self.share;
+                    let remaining: Vec<u64> = hashes.drain(len_before..).filter(is_kept).collect();
+                    hashes.extend(remaining);
                 }
 
                 // If the whole batch was omitted, read the next one.
-                if hashes.len() > before {
+                if hashes.len() > len_before {
                     return Ok(true);
                 }
             }
@@ -208,14 +215,14 @@ impl Membership for TimedFilter {
         self.queries.end(began);
 
         if let Some(answer) = answer {
-            Trace::answered(answer);
+            Trace::record_answer(answer);
         }
         answer
     }
 
     async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
         let answers = self.queries.time(self.inner.check(hashes)).await?;
-        Trace::answered_many(&answers);
+        Trace::record_answers(&answers);
         Ok(answers)
     }
 

@@ -22,7 +22,7 @@ pub(crate) enum AnyHasher {
     Sip(Std<Sip>),
 }
 
-/// `SipHash` of the standard library, whose hashes may change in its next release.
+/// `SipHash` of the standard library, whose hashes may change in its next release. The field is the seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sip(u64);
 
@@ -46,13 +46,15 @@ impl AnyHasher {
 
     /// The hash of a key. Its encoding is its decimal digits, as in the cache.
     #[inline]
-    pub(crate) fn of(&self, key: u64) -> u64 {
-        let mut digits = [0; 20];
-        let mut rest = &mut digits[..];
-        // Twenty digits are enough for every `u64`.
-        let _ = write!(rest, "{key}");
-        let left = rest.len();
-        self.hash(&digits[..20 - left])
+    pub(crate) fn hash_key(&self, key: u64) -> u64 {
+        const MAX_DIGITS: usize = 20;
+
+        let mut digits = [0; MAX_DIGITS];
+        let mut unused = &mut digits[..];
+        // This cannot fail, because every `u64` fits. It advances `unused` past the digits.
+        let _ = write!(unused, "{key}");
+        let len = MAX_DIGITS - unused.len();
+        self.hash(&digits[..len])
     }
 }
 
@@ -81,12 +83,12 @@ mod tests {
             for key in [0, 9, 10, 1 << 40, u64::MAX] {
                 let mut bytes = Vec::new();
                 key.encode(&mut bytes);
-                assert_eq!(hasher.of(key), hasher.hash(&bytes), "{name} {key}");
+                assert_eq!(hasher.hash_key(key), hasher.hash(&bytes), "{name} {key}");
             }
 
             assert_ne!(
-                hasher.of(1),
-                AnyHasher::new(name, 8).of(1),
+                hasher.hash_key(1),
+                AnyHasher::new(name, 8).hash_key(1),
                 "{name}: the seed counts"
             );
         }

@@ -21,14 +21,14 @@ use tokio::{runtime::Handle, sync::Notify, task::JoinHandle, time::timeout};
 /// Runs rebuilds one after the other, and records their results.
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds {
-    stop: Notify,
+    stop_signal: Notify,
     task: Mutex<Option<JoinHandle<()>>>,
     statistics: Mutex<Statistics>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Statistics {
-    done: u64,
+    succeeded: u64,
     /// The number of keys that the last rebuild read from the database.
     scanned: u64,
     /// The number of keys that were inserted during rebuilds, and carried over into the new filters.
@@ -36,13 +36,13 @@ struct Statistics {
     longest: Duration,
     total_time: Duration,
     /// The peak memory of the process beyond its memory at the start of the rebuild.
-    extra: Option<u64>,
+    extra_memory: Option<u64>,
     failed: u64,
     error: Option<String>,
 }
 
 impl Rebuilds {
-    /// Calls `rebuild` on `runtime` after each pause of `interval`, until [`end`](Self::end).
+    /// Calls `rebuild` on `runtime` after each pause of `interval`, until [`stop`](Self::stop).
     pub(crate) fn start<F>(
         self: &Arc<Self>,
         runtime: &Handle,
@@ -54,16 +54,16 @@ impl Rebuilds {
         let rebuilds = Arc::clone(self);
         let task = runtime.spawn(async move {
             // The timeout is the pause between two rebuilds; a notification ends the loop.
-            while timeout(interval, rebuilds.stop.notified()).await.is_err() {
+            while timeout(interval, rebuilds.stop_signal.notified()).await.is_err() {
                 let clock = PreciseClock::new();
-                let memory = MemoryWatch::watch();
+                let memory = MemoryWatch::start();
                 let began = clock.now();
 
                 let rebuilt = rebuild().await;
                 rebuilds
                     .statistics
                     .lock()
-                    .add(rebuilt, clock.now().since(began), memory.end());
+                    .add(rebuilt, clock.now().since(began), memory.finish());
             }
         });
 
@@ -71,8 +71,8 @@ impl Rebuilds {
     }
 
     /// Waits for the current rebuild, and starts no more.
-    pub(crate) async fn end(&self) {
-        self.stop.notify_one();
+    pub(crate) async fn stop(&self) {
+        self.stop_signal.notify_one();
         let task = self.task.lock().take();
         if let Some(task) = task
             && let Err(error) = task.await
@@ -87,48 +87,49 @@ impl Rebuilds {
         self.statistics.lock().error.clone()
     }
 
+    /// Returns the line of the report about the rebuilds, or `None` if there was none.
     pub(crate) fn fact(&self) -> Option<Fact> {
         let statistics = self.statistics.lock().clone();
         let Statistics {
-            done,
+            succeeded,
             scanned,
             carried,
             longest,
             total_time,
-            extra,
+            extra_memory,
             failed,
             ..
         } = statistics;
 
-        if done + failed == 0 {
+        if succeeded + failed == 0 {
             return None;
         }
 
-        let of = |time: Duration| nanos(time.as_nanos() as f64);
-        let mean = of(total_time / u32::try_from(done.max(1)).unwrap_or(u32::MAX));
-        let extra = extra.map_or_else(|| "unknown".to_owned(), bytes);
+        let format_time = |time: Duration| nanos(time.as_nanos() as f64);
+        let mean = format_time(total_time / u32::try_from(succeeded.max(1)).unwrap_or(u32::MAX));
+        let extra_memory = extra_memory.map_or_else(|| "unknown".to_owned(), bytes);
 
         let value = format!(
-            "{done} while it served, {failed} failed; {} keys in the last, {} carried over in all; {mean} each, {} the \
-             longest; {extra} of extra memory at most",
+            "{succeeded} while it served, {failed} failed; {} keys in the last, {} carried over in all; {mean} each, {} the \
+             longest; {extra_memory} of extra memory at most",
             grouped(scanned),
             grouped(carried),
-            of(longest)
+            format_time(longest)
         );
         Some(Fact::new("filter: rebuilds", value))
     }
 }
 
 impl Statistics {
-    fn add(&mut self, rebuilt: anyhow::Result<Rebuilt>, took: Duration, extra: Option<u64>) {
+    fn add(&mut self, rebuilt: anyhow::Result<Rebuilt>, took: Duration, extra_memory: Option<u64>) {
         match rebuilt {
             Ok(rebuilt) => {
-                self.done += 1;
+                self.succeeded += 1;
                 self.scanned = rebuilt.scanned;
                 self.carried += rebuilt.carried;
                 self.longest = self.longest.max(took);
                 self.total_time += took;
-                self.extra = self.extra.max(extra);
+                self.extra_memory = self.extra_memory.max(extra_memory);
             }
             Err(error) => {
                 self.failed += 1;
@@ -141,21 +142,21 @@ impl Statistics {
 /// A thread that reads the memory of this process repeatedly.
 struct MemoryWatch {
     before: Option<u64>,
-    has_ended: Arc<AtomicBool>,
-    reader: thread::JoinHandle<Option<u64>>,
+    should_stop: Arc<AtomicBool>,
+    sampler: thread::JoinHandle<Option<u64>>,
 }
 
 impl MemoryWatch {
-    const STEP: Duration = Duration::from_millis(1);
+    const SAMPLE_INTERVAL: Duration = Duration::from_millis(1);
 
-    fn watch() -> Self {
-        let has_ended = Arc::new(AtomicBool::new(false));
-        let must_end = Arc::clone(&has_ended);
+    fn start() -> Self {
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&should_stop);
 
-        let reader = thread::spawn(move || {
+        let sampler = thread::spawn(move || {
             let mut peak = bench::resident_bytes();
-            while !must_end.load(Ordering::Relaxed) {
-                thread::sleep(Self::STEP);
+            while !stop_flag.load(Ordering::Relaxed) {
+                thread::sleep(Self::SAMPLE_INTERVAL);
                 peak = peak.max(bench::resident_bytes());
             }
             peak
@@ -163,15 +164,15 @@ impl MemoryWatch {
 
         Self {
             before: bench::resident_bytes(),
-            has_ended,
-            reader,
+            should_stop,
+            sampler,
         }
     }
 
-    /// The largest increase of the memory.
-    fn end(self) -> Option<u64> {
-        self.has_ended.store(true, Ordering::Relaxed);
-        let peak = self.reader.join().ok()??;
+    /// Stops the thread, and returns the largest increase of the memory in bytes.
+    fn finish(self) -> Option<u64> {
+        self.should_stop.store(true, Ordering::Relaxed);
+        let peak = self.sampler.join().ok()??;
         Some(peak.saturating_sub(self.before?))
     }
 }

@@ -4,7 +4,7 @@
 //! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
-    ClassReport, Fact, Latency, Report,
+    Fact, Latency, Report,
     format::{bytes, grouped, nanos},
 };
 use bytes::Bytes;
@@ -36,15 +36,15 @@ pub(crate) struct FilterFacts {
 impl FilterFacts {
     /// The theoretical false-positive rate for `rows` keys, if it depends on their number. The filter's own
     /// count is slightly lower, since some keys appeared to be present already.
-    fn theory(&self, state: &State, rows: Option<u64>) -> f64 {
-        rows.and_then(|rows| theory(self.name, state.size_bytes, rows, self.positions))
+    fn theoretical_rate(&self, state: &State, rows: Option<u64>) -> f64 {
+        rows.and_then(|rows| theoretical_rate(self.name, state.size_bytes, rows, self.positions))
             .unwrap_or(state.expected_rate)
     }
 }
 
 /// The theoretical false-positive rate of a filter of `bytes` with `keys` keys. `None` for the kinds that are
 /// built from all keys at once.
-pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) -> Option<f64> {
+pub(crate) fn theoretical_rate(name: FilterName, bytes: u64, keys: u64, positions: u32) -> Option<f64> {
     /// The size of a block in bytes.
     const BLOCK: u64 = 64;
 
@@ -63,69 +63,59 @@ pub(crate) fn theory(name: FilterName, bytes: u64, keys: u64, positions: u32) ->
 /// Adds the facts that only the filter and the cache know.
 pub(crate) fn add<T: Store<u64, Bytes>>(
     args: &Args,
-    shared: &RunState<T>,
-    known: &FilterFacts,
+    run: &RunState<T>,
+    filter_facts: &FilterFacts,
     report: &mut Report,
 ) {
-    let measured = shared.measured.lock().clone();
-    let total = shared.counters.total();
-    let stats = measured.stats;
-    let database = &shared.cache.source().inner;
+    let snapshot = run.snapshot.lock().clone();
+    let total = run.counters.total();
+    let stats = snapshot.stats;
+    let database = &run.cache.source().inner;
 
-    if shared.filter.is_some() {
-        let theory = known.state.map(|state| known.theory(&state, measured.rows));
-        let mut rate = observed(total.false_positives(), theory);
-        if theory.is_some() && total.inserted > 0 {
-            // The observed rate is the mean over a growing filter.
-            rate.push_str(" at the end");
-        }
-
-        report.add_fact("false-positive rate", rate);
-        let lost = total.denied_present.max(total.lost);
-        let present = total.present;
-        report.add_fact(
-            "false negatives",
-            format!("{} of {} reads of existing rows", grouped(lost), grouped(present)),
-        );
+    if run.filter.is_some() {
+        add_error_rates(filter_facts, snapshot.rows, &total, report);
     }
 
-    let avoided = total.absent.saturating_sub(database.absent_loads());
+    let saved_calls = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
         "database calls saved",
         format!(
             "{} of {} that a cache without a filter makes for absent rows ({}); {} were made",
-            grouped(avoided),
+            grouped(saved_calls),
             grouped(total.absent),
-            percent(avoided as f64 / total.absent.max(1) as f64),
+            percent(saved_calls as f64 / total.absent.max(1) as f64),
             grouped(database.absent_loads())
         ),
     );
 
-    if let Some(state) = &known.state {
-        report.add_fact("filter: memory", memory(state));
-        report.add_fact("filter: keys", keys(state, known.initial.as_ref()));
+    if let Some(state) = &filter_facts.state {
+        report.add_fact("filter: memory", describe_memory(state));
+        report.add_fact(
+            "filter: keys",
+            describe_keys(state, filter_facts.initial.as_ref()),
+        );
     }
 
     report
         .facts
-        .extend(break_even(args.rows.size.batch, &measured, &total, report));
+        .extend(break_even(args.rows.size.batch, &snapshot, &total, report));
 
-    let found = stats.hits + stats.misses;
+    let lookups = stats.hits + stats.misses;
     report.add_fact(
         "hit rate",
         format!(
             "{} of {} reads that were not denied",
             percent(stats.hit_rate()),
-            grouped(found)
+            grouped(lookups)
         ),
     );
 
     if total.inserted > 0 {
         let inserted = grouped(total.inserted);
-        let unsettled = grouped(total.unsettled);
+        let being_written = grouped(total.being_written);
         report.add_fact(
             "rows inserted",
-            format!("{inserted}; {unsettled} reads asked for a row whose write was in progress"),
+            format!("{inserted}; {being_written} reads asked for a row whose write was in progress"),
         );
     }
 
@@ -139,12 +129,37 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         report.add_fact("errors", value);
     }
 
-    report.facts.extend(shared.rebuilds.fact());
-    report.facts.extend(measured.stages);
+    report.facts.extend(run.rebuilds.fact());
+    report.facts.extend(snapshot.stages);
+}
+
+/// Adds the false positives and the false negatives of the filter. `rows` is the final number of rows, if
+/// known.
+fn add_error_rates(filter_facts: &FilterFacts, rows: Option<u64>, total: &Totals, report: &mut Report) {
+    let theory = filter_facts
+        .state
+        .map(|state| filter_facts.theoretical_rate(&state, rows));
+    let mut rate = describe_rate(total.observed_rate(), theory);
+    if theory.is_some() && total.inserted > 0 {
+        // The observed rate is the mean over a growing filter.
+        rate.push_str(" at the end");
+    }
+
+    report.add_fact("false-positive rate", rate);
+    let false_negatives = total.false_negatives.max(total.not_found);
+    let present = total.present;
+    report.add_fact(
+        "false negatives",
+        format!(
+            "{} of {} reads of existing rows",
+            grouped(false_negatives),
+            grouped(present)
+        ),
+    );
 }
 
 /// Formats a measured false-positive rate with its counts, its 95 % interval, and the theoretical rate.
-pub(crate) fn observed(observed: Observed, theory: Option<f64>) -> String {
+fn describe_rate(observed: Observed, theory: Option<f64>) -> String {
     let (low, high) = observed.interval();
     let theory = theory.map_or_else(String::new, |theory| format!("; theory {}", percent(theory)));
 
@@ -168,7 +183,7 @@ pub(crate) fn percent(share: f64) -> String {
     format!("{percent:.decimals$} %")
 }
 
-fn memory(state: &State) -> String {
+fn describe_memory(state: &State) -> String {
     let size = state.size_bytes;
     format!(
         "{} ({:.2} MB), {:.2} bits for each of its keys",
@@ -178,7 +193,7 @@ fn memory(state: &State) -> String {
     )
 }
 
-fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
+fn describe_keys(state: &State, initial: Option<&InitialFilter>) -> String {
     let overloaded = if state.is_overloaded() {
         ": more than its capacity"
     } else {
@@ -212,10 +227,10 @@ fn keys(state: &State, initial: Option<&InitialFilter>) -> String {
 
 /// The share of absent keys from which the filter is worth its query, based on the measurements of this run.
 ///
-/// Every read pays for a `query`. Each denied read saves the `cost` of an absent key in the store and the
-/// database. So the filter pays off if `share * (1 - false-positive rate) * cost` exceeds `query`. All times
-/// are in nanoseconds.
-fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report) -> Option<Fact> {
+/// Every read pays for a `query`. Each denied read saves the `absent_cost`, the time of an absent key in the
+/// store and the database. So the filter pays off if `share * (1 - false-positive rate) * absent_cost`
+/// exceeds `query`. All times are in nanoseconds.
+fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report) -> Option<Fact> {
     /// The fewest operations for a meaningful mean.
     const MIN_SAMPLES: u64 = 30;
 
@@ -224,44 +239,44 @@ fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report
     }
 
     let class = report.classes.iter().find(|class| class.name == NOT_DENIED_CLASS);
-    let timed = |class: &ClassReport| {
-        class
-            .service
-            .as_ref()
-            .filter(|service| service.count >= MIN_SAMPLES)
-            .map(typical)
-    };
+    let not_denied_ns = class
+        .and_then(|class| class.service.as_ref())
+        .filter(|latency| latency.count >= MIN_SAMPLES)
+        .map(trimmed_mean_ns);
 
     // Each measured time includes one reading of the clock, which is subtracted.
-    let clock = report.harness.clock_ns;
-    let query = measured.query.map(|mean| (mean - clock).max(0.1));
+    let clock_ns = report.harness.clock_ns;
+    let query = snapshot.query_ns.map(|mean| (mean - clock_ns).max(0.1));
 
     // Use the reads of absent keys that were not denied, or else the sum of the stages of a miss.
-    let cost = match class.and_then(timed) {
-        Some(mean) => (mean - clock - query.unwrap_or_default()).max(1.0),
+    let absent_cost = match not_denied_ns {
+        Some(mean) => (mean - clock_ns - query.unwrap_or_default()).max(1.0),
         // Each of the four stages of a miss includes a reading of the clock.
-        None => (measured.miss? - 4.0 * clock).max(1.0),
+        None => (snapshot.miss_ns? - 4.0 * clock_ns).max(1.0),
     };
 
-    let absent = total.absent as f64 / total.reads().max(1) as f64;
-    let here = percent(absent);
+    let absent_share = total.absent as f64 / total.reads().max(1) as f64;
+    let absent_percent = percent(absent_share);
 
     let value = match query {
         None => format!(
-            "an absent key costs {}: at {here} absent keys, a filter whose query takes less than {} is worth it",
-            nanos(cost),
-            nanos(cost * absent)
+            "an absent key costs {}: at {absent_percent} absent keys, a filter whose query takes less than {} is worth it",
+            nanos(absent_cost),
+            nanos(absent_cost * absent_share)
         ),
         Some(query) => {
-            let share = query / (cost * (1.0 - total.false_positives().rate()).max(f64::MIN_POSITIVE));
+            let denied_share = (1.0 - total.observed_rate().rate()).max(f64::MIN_POSITIVE);
+            let share = query / (absent_cost * denied_share);
             let query = nanos(query);
-            let cost = nanos(cost);
+            let absent_cost = nanos(absent_cost);
 
             if share > 1.0 {
-                format!("never: a query takes {query}, and an absent key costs {cost} without the filter")
+                format!(
+                    "never: a query takes {query}, and an absent key costs {absent_cost} without the filter"
+                )
             } else {
                 format!(
-                    "worth it from {} absent keys on, here {here}: a query takes {query}, and an absent key costs {cost} \
+                    "worth it from {} absent keys on, here {absent_percent}: a query takes {query}, and an absent key costs {absent_cost} \
                      without the filter",
                     percent(share)
                 )
@@ -274,15 +289,19 @@ fn break_even(batch: usize, measured: &Snapshot, total: &Totals, report: &Report
 
 /// The mean in nanoseconds without the slowest 1 %, which other processes cause. Each quantile is weighted by
 /// its distance from the previous one.
-fn typical(latency: &Latency) -> f64 {
+fn trimmed_mean_ns(latency: &Latency) -> f64 {
     let mut sum = 0.0;
-    let mut from = 0.0;
+    let mut last_quantile = 0.0;
     for point in latency.spectrum.iter().filter(|point| point.quantile <= 0.99) {
-        sum += point.ns as f64 * (point.quantile - from).max(0.0);
-        from = point.quantile;
+        sum += point.ns as f64 * (point.quantile - last_quantile).max(0.0);
+        last_quantile = point.quantile;
     }
 
-    if from > 0.0 { sum / from } else { latency.mean_ns }
+    if last_quantile > 0.0 {
+        sum / last_quantile
+    } else {
+        latency.mean_ns
+    }
 }
 
 #[cfg(test)]
@@ -296,7 +315,7 @@ mod tests {
         assert_eq!(percent(1.0), "100 %");
         assert_eq!(percent(0.0), "0 %");
 
-        let text = observed(
+        let text = describe_rate(
             Observed {
                 positives: 82,
                 trials: 10_000,

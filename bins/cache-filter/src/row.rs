@@ -1,5 +1,5 @@
 //! The keys and the values of rows. Keys lie in three ranges: initial rows from 0, rows that the run inserts
-//! from `INSERTED`, and keys without a row from `ABSENT`.
+//! from `FIRST_INSERTED_KEY`, and keys without a row from `FIRST_ABSENT_KEY`.
 
 use bytes::Bytes;
 
@@ -8,11 +8,11 @@ pub(crate) const MIN_PAYLOAD: usize = 8;
 /// The keys of initial rows are below this.
 pub(crate) const MAX_ITEMS: u64 = 1 << 32;
 /// The keys of inserted rows begin here.
-pub(crate) const INSERTED: u64 = 1 << 40;
+pub(crate) const FIRST_INSERTED_KEY: u64 = 1 << 40;
 /// Keys from here on are always absent.
-pub(crate) const ABSENT: u64 = 1 << 62;
+pub(crate) const FIRST_ABSENT_KEY: u64 = 1 << 62;
 /// The number of absent keys to choose from: so many that hardly any is requested twice.
-pub(crate) const ABSENT_KEYS: u64 = 1 << 48;
+pub(crate) const ABSENT_KEY_COUNT: u64 = 1 << 48;
 
 /// The value of the row of `key`.
 pub(crate) fn value(key: u64, payload: usize) -> Bytes {
@@ -25,11 +25,14 @@ pub(crate) fn value(key: u64, payload: usize) -> Bytes {
 /// Whether `value` is the complete value of `key`.
 pub(crate) fn is_value_of(value: &[u8], key: u64) -> bool {
     let filler = filler(key);
-    value.split_first_chunk().is_some_and(|(whose, rest)| {
-        u64::from_be_bytes(*whose) == key && rest.iter().all(|byte| *byte == filler)
-    })
+    let Some((key_bytes, filler_bytes)) = value.split_first_chunk() else {
+        return false;
+    };
+
+    u64::from_be_bytes(*key_bytes) == key && filler_bytes.iter().all(|byte| *byte == filler)
 }
 
+/// Returns the byte that pads the value of `key`. It varies with the key, so that mixed-up values show.
 const fn filler(key: u64) -> u8 {
     key.wrapping_mul(31).wrapping_add(key >> 40) as u8
 }
@@ -52,7 +55,9 @@ mod tests {
     fn present_inserted_and_absent_keys_are_apart() {
         const {
             assert!(
-                MAX_ITEMS <= INSERTED && INSERTED * 2 <= ABSENT && ABSENT.checked_add(ABSENT_KEYS).is_some()
+                MAX_ITEMS <= FIRST_INSERTED_KEY
+                    && FIRST_INSERTED_KEY * 2 <= FIRST_ABSENT_KEY
+                    && FIRST_ABSENT_KEY.checked_add(ABSENT_KEY_COUNT).is_some()
             );
         };
     }

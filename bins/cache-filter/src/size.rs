@@ -12,12 +12,12 @@ const DEFAULT_POSITIONS: u32 = 7;
 /// A size that applies to any number of keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
-    by: SizeBy,
+    basis: SizeBasis,
     positions: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum SizeBy {
+enum SizeBasis {
     /// The bits for each key.
     Bits(f64),
     /// The bits of the whole filter.
@@ -25,7 +25,7 @@ enum SizeBy {
     /// The false-positive rate.
     Rate(f64),
     /// The memory in bytes, and the number of bits in each position.
-    Memory(u64, u64),
+    Memory { bytes: u64, bits_per_position: u64 },
 }
 
 impl Size {
@@ -36,13 +36,16 @@ impl Size {
     /// Returns an error that names the flag that cannot be satisfied.
     pub(crate) fn plan(self, items: u64) -> Result<Plan, String> {
         let mut items = items;
-        let (flag, bits) = match self.by {
-            SizeBy::Rate(rate) => {
+        let (flag, bits) = match self.basis {
+            SizeBasis::Rate(rate) => {
                 return Plan::for_rate(items, rate).map_err(|error| format!("--fpr {rate}: {error}"));
             }
-            SizeBy::Memory(bytes, width) => ("--memory", in_bits(bytes / width, items)?),
-            SizeBy::Bits(bits) => ("--bits", bits),
-            SizeBy::TotalBits(total) => {
+            SizeBasis::Memory {
+                bytes,
+                bits_per_position,
+            } => ("--memory", bits_per_key(bytes / bits_per_position, items)?),
+            SizeBasis::Bits(bits) => ("--bits", bits),
+            SizeBasis::TotalBits(total) => {
                 // A plan has 1 to `MAX_BITS` bits for each key. Beyond that, plan for more or fewer keys.
                 items = items.clamp(total.div_ceil(MAX_BITS as u64), total);
                 ("--total-bits", total as f64 / items as f64)
@@ -61,27 +64,34 @@ impl Size {
 
 impl Args {
     pub(crate) fn size(&self) -> Size {
-        let size = &self.filter;
+        let flags = &self.filter;
         // A counting filter has four bits in each position, and the others have one.
-        let width = if size.filter == FilterName::Local(Kind::Counting) {
+        let bits_per_position = if flags.filter == FilterName::Local(Kind::Counting) {
             4
         } else {
             1
         };
 
-        let by = match (size.fpr, size.memory, size.bits) {
-            (Some(rate), ..) => SizeBy::Rate(rate),
-            (_, Some(bytes), _) => SizeBy::Memory(bytes, width),
-            (.., bits) => size
-                .total_bits
-                .map_or(SizeBy::Bits(bits.unwrap_or(DEFAULT_BITS)), SizeBy::TotalBits),
+        let basis = if let Some(rate) = flags.fpr {
+            SizeBasis::Rate(rate)
+        } else if let Some(bytes) = flags.memory {
+            SizeBasis::Memory {
+                bytes,
+                bits_per_position,
+            }
+        } else if let Some(total_bits) = flags.total_bits {
+            SizeBasis::TotalBits(total_bits)
+        } else {
+            SizeBasis::Bits(flags.bits.unwrap_or(DEFAULT_BITS))
         };
 
-        let default_positions = (size.memory.is_none() && size.bits.is_none() && size.total_bits.is_none())
-            .then_some(DEFAULT_POSITIONS);
+        // With an explicit size, the plan chooses the best number of positions.
+        let has_explicit_size = flags.memory.is_some() || flags.bits.is_some() || flags.total_bits.is_some();
+        let default_positions = (!has_explicit_size).then_some(DEFAULT_POSITIONS);
+
         Size {
-            by,
-            positions: size.positions.or(default_positions),
+            basis,
+            positions: flags.positions.or(default_positions),
         }
     }
 
@@ -96,7 +106,7 @@ impl Args {
 
     /// The number of keys that the filter is planned for from the start: the existing rows, and those that
     /// the run will insert.
-    pub(crate) fn planned(&self) -> u64 {
+    pub(crate) fn planned_keys(&self) -> u64 {
         self.rows.items + self.expected_inserts()
     }
 
@@ -107,19 +117,20 @@ impl Args {
             return 0;
         }
 
-        // The number of inserts in a run that is limited by time is unknown.
+        // The number of inserts in a run that is limited by time is unknown, so assume 10 million requests.
         let requests = if self.run.duration.is_some() {
             10_000_000
         } else {
             self.run.requests
         };
 
-        ((requests as f64 * self.rows.writes * 1.05).ceil() as u64).max(1_000)
+        let mean_inserts = requests as f64 * self.rows.writes;
+        ((mean_inserts * 1.05).ceil() as u64).max(1_000)
     }
 }
 
 /// The bits per key of a filter of `bytes` for `items` keys.
-fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
+fn bits_per_key(bytes: u64, items: u64) -> Result<f64, String> {
     let bits = bytes as f64 * 8.0 / items as f64;
     if bits > MAX_BITS {
         let min_items = (bytes as f64 * 8.0 / MAX_BITS).ceil() as u64;
@@ -131,7 +142,8 @@ fn in_bits(bytes: u64, items: u64) -> Result<f64, String> {
     }
 
     // A table consists of whole 64-bit words. Subtract half a bit, so that rounding does not add another.
-    Ok(((bytes / 8 * 64) as f64 - 0.5) / items as f64)
+    let table_bits = bytes / 8 * 64;
+    Ok((table_bits as f64 - 0.5) / items as f64)
 }
 
 /// Parses sizes such as `95MB`, `64MiB` and `500kB`.
@@ -151,6 +163,8 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
         .iter()
         .find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)))
         .ok_or_else(invalid)?;
+
+    // The smallest table is one word of 8 bytes.
     let bytes = parse_count(number)?.checked_mul(unit).filter(|bytes| *bytes >= 8);
     bytes.ok_or_else(invalid)
 }
@@ -170,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_table_of_so_much_memory_is_no_larger() {
-        let bits = in_bits(95_000_000, 31_000_000).unwrap();
+        let bits = bits_per_key(95_000_000, 31_000_000).unwrap();
         let table = Plan::for_bits(31_000_000, bits)
             .unwrap()
             .total_bits()
@@ -178,7 +192,7 @@ mod tests {
             * 8;
 
         assert!((94_999_980..=95_000_000).contains(&table), "{table}");
-        let error = in_bits(95_000_000, 10_000_000).unwrap_err();
+        let error = bits_per_key(95_000_000, 10_000_000).unwrap_err();
         assert!(error.contains("11875000"), "{error}");
     }
 }

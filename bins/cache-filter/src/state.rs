@@ -20,23 +20,25 @@ pub(crate) struct RunState<T: Store<u64, Bytes>> {
     pub(crate) cache: Cache<u64, Bytes, Database, TimedStore<T>>,
     pub(crate) filter: Option<Arc<filter::TimedFilter>>,
     pub(crate) hasher: AnyHasher,
+    /// Chooses among the keys of the initial rows.
     pub(crate) keys: Keys,
-    /// The composition of the operations.
+    /// The flags for the rows, and for the mix of reads and inserts.
     pub(crate) rows: RowArgs,
     pub(crate) counters: Counters,
     pub(crate) inserts: Inserts,
     pub(crate) rebuilds: Arc<Rebuilds>,
     /// Whether the run uses no server that a check would have to query.
-    pub(crate) in_memory: bool,
+    pub(crate) is_all_in_memory: bool,
     /// The handle of the runtime that runs the connections.
     pub(crate) handle: Handle,
-    pub(crate) measured: parking_lot::Mutex<Snapshot>,
+    /// Set once the workload has ended.
+    pub(crate) snapshot: parking_lot::Mutex<Snapshot>,
 }
 
-/// The rows that the run inserts, numbered from 0. The key of a row is `INSERTED` plus its number.
+/// The rows that the run inserts, numbered from 0. The key of a row is `FIRST_INSERTED_KEY` plus its number.
 pub(crate) struct Inserts {
-    begun: AtomicU64,
-    /// The rows whose write has completed.
+    started: AtomicU64,
+    /// One bit for each row, which is set once its write has completed. `end()` is the capacity.
     done: Bits,
 }
 
@@ -44,14 +46,14 @@ impl Inserts {
     /// Creates the state for `capacity` rows; further inserts start again with the first.
     pub(crate) fn new(capacity: u64) -> Self {
         Self {
-            begun: AtomicU64::new(0),
+            started: AtomicU64::new(0),
             done: Bits::new(capacity),
         }
     }
 
     /// Returns the number of the next row to insert.
-    pub(crate) fn begin(&self) -> u64 {
-        self.begun.fetch_add(1, Ordering::AcqRel) % self.done.end()
+    pub(crate) fn start_next(&self) -> u64 {
+        self.started.fetch_add(1, Ordering::AcqRel) % self.done.end()
     }
 
     /// Records that the database has the row.
@@ -60,8 +62,8 @@ impl Inserts {
     }
 
     /// The number of rows whose insert has begun.
-    pub(crate) fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Acquire).min(self.done.end())
+    pub(crate) fn started_count(&self) -> u64 {
+        self.started.load(Ordering::Acquire).min(self.done.end())
     }
 
     pub(crate) fn is_done(&self, number: u64) -> bool {
@@ -76,9 +78,9 @@ pub(crate) struct Snapshot {
     /// The times of the calls to filter, store and database.
     pub(crate) stages: Vec<Fact>,
     /// The typical time of a query of the filter, in nanoseconds.
-    pub(crate) query: Option<f64>,
+    pub(crate) query_ns: Option<f64>,
     /// The typical time of a miss, in nanoseconds.
-    pub(crate) miss: Option<f64>,
+    pub(crate) miss_ns: Option<f64>,
     /// The number of rows in the database at the end, if they were counted.
     pub(crate) rows: Option<u64>,
 }
@@ -92,16 +94,17 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         Snapshot {
             stats: self.cache.stats(),
             stages,
-            query: self
+            query_ns: self
                 .filter
                 .as_ref()
                 .and_then(|filter| filter.queries.typical_ns()),
-            miss: self.typical_miss_ns(),
+            miss_ns: self.typical_miss_ns(),
             rows: None,
         }
     }
 
-    /// A miss reads the store, takes a lease, loads the row, and fills the entry. Leases are timed as fills.
+    /// A miss reads the store, takes a lease (the right to fill the entry), loads the row, and fills the
+    /// entry. The lease is timed as a fill, so fills count twice.
     fn typical_miss_ns(&self) -> Option<f64> {
         let store = self.cache.store();
         let load = self.cache.source().loads.typical_ns()?;

@@ -9,7 +9,7 @@ use filters::{BoxFuture, Scan};
 
 use crate::{
     hasher::AnyHasher,
-    row::{INSERTED, value},
+    row::{FIRST_INSERTED_KEY, value},
 };
 
 /// A table whose values are computed from their keys. A load checks one bit, and generates the value.
@@ -38,26 +38,27 @@ impl Table {
     pub(crate) fn has(&self, key: u64) -> bool {
         key < self.items
             || key
-                .checked_sub(INSERTED)
+                .checked_sub(FIRST_INSERTED_KEY)
                 .is_some_and(|number| self.inserted.has(number))
     }
 
     #[inline]
     pub(crate) async fn load(&self, key: u64) -> Row<Bytes> {
-        self.wait().await;
+        self.simulate_latency().await;
         match Version::new(VERSION) {
             Some(version) if self.has(key) => Row::new(value(key, self.payload), version),
             _ => Row::ABSENT,
         }
     }
 
+    /// Inserts the row of `key`. The returned `Floor` tells the cache which loads of the key are outdated.
     pub(crate) async fn store(&self, key: u64) -> Result<Floor> {
-        self.wait().await;
-        let is_there = key
-            .checked_sub(INSERTED)
+        self.simulate_latency().await;
+        let is_stored = key
+            .checked_sub(FIRST_INSERTED_KEY)
             .is_some_and(|number| self.inserted.set(number));
 
-        if !is_there {
+        if !is_stored {
             return Err(Error::new(
                 ErrorKind::Invalid,
                 "table",
@@ -78,7 +79,18 @@ impl Table {
         }
     }
 
-    async fn wait(&self) {
+    /// Returns the key at a `position` of a scan, or `None` if that row was not inserted.
+    #[inline]
+    fn key_at(&self, position: u64) -> Option<u64> {
+        if position < self.items {
+            return Some(position);
+        }
+
+        let number = position - self.items;
+        self.inserted.has(number).then(|| FIRST_INSERTED_KEY + number)
+    }
+
+    async fn simulate_latency(&self) {
         if !self.latency.is_zero() {
             tokio::time::sleep(self.latency).await;
         }
@@ -103,22 +115,21 @@ impl Scan for TableScan {
         Box::pin(async move {
             tokio::task::yield_now().await;
             let Self { table, hasher, next } = self;
-            let before = hashes.len();
+            let len_before = hashes.len();
 
             let end = table.items + table.inserted.end();
             // Skip batches without rows, since an empty result ends the scan.
-            while *next < end && hashes.len() == before {
+            while *next < end && hashes.len() == len_before {
                 let batch = *next..(*next + BATCH).min(end);
                 *next = batch.end;
-                hashes.extend(
-                    batch.filter_map(|position| match position.checked_sub(table.items) {
-                        None => Some(hasher.of(position)),
-                        Some(number) => table.inserted.has(number).then(|| hasher.of(INSERTED + number)),
-                    }),
-                );
+                for position in batch {
+                    if let Some(key) = table.key_at(position) {
+                        hashes.push(hasher.hash_key(key));
+                    }
+                }
             }
 
-            Ok(hashes.len() > before)
+            Ok(hashes.len() > len_before)
         })
     }
 }
@@ -126,16 +137,18 @@ impl Scan for TableScan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{hasher::HashName, row::ABSENT};
+    use crate::{hasher::HashName, row::FIRST_ABSENT_KEY};
 
     #[test]
     fn a_scan_gives_the_rows_from_the_start_and_those_inserted() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let table = Arc::new(Table::new(20_000, 100_000, 100, Duration::ZERO));
-            table.store(INSERTED + 99_999).await.unwrap();
-            table.store(INSERTED + 3).await.unwrap();
-            assert!(table.store(INSERTED + 200_000).await.is_err() && table.store(5).await.is_err());
+            table.store(FIRST_INSERTED_KEY + 99_999).await.unwrap();
+            table.store(FIRST_INSERTED_KEY + 3).await.unwrap();
+            assert!(
+                table.store(FIRST_INSERTED_KEY + 200_000).await.is_err() && table.store(5).await.is_err()
+            );
 
             let hasher = AnyHasher::new(HashName::Xxh3, 0);
             let mut scan = table.scan(hasher);
@@ -143,17 +156,18 @@ mod tests {
             while scan.next(&mut found).await.unwrap() {}
 
             let mut expected: Vec<u64> = (0..20_000)
-                .chain([INSERTED + 3, INSERTED + 99_999])
-                .map(|key| hasher.of(key))
+                .chain([FIRST_INSERTED_KEY + 3, FIRST_INSERTED_KEY + 99_999])
+                .map(|key| hasher.hash_key(key))
                 .collect();
             found.sort_unstable();
             expected.sort_unstable();
             assert_eq!(found, expected);
             assert!(
-                table.load(19_999).await.value.is_some() && table.load(INSERTED + 3).await.value.is_some()
+                table.load(19_999).await.value.is_some()
+                    && table.load(FIRST_INSERTED_KEY + 3).await.value.is_some()
             );
 
-            for absent in [20_000, INSERTED, ABSENT] {
+            for absent in [20_000, FIRST_INSERTED_KEY, FIRST_ABSENT_KEY] {
                 assert!(table.load(absent).await.value.is_none(), "{absent}");
             }
         });

@@ -11,42 +11,43 @@ tokio::task_local! {
 
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
+    /// Whether the store had an entry.
     hit: Cell<bool>,
     /// The answer of a filter in memory for a single key.
-    one: Cell<Option<Answer>>,
+    single_answer: Cell<Option<Answer>>,
     /// The answers for a batch, or those of a filter on a server.
-    many: RefCell<Vec<Answer>>,
+    batch_answers: RefCell<Vec<Answer>>,
 }
 
 impl Trace {
-    pub(crate) fn hit() {
-        // A background refresh belongs to no operation.
+    pub(crate) fn record_hit() {
+        // A background refresh belongs to no operation, so its task has no trace.
         let _ = TRACE.try_with(|trace| trace.hit.set(true));
     }
 
     #[inline]
-    pub(crate) fn answered(answer: Answer) {
-        let _ = TRACE.try_with(|trace| trace.one.set(Some(answer)));
+    pub(crate) fn record_answer(answer: Answer) {
+        let _ = TRACE.try_with(|trace| trace.single_answer.set(Some(answer)));
     }
 
-    pub(crate) fn answered_many(answers: &[Answer]) {
-        let _ = TRACE.try_with(|trace| trace.many.borrow_mut().extend_from_slice(answers));
+    pub(crate) fn record_answers(answers: &[Answer]) {
+        let _ = TRACE.try_with(|trace| trace.batch_answers.borrow_mut().extend_from_slice(answers));
     }
 
     /// Whether the store had an entry, and the answer of the filter for a single key; `None` if there is no
     /// filter, or if it did not answer.
     pub(crate) fn read() -> (bool, Option<Answer>) {
         TRACE.with(|trace| {
-            let first = || trace.many.borrow().first().copied();
-            (trace.hit.get(), trace.one.get().or_else(first))
+            let first = || trace.batch_answers.borrow().first().copied();
+            (trace.hit.get(), trace.single_answer.get().or_else(first))
         })
     }
 
-    /// The answers of the filter for this many keys.
-    pub(crate) fn read_many(keys: usize) -> Vec<Option<Answer>> {
+    /// Takes the answers of the filter for a batch, padded with `None` if it did not answer.
+    pub(crate) fn take_answers(key_count: usize) -> Vec<Option<Answer>> {
         TRACE.with(|trace| {
-            let mut answers: Vec<_> = trace.many.take().into_iter().map(Some).collect();
-            answers.resize(keys, None);
+            let mut answers: Vec<_> = trace.batch_answers.take().into_iter().map(Some).collect();
+            answers.resize(key_count, None);
             answers
         })
     }

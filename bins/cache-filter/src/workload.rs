@@ -13,15 +13,17 @@ use filters::Answer;
 use crate::{
     args::RowArgs,
     counters::{Existence, WorkerCounters},
-    row::{ABSENT, ABSENT_KEYS, INSERTED, value},
+    row::{ABSENT_KEY_COUNT, FIRST_ABSENT_KEY, FIRST_INSERTED_KEY, value},
     state::RunState,
     trace::{TRACE, Trace},
 };
 
 /// Reads through the filter and the cache, and inserts.
-pub(crate) struct FilterWorkload<T: Store<u64, Bytes>>(pub(crate) Arc<RunState<T>>);
+pub(crate) struct FilterWorkload<T: Store<u64, Bytes>> {
+    pub(crate) state: Arc<RunState<T>>,
+}
 
-/// A key of an operation.
+/// A read of one key, or an insert.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Request {
     Present(u64),
@@ -32,12 +34,14 @@ pub(crate) enum Request {
     Insert,
 }
 
+/// One operation: a single request, or a batch.
 #[derive(Hash)]
 pub(crate) enum Input {
     One(Request),
     Many(Vec<Request>),
 }
 
+/// What an operation returned. `settle` counts and classifies it.
 pub(crate) enum Output {
     Read {
         key: u64,
@@ -55,6 +59,7 @@ pub(crate) enum Output {
     },
 }
 
+/// The outcomes by which the report groups the operations.
 const CLASSES: [Class; 9] = [
     Class {
         name: "denied",
@@ -94,8 +99,8 @@ const CLASSES: [Class; 9] = [
     },
 ];
 /// How many of `CLASSES` single operations can have: without inserts, and with them.
-const READS: usize = 5;
-const SINGLE: usize = 8;
+const CLASSES_OF_READS: usize = 5;
+const CLASSES_WITHOUT_BATCHES: usize = 8;
 
 /// The class of absent keys that the filter did not deny.
 pub(crate) const NOT_DENIED_CLASS: &str = "in vain";
@@ -107,7 +112,7 @@ const MISS: u8 = 2;
 const NOT_DENIED: u8 = 3;
 const READ_FAILED: u8 = 4;
 const INSERT: u8 = 5;
-const WRITE_FAILED: u8 = 6;
+const INSERT_FAILED: u8 = 6;
 const QUEUED: u8 = 7;
 const BATCH: u8 = 8;
 
@@ -116,27 +121,28 @@ const INSERTED_SHARE: f64 = 0.2;
 
 impl<T: Store<u64, Bytes>> RunState<T> {
     /// Selects the key for a request, and returns what is known of it now.
-    fn key(&self, request: Request) -> (u64, Existence) {
+    fn resolve_key(&self, request: Request) -> (u64, Existence) {
         match request {
             Request::Present(key) => (key, Existence::Present),
             Request::Absent(key) => (key, Existence::Absent),
             Request::Inserted(fraction) => {
-                let number = ((u128::from(fraction) * u128::from(self.inserts.begun())) >> 64) as u64;
+                // Scale the fraction to the number of inserts so far.
+                let number = ((u128::from(fraction) * u128::from(self.inserts.started_count())) >> 64) as u64;
                 let existence = if self.inserts.is_done(number) {
                     Existence::Present
                 } else {
-                    Existence::Unsettled
+                    Existence::BeingWritten
                 };
 
-                (INSERTED + number, existence)
+                (FIRST_INSERTED_KEY + number, existence)
             }
             // Inserts choose their key when they begin, so this one is never used.
-            Request::Insert => (INSERTED, Existence::Unsettled),
+            Request::Insert => (FIRST_INSERTED_KEY, Existence::BeingWritten),
         }
     }
 
     async fn read(&self, request: Request) -> Output {
-        let (key, existence) = self.key(request);
+        let (key, existence) = self.resolve_key(request);
         TRACE
             .scope(Trace::default(), async {
                 let value = self.cache.get(&key).await;
@@ -153,16 +159,16 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             .await
     }
 
-    async fn read_many(&self, requests: &[Request]) -> Output {
+    async fn run_batch(&self, requests: &[Request]) -> Output {
         let reads = requests
             .iter()
             .filter(|request| !matches!(request, Request::Insert));
-        let keys: Vec<(u64, Existence)> = reads.map(|request| self.key(*request)).collect();
-        let wanted: Vec<u64> = keys.iter().map(|(key, _)| *key).collect();
+        let keys: Vec<(u64, Existence)> = reads.map(|request| self.resolve_key(*request)).collect();
+        let plain_keys: Vec<u64> = keys.iter().map(|(key, _)| *key).collect();
 
         let read = async {
-            let values = self.cache.get_many(&wanted).await;
-            (values, Trace::read_many(wanted.len()))
+            let values = self.cache.get_many(&plain_keys).await;
+            (values, Trace::take_answers(plain_keys.len()))
         };
 
         let (values, answers) = TRACE.scope(Trace::default(), read).await;
@@ -180,8 +186,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
     }
 
     async fn insert(&self) -> Result<Acks, WriteError> {
-        let number = self.inserts.begin();
-        let key = INSERTED + number;
+        let number = self.inserts.start_next();
+        let key = FIRST_INSERTED_KEY + number;
         let written = self.cache.write(&key, value(key, self.rows.size.payload)).await;
 
         // The database has the row, even if its invalidation failed.
@@ -202,36 +208,36 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     type Output = Output;
 
     fn classes(&self) -> &'static [Class] {
-        let rows = &self.0.rows;
+        let rows = &self.state.rows;
         if rows.size.batch > 1 {
             &CLASSES
         } else if rows.writes > 0.0 {
-            &CLASSES[..SINGLE]
+            &CLASSES[..CLASSES_WITHOUT_BATCHES]
         } else {
-            &CLASSES[..READS]
+            &CLASSES[..CLASSES_OF_READS]
         }
     }
 
     fn unit(&self) -> Unit {
-        Unit::new("requests").in_batches_of(self.0.rows.size.batch)
+        Unit::new("requests").in_batches_of(self.state.rows.size.batch)
     }
 
     async fn worker(&self, _id: usize) -> Result<Arc<WorkerCounters>, BoxError> {
-        Ok(self.0.counters.worker())
+        Ok(self.state.counters.add_worker())
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Input {
-        match self.0.rows.size.batch {
-            1 => Input::One(choose_request(&self.0, rng)),
-            batch => Input::Many((0..batch).map(|_| choose_request(&self.0, rng)).collect()),
+        match self.state.rows.size.batch {
+            1 => Input::One(choose_request(&self.state, rng)),
+            batch => Input::Many((0..batch).map(|_| choose_request(&self.state, rng)).collect()),
         }
     }
 
     async fn op(&self, _: &mut Arc<WorkerCounters>, input: &Input) -> Output {
         match input {
-            Input::One(Request::Insert) => Output::Insert(self.0.insert().await),
-            Input::One(request) => self.0.read(*request).await,
-            Input::Many(requests) => self.0.read_many(requests).await,
+            Input::One(Request::Insert) => Output::Insert(self.state.insert().await),
+            Input::One(request) => self.state.read(*request).await,
+            Input::Many(requests) => self.state.run_batch(requests).await,
         }
     }
 
@@ -244,7 +250,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 answer,
                 value,
             } => {
-                counts.read(key, existence, answer, &value);
+                counts.count_read(key, existence, answer, &value);
 
                 match value {
                     Err(error) => Outcome::Error(READ_FAILED, error.to_string().into()),
@@ -253,7 +259,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                     Ok(_) => Outcome::Class(if hit { HIT } else { MISS }),
                 }
             }
-            Output::Insert(written) => inserted(counts, written),
+            Output::Insert(written) => record_insert(counts, written),
             Output::Many {
                 keys,
                 answers,
@@ -262,14 +268,14 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
             } => {
                 let mut outcome = Outcome::Class(BATCH);
                 for (((key, existence), answer), value) in keys.into_iter().zip(answers).zip(values) {
-                    counts.read(key, existence, answer, &value);
+                    counts.count_read(key, existence, answer, &value);
                     if let Err(error) = value {
                         outcome = Outcome::Error(READ_FAILED, error.to_string().into());
                     }
                 }
 
                 for written in inserts {
-                    match inserted(counts, written) {
+                    match record_insert(counts, written) {
                         Outcome::Class(INSERT) => {}
                         failed => outcome = failed,
                     }
@@ -281,27 +287,27 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let shared = &*self.0;
+        let state = &*self.state;
         // Take the totals before the check, which also reads.
-        let total = shared.counters.total();
-        let mut measured = shared.snapshot();
-        let checked = shared.check(run.interrupted);
+        let total = state.counters.total();
+        let mut snapshot = state.snapshot();
+        let final_check = state.check(run.interrupted);
 
-        let mut invariants = vec![total.none_denied(), total.none_wrong()];
+        let mut invariants = vec![total.no_row_denied(), total.no_wrong_value()];
         if !run.interrupted {
             // An interruption drops operations that the cache has counted and the workers have not.
-            invariants.push(total.adds_up(&measured.stats));
+            invariants.push(total.counts_match(&snapshot.stats));
         }
 
-        invariants.extend(checked.invariants(run.interrupted));
-        measured.rows = checked.scanned.map(|(scanned, _)| scanned);
-        *shared.measured.lock() = measured;
+        invariants.extend(final_check.invariants(run.interrupted));
+        snapshot.rows = final_check.scan.map(|counts| counts.scanned);
+        *state.snapshot.lock() = snapshot;
         invariants
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let shared = &*self.0;
-        let stats = shared.measured.lock().stats;
+        let state = &*self.state;
+        let stats = state.snapshot.lock().stats;
         let mut measures = vec![Measurement::share(
             "hit_rate",
             "hit rate",
@@ -309,25 +315,25 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
             stats.hits + stats.misses,
         )];
 
-        let Some(filter) = &shared.filter else {
+        let Some(filter) = &state.filter else {
             return measures;
         };
-        let total = shared.counters.total();
+        let total = state.counters.total();
         measures.extend([
             Measurement::share(
                 "false_positive_rate",
                 "false-positive rate",
-                total.passed_absent,
+                total.false_positives,
                 total.answered_absent,
             ),
             Measurement::count(
                 "false_negatives",
                 "false negatives",
-                total.denied_present.max(total.lost),
+                total.false_negatives.max(total.not_found),
             ),
         ]);
 
-        if let Ok(state) = binkit::wait_on(&shared.handle, filter.inner.state()) {
+        if let Ok(state) = binkit::wait_on(&state.handle, filter.inner.state()) {
             measures.push(Measurement::bytes(
                 "filter_memory",
                 "memory of the filter",
@@ -339,34 +345,35 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     }
 }
 
-fn choose_request<T: Store<u64, Bytes>>(shared: &RunState<T>, rng: &mut Rng) -> Request {
+fn choose_request<T: Store<u64, Bytes>>(state: &RunState<T>, rng: &mut Rng) -> Request {
     let RowArgs {
         present_share,
         writes,
         ..
-    } = shared.rows;
+    } = state.rows;
 
     if writes > 0.0 && rng.unit() < writes {
         Request::Insert
     } else if rng.unit() >= present_share {
-        Request::Absent(ABSENT + rng.below(ABSENT_KEYS))
+        Request::Absent(FIRST_ABSENT_KEY + rng.below(ABSENT_KEY_COUNT))
     } else if writes > 0.0 && rng.unit() < INSERTED_SHARE {
         Request::Inserted(rng.next_u64())
     } else {
-        Request::Present(shared.keys.choose(rng))
+        Request::Present(state.keys.choose(rng))
     }
 }
 
-fn inserted(counts: &WorkerCounters, written: Result<Acks, WriteError>) -> Outcome {
+/// Counts an insert if the database has its row, and returns its class.
+fn record_insert(counts: &WorkerCounters, written: Result<Acks, WriteError>) -> Outcome {
     match written {
         Ok(_) => {
-            counts.inserted();
+            counts.count_insert();
             Outcome::Class(INSERT)
         }
         Err(WriteError::NotInvalidated { queued: true, .. } | WriteError::Under { .. }) => {
-            counts.inserted();
+            counts.count_insert();
             Outcome::Class(QUEUED)
         }
-        Err(error) => Outcome::Error(WRITE_FAILED, error.to_string().into()),
+        Err(error) => Outcome::Error(INSERT_FAILED, error.to_string().into()),
     }
 }

@@ -9,7 +9,7 @@ use crate::{
 
 /// Declares [`AnyFilter`] with a variant for each kind, and the macro `dispatch!`, which evaluates an
 /// expression with the concrete filter.
-macro_rules! any {
+macro_rules! declare_any_filter {
     ($($kind:ident)*) => {
         /// A filter of any kind.
         #[derive(Debug)]
@@ -56,7 +56,7 @@ macro_rules! any {
     };
 }
 
-any!(Bloom Blocked Split Counting Fuse8 Fuse16 Ribbon RFilter);
+declare_any_filter!(Bloom Blocked Split Counting Fuse8 Fuse16 Ribbon RFilter);
 
 /// An operation on a filter whose kind is known at compile time; see [`AnyFilter::visit`].
 pub trait Visitor {
@@ -68,9 +68,10 @@ pub trait Visitor {
 }
 
 impl AnyFilter {
-    /// Calls `visit` with the concrete filter. The calls that it makes then do not check the kind each time.
-    pub fn visit<V: Visitor>(self, visit: V) -> V::Output {
-        dispatch!(self, filter => visit.visit(filter))
+    /// Calls `visitor` with the concrete filter. The calls that it makes then do not check the kind each
+    /// time.
+    pub fn visit<V: Visitor>(self, visitor: V) -> V::Output {
+        dispatch!(self, filter => visitor.visit(filter))
     }
 
     /// Builds a filter of `kind` from the keys of `hashes`.

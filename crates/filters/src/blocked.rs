@@ -51,8 +51,8 @@ impl Blocked {
 
     /// Adds many keys, several times faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        let new = unrolled!(self.positions, self.set_all(hashes));
-        self.len.fetch_add(new, Ordering::Relaxed);
+        let new_keys = unrolled!(self.positions, self.insert_all(hashes));
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
     /// Returns the number of blocks, of 512 bits each.
@@ -70,7 +70,7 @@ impl Blocked {
     /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
-        let lines = Lines::read(&header, Kind::Blocked, table)?;
+        let lines = Lines::decode(&header, Kind::Blocked, table)?;
 
         Ok(Self {
             lines,
@@ -80,6 +80,7 @@ impl Blocked {
         })
     }
 
+    /// Scales `hash` to the number of blocks.
     #[inline(always)]
     fn line_index(&self, hash: u64) -> usize {
         reduce(hash, self.blocks()) as usize
@@ -93,12 +94,12 @@ impl Blocked {
 
     /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
     /// keys.
-    fn set_all<const POSITIONS: u32>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
+    fn insert_all<const POSITIONS: u32>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
         let positions = self.position_count::<POSITIONS>();
         let lines = &*self.lines;
         let blocks = lines.len() as u64;
 
-        let mut new = 0;
+        let mut new_keys = 0;
         prefetch::batches(hashes, |batch| {
             for hash in batch {
                 prefetch::cache_line(lines, reduce(*hash, blocks) as usize);
@@ -110,32 +111,31 @@ impl Blocked {
                 for_each_bit(*hash, positions, |word, bit| {
                     changed |= set_bit(&words[word], bit.into());
                 });
-                new += u64::from(changed != 0);
+                new_keys += u64::from(changed != 0);
             }
         });
 
-        new
+        new_keys
     }
 
     /// Returns whether all bits of the key are set.
     #[inline(always)]
-    fn find<const POSITIONS: u32>(&self, hash: u64) -> bool {
+    fn contains<const POSITIONS: u32>(&self, hash: u64) -> bool {
         let Line(words) = &self.lines[self.line_index(hash)];
-        // Each bit of the key is shifted to the lowest bit of `bits`. The other bits of `bits` have no
-        // meaning.
-        let mut bits = 1;
+        // Each bit of the key is shifted to the lowest bit of `all_set`. Its other bits have no meaning.
+        let mut all_set = 1;
         for_each_bit(hash, self.position_count::<POSITIONS>(), |word, bit| {
-            bits &= words[word].load(Ordering::Relaxed) >> bit;
+            all_set &= words[word].load(Ordering::Relaxed) >> bit;
         });
-        bits & 1 == 1
+        all_set & 1 == 1
     }
 
-    fn find_all<const POSITIONS: u32>(&self, hashes: &[u64], found: &mut Vec<bool>) {
+    fn contains_all<const POSITIONS: u32>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         for batch in hashes.chunks(BATCH) {
             for hash in batch {
                 prefetch::cache_line(&self.lines, self.line_index(*hash));
             }
-            found.extend(batch.iter().map(|hash| self.find::<POSITIONS>(*hash)));
+            found.extend(batch.iter().map(|hash| self.contains::<POSITIONS>(*hash)));
         }
     }
 }
@@ -147,12 +147,12 @@ impl Filter for Blocked {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        unrolled!(self.positions, self.find(hash))
+        unrolled!(self.positions, self.contains(hash))
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
-        unrolled!(self.positions, self.find_all(hashes, found));
+        unrolled!(self.positions, self.contains_all(hashes, found));
     }
 
     fn len(&self) -> u64 {
@@ -168,13 +168,15 @@ impl Filter for Blocked {
     }
 
     fn expected_rate(&self) -> f64 {
-        rate::mean(self.lines.len(), |line| {
-            let ones: u32 = self.lines[line]
-                .0
+        // An absent key is a false positive if all its positions hit set bits of its block.
+        rate::mean(self.lines.len(), |index| {
+            let Line(words) = &self.lines[index];
+            let set_bits: u32 = words
                 .iter()
                 .map(|word| word.load(Ordering::Relaxed).count_ones())
                 .sum();
-            (f64::from(ones) / BITS as f64).powf(self.positions.into())
+            let set_ratio = f64::from(set_bits) / BITS as f64;
+            set_ratio.powf(self.positions.into())
         })
     }
 
@@ -187,13 +189,7 @@ impl Filter for Blocked {
 impl Insert for Blocked {
     fn insert_hash(&self, hash: u64) -> bool {
         let Block { index, bits } = block(hash, self.blocks(), self.positions);
-        let Line(words) = &self.lines[index as usize];
-
-        let mut is_new = false;
-        for (word, bits) in words.iter().zip(bits).filter(|(_, bits)| *bits != 0) {
-            is_new |= bits & !word.fetch_or(bits, Ordering::Relaxed) != 0;
-        }
-
+        let is_new = self.lines[index as usize].set_bits(bits);
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }

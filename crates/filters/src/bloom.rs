@@ -1,7 +1,8 @@
 //! The Bloom filter (Bloom, 1970), in a table of atomic words.
 //!
-//! A key sets several bits of the table, its *positions*. Its hash expands into a sequence of 64-bit *sums*
-//! ([`Sums`]), one for each position. The high bits of a sum select a word, and `sum % 64` is the bit in it.
+//! A key sets several bits of the table, its *positions*. Double hashing expands its hash into a sequence of
+//! 64-bit *probes* ([`Probes`]), one for each position. The high bits of a probe select a word, and
+//! `probe % 64` is the bit in it.
 
 use backends::Result;
 
@@ -55,8 +56,8 @@ impl Bloom {
 
     /// Adds many keys, several times faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        let new = unrolled!(self.positions, self.set_all(hashes));
-        self.len.fetch_add(new, Ordering::Relaxed);
+        let new_keys = unrolled!(self.positions, self.insert_all(hashes));
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
     /// Returns the number of bits in the table.
@@ -84,10 +85,10 @@ impl Bloom {
         })
     }
 
-    /// Returns the bit for `sum` in the lowest bit of the result.
+    /// Returns the bit for `probe` in the lowest bit of the result. The other bits have no meaning.
     #[inline(always)]
-    fn bit(&self, sum: u64) -> u64 {
-        prefetch::word(&self.words, sum).load(Ordering::Relaxed) >> (sum % 64)
+    fn load_bit(&self, probe: u64) -> u64 {
+        prefetch::word_at(&self.words, probe).load(Ordering::Relaxed) >> (probe % 64)
     }
 
     /// Returns the number of positions per key. `unrolled!` passes it as the constant `POSITIONS`, so that
@@ -102,49 +103,47 @@ impl Bloom {
 
     /// Sets the bits of all `hashes`. No other thread may write in the meantime. Returns the number of new
     /// keys.
-    fn set_all<const POSITIONS: usize>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
+    fn insert_all<const POSITIONS: usize>(&mut self, hashes: impl IntoIterator<Item = u64>) -> u64 {
         let positions = self.position_count::<POSITIONS>();
         let words = &*self.words;
 
-        let mut new = 0;
+        let mut new_keys = 0;
         if self.size_bytes() < PREFETCH_MIN_BYTES {
             for hash in hashes {
                 let mut changed = 0;
-                for sum in Sums::of(hash).take(positions) {
-                    changed |= set_bit(prefetch::word(words, sum), sum);
+                for probe in Probes::of(hash).take(positions) {
+                    changed |= set_bit(prefetch::word_at(words, probe), probe);
                 }
-                new += u64::from(changed != 0);
+                new_keys += u64::from(changed != 0);
             }
 
-            return new;
+            return new_keys;
         }
 
+        // A large table: prefetch the words of a whole batch of keys, then set their bits.
         let mut indices = [0; BATCH * MAX_POSITIONS as usize];
         prefetch::batches(hashes, |batch| {
-            prefetch::words_of(words, batch, positions, &mut indices);
+            prefetch::words_of_batch(words, batch, positions, &mut indices);
 
             for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
                 let mut changed = 0;
-                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
-                    changed |= set_bit(&words[*index], sum);
+                for (index, probe) in indices.iter().zip(Probes::of(*hash)) {
+                    changed |= set_bit(&words[*index], probe);
                 }
-                new += u64::from(changed != 0);
+                new_keys += u64::from(changed != 0);
             }
         });
 
-        new
+        new_keys
     }
 
     /// Implements [`contains_hashes`](Filter::contains_hashes).
-    fn find_all<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
+    fn contains_all<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         if self.size_bytes() < PREFETCH_MIN_BYTES {
-            found.extend(
-                hashes
-                    .iter()
-                    .map(|hash| self.find(*hash, self.position_count::<POSITIONS>())),
-            );
+            let positions = self.position_count::<POSITIONS>();
+            found.extend(hashes.iter().map(|hash| self.contains(*hash, positions)));
         } else {
-            self.find_prefetched::<POSITIONS>(hashes, found);
+            self.contains_prefetched::<POSITIONS>(hashes, found);
         }
     }
 
@@ -153,108 +152,114 @@ impl Bloom {
     /// It checks two positions at a time. A branch for each would be mispredicted for half of the absent
     /// keys, and with four at a time most of them would read two cache lines too many.
     #[inline(always)]
-    fn find(&self, hash: u64, positions: usize) -> bool {
-        let mut sums = Sums::of(hash);
-        let mut next = || sums.next().map_or(0, |sum| self.bit(sum));
+    fn contains(&self, hash: u64, positions: usize) -> bool {
+        let mut probes = Probes::of(hash);
+        let mut next_bit = || probes.next().map_or(0, |probe| self.load_bit(probe));
         for _ in 0..positions / 2 {
-            if next() & next() & 1 == 0 {
+            let both_bits = next_bit() & next_bit();
+            if both_bits & 1 == 0 {
                 return false;
             }
         }
 
         // An odd number of positions leaves one to check.
-        positions.is_multiple_of(2) || next() & 1 == 1
+        positions.is_multiple_of(2) || next_bit() & 1 == 1
     }
 
     /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch,
     /// then the other positions of the keys that may still be present.
-    fn find_prefetched<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
+    fn contains_prefetched<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         /// The number of positions in the first pass. In a half-full table, two rule out 3 of 4 absent keys.
         const FIRST_POSITIONS: usize = 2;
 
         let positions = self.position_count::<POSITIONS>();
-        let first = positions.min(FIRST_POSITIONS);
-        let others = positions.saturating_sub(FIRST_POSITIONS);
+        let first_pass = positions.min(FIRST_POSITIONS);
+        let second_pass = positions.saturating_sub(FIRST_POSITIONS);
 
-        // The keys that may still be present: their index in `found`, and their remaining sums.
-        let mut candidates = [(0, Sums::of(0)); BATCH];
+        // The keys that may still be present: their index in `found`, and their remaining probes.
+        let mut candidates = [(0, Probes::of(0)); BATCH];
         for batch in hashes.chunks(BATCH) {
             for hash in batch {
-                self.prefetch(Sums::of(*hash), first);
+                self.prefetch(Probes::of(*hash), first_pass);
             }
 
-            let mut count = 0;
+            let mut candidate_count = 0;
             for hash in batch {
-                let mut sums = Sums::of(*hash);
-                let is_candidate = self.are_set(&mut sums, first);
+                let mut probes = Probes::of(*hash);
+                let is_candidate = self.are_set(&mut probes, first_pass);
 
                 // Always write the entry, and count it only if it is needed. A branch would be mispredicted
                 // for one of four absent keys.
-                candidates[count] = (found.len(), sums);
-                count += usize::from(is_candidate);
+                candidates[candidate_count] = (found.len(), probes);
+                candidate_count += usize::from(is_candidate);
                 found.push(is_candidate);
             }
 
-            let candidates = &candidates[..count];
-            for (_, sums) in candidates {
-                self.prefetch(*sums, others);
+            let candidates = &candidates[..candidate_count];
+            for (_, probes) in candidates {
+                self.prefetch(*probes, second_pass);
             }
 
-            for (index, sums) in candidates {
-                found[*index] = self.are_set(&mut sums.clone(), others);
+            for (index, probes) in candidates {
+                found[*index] = self.are_set(&mut probes.clone(), second_pass);
             }
         }
     }
 
     /// Prefetches the words of the next `positions`.
     #[inline(always)]
-    fn prefetch(&self, sums: Sums, positions: usize) {
-        for sum in sums.take(positions) {
-            prefetch::cache_line(&self.words, reduce(sum, self.words.len() as u64) as usize);
+    fn prefetch(&self, probes: Probes, positions: usize) {
+        for probe in probes.take(positions) {
+            prefetch::cache_line(&self.words, reduce(probe, self.words.len() as u64) as usize);
         }
     }
 
     /// Returns whether the bits of the next `positions` are set.
     #[inline(always)]
-    fn are_set(&self, sums: &mut Sums, positions: usize) -> bool {
-        sums.take(positions).fold(1, |bits, sum| bits & self.bit(sum)) & 1 == 1
+    fn are_set(&self, probes: &mut Probes, positions: usize) -> bool {
+        let all_bits = probes
+            .take(positions)
+            .fold(1, |bits, probe| bits & self.load_bit(probe));
+        all_bits & 1 == 1
     }
 }
 
-/// The infinite sequence `hash`, `hash + step`, `hash + 2 * step` and so on, modulo 2^64. Each sum selects
-/// one position of the key. The step is odd, so 64 consecutive sums all differ in their lowest six bits.
+/// The infinite sequence `hash`, `hash + step`, `hash + 2 * step` and so on, modulo 2^64. Each probe selects
+/// one position of the key. The step is odd, so 64 consecutive probes all differ in their lowest six bits.
 #[derive(Clone, Copy)]
-pub(crate) struct Sums {
-    sum: u64,
+pub(crate) struct Probes {
+    probe: u64,
     step: u64,
 }
 
-impl Sums {
+impl Probes {
     #[inline(always)]
     pub(crate) const fn of(hash: u64) -> Self {
         Self {
-            sum: hash,
+            probe: hash,
+            // The factor is 2^64 divided by the golden ratio.
             step: hash.rotate_left(32).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
         }
     }
 }
 
-impl Iterator for Sums {
+impl Iterator for Probes {
     type Item = u64;
 
     #[inline(always)]
     fn next(&mut self) -> Option<u64> {
-        let sum = self.sum;
-        self.sum = sum.wrapping_add(self.step);
-        Some(sum)
+        let probe = self.probe;
+        self.probe = probe.wrapping_add(self.step);
+        Some(probe)
     }
 }
 
-/// Sets the bit for `sum`, and returns the changed bits. No other thread may change the word in the meantime.
+/// Sets the bit for `probe`, and returns the changed bits. No other thread may change the word in the
+/// meantime.
 #[inline(always)]
-pub(crate) fn set_bit(word: &AtomicU64, sum: u64) -> u64 {
+pub(crate) fn set_bit(word: &AtomicU64, probe: u64) -> u64 {
     let before = word.load(Ordering::Relaxed);
-    let after = before | 1 << (sum % 64);
+    let after = before | 1 << (probe % 64);
     word.store(after, Ordering::Relaxed);
     before ^ after
 }
@@ -272,12 +277,12 @@ impl Filter for Bloom {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        self.find(hash, self.positions as usize)
+        self.contains(hash, self.positions as usize)
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
-        unrolled!(self.positions, self.find_all(hashes, found));
+        unrolled!(self.positions, self.contains_all(hashes, found));
     }
 
     fn len(&self) -> u64 {
@@ -294,8 +299,8 @@ impl Filter for Bloom {
 
     fn expected_rate(&self) -> f64 {
         // Computed from the table, because an overfull filter no longer counts its keys correctly.
-        let set = |word: usize| f64::from(self.words[word].load(Ordering::Relaxed).count_ones()) / 64.0;
-        rate::mean(self.words.len(), set).powf(self.positions.into())
+        let set_ratio = |word: usize| f64::from(self.words[word].load(Ordering::Relaxed).count_ones()) / 64.0;
+        rate::mean(self.words.len(), set_ratio).powf(self.positions.into())
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
@@ -306,9 +311,10 @@ impl Filter for Bloom {
 impl Insert for Bloom {
     fn insert_hash(&self, hash: u64) -> bool {
         let mut is_new = false;
-        for sum in Sums::of(hash).take(self.positions as usize) {
-            let bit = 1 << (sum % 64);
-            is_new |= prefetch::word(&self.words, sum).fetch_or(bit, Ordering::Relaxed) & bit == 0;
+        for probe in Probes::of(hash).take(self.positions as usize) {
+            let bit = 1 << (probe % 64);
+            let before = prefetch::word_at(&self.words, probe).fetch_or(bit, Ordering::Relaxed);
+            is_new |= before & bit == 0;
         }
 
         if is_new {

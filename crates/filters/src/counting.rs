@@ -1,14 +1,14 @@
 //! The counting Bloom filter (Fan, Cao, Almeida and Broder, 1998). Each word of its table holds 16 counters
 //! of 4 bits.
 //!
-//! A key has several *positions*. Each follows from one *sum* of the sequence [`Sums`], whose high bits
+//! A key has several *positions*. Each follows from one *probe* of the sequence [`Probes`], whose high bits
 //! select the word, and whose low bits select the counter.
 
 use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan, Remove,
-    bloom::Sums,
+    bloom::Probes,
     format::{self, Header},
     plan::{MAX_POSITIONS, invalid},
     prefetch::{self, BATCH, PREFETCH_MIN_BYTES},
@@ -58,28 +58,28 @@ impl Counting {
         let positions = self.positions as usize;
         let mut indices = [0; BATCH * MAX_POSITIONS as usize];
 
-        let mut new = 0;
+        let mut new_keys = 0;
         prefetch::batches(hashes, |batch| {
-            prefetch::words_of(words, batch, positions, &mut indices);
+            prefetch::words_of_batch(words, batch, positions, &mut indices);
 
             for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
                 let mut min_count = MAX_COUNT;
-                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
+                for (index, probe) in indices.iter().zip(Probes::of(*hash)) {
                     let word = words[*index].load(Ordering::Relaxed);
-                    let before = count(word, sum);
+                    let before = counter_in(word, probe);
                     min_count = min_count.min(before);
-                    // 1 at the place of the counter in its word, or 0 if the counter is saturated.
-                    let one =
-                        u64::from(before < MAX_COUNT) << (sum % COUNTERS_PER_WORD * u64::from(COUNTER_BITS));
-                    words[*index].store(word + one, Ordering::Relaxed);
+
+                    // A saturated counter stays as it is.
+                    let increment = u64::from(before < MAX_COUNT) << counter_shift(probe);
+                    words[*index].store(word + increment, Ordering::Relaxed);
                 }
 
                 // The key is new if one of its counters was 0.
-                new += u64::from(min_count == 0);
+                new_keys += u64::from(min_count == 0);
             }
         });
 
-        self.len.fetch_add(new, Ordering::Relaxed);
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
     /// Returns the number of counters.
@@ -92,14 +92,11 @@ impl Counting {
     /// remain. This reads the whole table.
     #[must_use]
     pub fn saturated(&self) -> u64 {
-        let saturated_in = |word: &AtomicU64| {
-            let word = word.load(Ordering::Relaxed);
-            (0..COUNTERS_PER_WORD)
-                .filter(|counter| count(word, *counter) == MAX_COUNT)
-                .count() as u64
-        };
-
-        self.words.iter().map(saturated_in).sum()
+        let is_saturated = |count| count == MAX_COUNT;
+        self.words
+            .iter()
+            .map(|word| count_counters(word, is_saturated))
+            .sum()
     }
 
     /// Decodes bytes that [`Filter::encode`] returned.
@@ -122,48 +119,67 @@ impl Counting {
     }
 
     #[inline(always)]
-    fn word(&self, sum: u64) -> &AtomicU64 {
-        prefetch::word(&self.words, sum)
+    fn word(&self, probe: u64) -> &AtomicU64 {
+        prefetch::word_at(&self.words, probe)
     }
 
     #[inline(always)]
-    fn count(&self, sum: u64) -> u64 {
-        count(self.word(sum).load(Ordering::Relaxed), sum)
+    fn load_count(&self, probe: u64) -> u64 {
+        counter_in(self.word(probe).load(Ordering::Relaxed), probe)
     }
 
-    /// Changes the counter for `sum`, unless it is saturated or `change` returns `None`. Returns the previous
-    /// value.
-    fn change(&self, sum: u64, change: impl Fn(u64) -> Option<u64>) -> u64 {
-        let shift = sum % COUNTERS_PER_WORD * u64::from(COUNTER_BITS);
-        let changed = self
-            .word(sum)
+    /// Changes the counter for `probe`, unless it is saturated or `update` returns `None`. Returns the
+    /// previous value.
+    fn update_counter(&self, probe: u64, update: impl Fn(u64) -> Option<u64>) -> u64 {
+        let shift = counter_shift(probe);
+        let result = self
+            .word(probe)
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
-                let before = count(word, sum);
-                let after = change(before).filter(|_| before < MAX_COUNT)?;
-                Some(word & !(MAX_COUNT << shift) | after << shift)
+                let before = counter_in(word, probe);
+                if before == MAX_COUNT {
+                    return None;
+                }
+
+                let after = update(before)?;
+                let other_counters = word & !(MAX_COUNT << shift);
+                Some(other_counters | (after << shift))
             });
 
-        let (Ok(word) | Err(word)) = changed;
-        count(word, sum)
+        let (Ok(word) | Err(word)) = result;
+        counter_in(word, probe)
     }
 
-    fn sums(&self, hash: u64) -> impl Iterator<Item = u64> {
-        Sums::of(hash).take(self.positions as usize)
+    fn probes(&self, hash: u64) -> impl Iterator<Item = u64> {
+        Probes::of(hash).take(self.positions as usize)
     }
 }
 
-/// Returns the counter for `sum` in its `word`.
+/// Returns the counter for `probe` in its `word`.
 #[inline]
-const fn count(word: u64, sum: u64) -> u64 {
-    word >> (sum % COUNTERS_PER_WORD * COUNTER_BITS as u64) & MAX_COUNT
+const fn counter_in(word: u64, probe: u64) -> u64 {
+    (word >> counter_shift(probe)) & MAX_COUNT
+}
+
+/// Returns the offset in bits of the counter for `probe` in its word.
+#[inline]
+const fn counter_shift(probe: u64) -> u64 {
+    (probe % COUNTERS_PER_WORD) * COUNTER_BITS as u64
+}
+
+/// Returns how many counters of `word` satisfy `predicate`.
+fn count_counters(word: &AtomicU64, predicate: impl Fn(u64) -> bool) -> u64 {
+    let word = word.load(Ordering::Relaxed);
+    (0..COUNTERS_PER_WORD)
+        .filter(|index| predicate(counter_in(word, *index)))
+        .count() as u64
 }
 
 /// Adds the counters of two words pairwise. The sums saturate.
 fn add_counters(word: u64, other: u64) -> u64 {
     let mut result = 0;
     for counter in 0..COUNTERS_PER_WORD {
-        let total = (count(word, counter) + count(other, counter)).min(MAX_COUNT);
-        result |= total << (counter * u64::from(COUNTER_BITS));
+        let total = (counter_in(word, counter) + counter_in(other, counter)).min(MAX_COUNT);
+        result |= total << counter_shift(counter);
     }
 
     result
@@ -176,18 +192,18 @@ impl Filter for Counting {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        // Check two positions at a time, as in the Bloom filter.
-        let mut sums = Sums::of(hash);
-        let mut next = || sums.next().map_or(0, |sum| self.count(sum));
+        // Check two positions at a time: a branch for each would often be mispredicted.
+        let mut probes = Probes::of(hash);
+        let mut next_count = || probes.next().map_or(0, |probe| self.load_count(probe));
         for _ in 0..self.positions / 2 {
-            let one = next();
-            let two = next();
-            if one.min(two) == 0 {
+            let first = next_count();
+            let second = next_count();
+            if first.min(second) == 0 {
                 return false;
             }
         }
 
-        self.positions.is_multiple_of(2) || next() != 0
+        self.positions.is_multiple_of(2) || next_count() != 0
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
@@ -202,12 +218,12 @@ impl Filter for Counting {
 
         let mut indices = [0; BATCH * MAX_POSITIONS as usize];
         for batch in hashes.chunks(BATCH) {
-            prefetch::words_of(words, batch, positions, &mut indices);
+            prefetch::words_of_batch(words, batch, positions, &mut indices);
 
             for (hash, indices) in batch.iter().zip(indices.chunks_exact(positions)) {
                 let mut min_count = MAX_COUNT;
-                for (index, sum) in indices.iter().zip(Sums::of(*hash)) {
-                    min_count = min_count.min(count(words[*index].load(Ordering::Relaxed), sum));
+                for (index, probe) in indices.iter().zip(Probes::of(*hash)) {
+                    min_count = min_count.min(counter_in(words[*index].load(Ordering::Relaxed), probe));
                 }
                 found.push(min_count != 0);
             }
@@ -227,14 +243,10 @@ impl Filter for Counting {
     }
 
     fn expected_rate(&self) -> f64 {
-        let used = |word: usize| {
-            let word = self.words[word].load(Ordering::Relaxed);
-            (0..COUNTERS_PER_WORD)
-                .filter(|counter| count(word, *counter) > 0)
-                .count() as f64
-                / COUNTERS_PER_WORD as f64
-        };
-        rate::mean(self.words.len(), used).powf(self.positions.into())
+        let is_used = |count| count > 0;
+        let used_ratio =
+            |index: usize| count_counters(&self.words[index], is_used) as f64 / COUNTERS_PER_WORD as f64;
+        rate::mean(self.words.len(), used_ratio).powf(self.positions.into())
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
@@ -247,8 +259,9 @@ impl Insert for Counting {
     /// present before.
     fn insert_hash(&self, hash: u64) -> bool {
         let mut is_new = false;
-        for sum in self.sums(hash) {
-            is_new |= self.change(sum, |count| Some(count + 1)) == 0;
+        for probe in self.probes(hash) {
+            let before = self.update_counter(probe, |count| Some(count + 1));
+            is_new |= before == 0;
         }
 
         if is_new {
@@ -264,8 +277,8 @@ impl Remove for Counting {
             return false;
         }
 
-        for sum in self.sums(hash) {
-            self.change(sum, |count| count.checked_sub(1));
+        for probe in self.probes(hash) {
+            self.update_counter(probe, |count| count.checked_sub(1));
         }
 
         // `len` counts keys, not insertions, so it drops only when the last insertion is gone.

@@ -176,23 +176,12 @@ impl FromStr for Kind {
 
     /// Parses a name in any case, such as `bloom` or `RFilter`.
     fn from_str(name: &str) -> Result<Self> {
-        Self::all()
-            .iter()
-            .copied()
-            .find(|kind| is_name(name, kind.as_str()))
-            .ok_or_else(|| {
-                let known = Self::all()
-                    .iter()
-                    .map(|kind| kind.as_str())
-                    .collect::<Vec<_>>()
-                    .join(", ");
+        if let Some(kind) = Self::all().iter().find(|kind| is_name(name, kind.as_str())) {
+            return Ok(*kind);
+        }
 
-                Error::new(
-                    ErrorKind::Invalid,
-                    "filters",
-                    "parse",
-                    format!("unknown kind {name:?}: the kinds are {known}"),
-                )
-            })
+        let names: Vec<_> = Self::all().iter().map(|kind| kind.as_str()).collect();
+        let message = format!("unknown kind {name:?}: the kinds are {}", names.join(", "));
+        Err(Error::new(ErrorKind::Invalid, "filters", "parse", message))
     }
 }

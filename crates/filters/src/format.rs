@@ -70,22 +70,22 @@ impl Header {
         })
     }
 
-    /// Encodes a filter with a table of `len` bytes, which `write` appends.
-    pub(crate) fn encode_with(self, len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEADER_LEN + len);
+    /// Encodes a filter with a table of `table_len` bytes, which `write` appends.
+    pub(crate) fn encode_with(self, table_len: usize, write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEADER_LEN + table_len);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[VERSION, self.kind]);
         out.extend_from_slice(&self.positions.to_le_bytes());
 
-        // The last number reserves the bytes of the checksum.
+        let checksum_placeholder = 0;
         for number in [
             self.hasher,
             self.planned,
             self.len,
             self.size,
             self.seed,
-            len as u64,
-            0,
+            table_len as u64,
+            checksum_placeholder,
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
@@ -120,14 +120,8 @@ impl Header {
             return Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message));
         }
 
-        let number = |offset: usize| {
-            let mut number = [0; 8];
-            number.copy_from_slice(&header_bytes[offset..offset + 8]);
-            u64::from_le_bytes(number)
-        };
-
-        let stored_len = number(48);
-        let stored_checksum = number(56);
+        let stored_len = read_u64(header_bytes, 48);
+        let stored_checksum = read_u64(header_bytes, 56);
 
         if stored_len != table.len() as u64 {
             return Err(corrupt(format!(
@@ -143,18 +137,16 @@ impl Header {
         let header = Self {
             kind: header_bytes[KIND_OFFSET],
             positions: u16::from_le_bytes([header_bytes[6], header_bytes[7]]),
-            hasher: number(8),
-            planned: number(16),
-            len: number(24),
-            size: number(32),
-            seed: number(40),
+            hasher: read_u64(header_bytes, 8),
+            planned: read_u64(header_bytes, 16),
+            len: read_u64(header_bytes, 24),
+            size: read_u64(header_bytes, 32),
+            seed: read_u64(header_bytes, 40),
         };
 
-        if header.planned.max(header.len) > MAX_KEYS {
-            return Err(corrupt(format!(
-                "an impossible number of keys: {}",
-                header.planned.max(header.len)
-            )));
+        let key_count = header.planned.max(header.len);
+        if key_count > MAX_KEYS {
+            return Err(corrupt(format!("an impossible number of keys: {key_count}")));
         }
 
         if header.hasher != hasher {
@@ -196,6 +188,13 @@ impl Header {
     }
 }
 
+fn read_u64(bytes: &[u8], offset: usize) -> u64 {
+    let mut number = [0; 8];
+    number.copy_from_slice(&bytes[offset..offset + 8]);
+    u64::from_le_bytes(number)
+}
+
+/// Returns the checksum of an encoded filter, which covers all bytes but its own.
 fn checksum(bytes: &[u8]) -> u64 {
     let (header_bytes, table) = bytes.split_at(HEADER_LEN);
     xxh3_64_with_seed(table, xxh3_64(&header_bytes[..HEADER_LEN - 8]))
@@ -203,11 +202,8 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 /// Returns the words of a table whose length has been checked.
 pub(crate) fn words(table: &[u8]) -> impl ExactSizeIterator<Item = u64> {
-    table
-        .as_chunks::<8>()
-        .0
-        .iter()
-        .map(|word| u64::from_le_bytes(*word))
+    let (words, _) = table.as_chunks::<8>();
+    words.iter().map(|word| u64::from_le_bytes(*word))
 }
 
 pub(crate) fn corrupt(message: String) -> Error {
@@ -231,9 +227,10 @@ pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
     };
 
     let len = usize::try_from(len).map_err(|_| out_of_memory())?;
-    len.checked_mul(size_of::<T>())
-        .filter(|bytes| isize::try_from(*bytes).is_ok())
-        .ok_or_else(out_of_memory)?;
+    let bytes = len.checked_mul(size_of::<T>()).ok_or_else(out_of_memory)?;
+    if isize::try_from(bytes).is_err() {
+        return Err(out_of_memory());
+    }
 
     #[cfg(not(patterns_loom))]
     {
@@ -247,30 +244,30 @@ pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
 }
 
 /// Asks the system to back a large table by pages of 2 MiB. With pages of 4 KiB, almost every look-up would
-/// also miss the cache of page addresses, which takes as long as the look-up itself.
+/// also miss the TLB, which takes as long as the look-up itself.
 #[cfg(not(patterns_loom))]
 fn use_huge_pages<T>(table: &[T]) {
     #[cfg(all(target_os = "linux", not(miri)))]
     {
         use rustix::mm::{Advice, madvise};
 
-        const PAGE: usize = 4 << 10;
-        const HUGE: usize = 2 << 20;
+        const PAGE_BYTES: usize = 4 << 10;
+        const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-        let first = table.as_ptr().cast::<u8>();
+        let start = table.as_ptr().cast::<u8>();
         let len = size_of_val(table);
-        if len < 2 * HUGE {
+        if len < 2 * HUGE_PAGE_BYTES {
             return;
         }
 
-        // `madvise` takes whole pages. Skip the bytes `before` the first page boundary, and a partial last
+        // `madvise` takes whole pages. Skip the bytes before the first page boundary, and a partial last
         // page.
-        let before = first.align_offset(PAGE);
-        let inner = (len - before) / PAGE * PAGE;
-        let inner_start = first.wrapping_add(before).cast_mut().cast();
+        let skipped = start.align_offset(PAGE_BYTES);
+        let advised_len = (len - skipped) / PAGE_BYTES * PAGE_BYTES;
+        let advised_start = start.wrapping_add(skipped).cast_mut().cast();
         #[expect(unsafe_code, reason = "advice about memory has no safe interface")]
         // SAFETY: the pages lie within the table, and the advice does not change their content.
-        let advised = unsafe { madvise(inner_start, inner, Advice::LinuxHugepage) };
+        let advised = unsafe { madvise(advised_start, advised_len, Advice::LinuxHugepage) };
 
         // A system without huge pages refuses, and small ones work as well.
         _ = advised;

@@ -1,8 +1,8 @@
 //! Binary fuse filters (Graf and Lemire, 2022): static filters in which the exclusive or of three table
 //! entries gives the fingerprint of a key.
 //!
-//! The stored table begins with the two numbers of its [`Shape`], of 32 bits each. The fingerprints follow.
-//! All are little-endian.
+//! The stored table begins with the two numbers of its [`Shape`], of 32 bits each, which say how it is
+//! divided into segments. The fingerprints follow. All are little-endian.
 
 use backends::{Error, ErrorKind, Result};
 
@@ -18,6 +18,8 @@ use table::{Shape, Table};
 
 /// The maximum number of keys, because fingerprints are counted in 32 bits.
 const MAX_KEYS: usize = 1 << 31;
+/// The size of the stored [`Shape`].
+const SHAPE_BYTES: usize = 8;
 
 /// Declares a filter whose fingerprints have the given integer type.
 macro_rules! fuse {
@@ -50,10 +52,12 @@ macro_rules! fuse {
                 if hashes.len() > MAX_KEYS {
                     return Err(invalid(format!("{} hashes in one fuse filter", hashes.len())));
                 }
+
                 let Some((table, len)) = Table::build(hashes)? else {
                     let message = format!("no solution for {} hashes with any seed", hashes.len());
                     return Err(Error::new(ErrorKind::Conflict, "memory", "build", message));
                 };
+
                 Ok(Self { table, planned: plan.items().max(len), len })
             }
 
@@ -65,23 +69,25 @@ macro_rules! fuse {
             /// a newer format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 let (header, table) = Header::decode(bytes, hasher)?;
-                // The shape takes 8 bytes before the fingerprints.
-                let size = header.size.checked_mul(u64::from($fingerprint::BITS / 8));
-                header.check_table(Kind::$name, table, size.and_then(|size| size.checked_add(8)))?;
-                // The first word holds both numbers of the shape.
-                let segments = format::words(table).next().unwrap_or_default();
-                let shape = Shape { segment_len: segments as u32, start_slots: (segments >> 32) as u32 };
+                let fingerprint_bytes = header.size.checked_mul(u64::from(Self::BITS / 8));
+                let expected_len = fingerprint_bytes.and_then(|bytes| bytes.checked_add(SHAPE_BYTES as u64));
+                header.check_table(Kind::$name, table, expected_len)?;
+
+                let shape = decode_shape(table);
                 let is_valid = header.positions == Self::BITS
                     && shape.is_valid(header.size)
                     && header.len <= header.planned;
                 if !is_valid {
-                    return Err(format::corrupt(concat!(stringify!($name), ": segments that do not fit").to_owned()));
+                    let message = concat!(stringify!($name), ": segments that do not fit");
+                    return Err(format::corrupt(message.to_owned()));
                 }
-                let (stored, _) = table[8..].as_chunks();
+
+                let (stored, _) = table[SHAPE_BYTES..].as_chunks();
                 let mut fingerprints: Box<[$fingerprint]> = format::zeros(header.size)?;
-                for (fingerprint, stored) in fingerprints.iter_mut().zip(stored) {
-                    *fingerprint = $fingerprint::from_le_bytes(*stored);
+                for (fingerprint, bytes) in fingerprints.iter_mut().zip(stored) {
+                    *fingerprint = $fingerprint::from_le_bytes(*bytes);
                 }
+
                 let table = Table { seed: header.seed, shape, fingerprints };
                 Ok(Self { table, planned: header.planned, len: header.len })
             }
@@ -99,8 +105,7 @@ macro_rules! fuse {
             }
 
             fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
-                // No result determines what is read next, so the CPU overlaps the reads of several
-                // keys.
+                // `&` instead of `&&` avoids a branch, so the CPU overlaps the reads of several keys.
                 found.clear();
                 found.extend(hashes.iter().map(|hash| self.table.contains(*hash) & (self.len > 0)));
             }
@@ -125,7 +130,8 @@ macro_rules! fuse {
                 let Table { seed, shape, fingerprints } = &self.table;
                 let size = fingerprints.len() as u64;
                 let header = Header { seed: *seed, ..Header::of(self, hasher, Self::BITS, size) };
-                header.encode_with(8 + self.size_bytes(), |out| {
+
+                header.encode_with(SHAPE_BYTES + self.size_bytes(), |out| {
                     out.extend_from_slice(&shape.segment_len.to_le_bytes());
                     out.extend_from_slice(&shape.start_slots.to_le_bytes());
                     for fingerprint in fingerprints {
@@ -147,6 +153,15 @@ fuse! {
 fuse! {
     /// A static filter (Graf and Lemire, 2022) with 18 bits per key and a false-positive rate of 0.0015 %.
     Fuse16 u16
+}
+
+/// Reads the shape at the start of a stored table.
+fn decode_shape(table: &[u8]) -> Shape {
+    let first_word = format::words(table).next().unwrap_or_default();
+    Shape {
+        segment_len: first_word as u32,
+        start_slots: (first_word >> 32) as u32,
+    }
 }
 
 #[cfg(test)]

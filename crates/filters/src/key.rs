@@ -23,7 +23,7 @@ impl<const N: usize> BloomKey for [u8; N] {
     }
 }
 
-macro_rules! bytes {
+macro_rules! impl_for_byte_strings {
     ($($type:ty),*) => {$(
         impl BloomKey for $type {
             #[inline]
@@ -34,9 +34,9 @@ macro_rules! bytes {
     )*};
 }
 
-bytes!(str, String, [u8], Vec<u8>);
+impl_for_byte_strings!(str, String, [u8], Vec<u8>);
 
-macro_rules! integers {
+macro_rules! impl_for_integers {
     ($($type:ty),*) => {$(
         /// Hashed as 16 bytes in little-endian order.
         impl BloomKey for $type {
@@ -49,4 +49,4 @@ macro_rules! integers {
     )*};
 }
 
-integers!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);
+impl_for_integers!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);

@@ -25,6 +25,22 @@ pub(crate) const WORDS: usize = 8;
 #[repr(C, align(64))]
 pub(crate) struct Line(pub(crate) [AtomicU64; WORDS]);
 
+impl Line {
+    /// Atomically sets the bits of one mask in each word. Returns whether any of them was not set before.
+    #[inline(always)]
+    pub(crate) fn set_bits(&self, masks: [u64; WORDS]) -> bool {
+        let mut has_changed = false;
+        for (word, mask) in self.0.iter().zip(masks) {
+            if mask != 0 {
+                let before = word.fetch_or(mask, Ordering::Relaxed);
+                has_changed |= mask & !before != 0;
+            }
+        }
+
+        has_changed
+    }
+}
+
 /// A table. It has at least one line.
 #[derive(Debug)]
 pub(crate) struct Lines(Box<[Line]>);
@@ -36,7 +52,7 @@ impl Lines {
     }
 
     /// Decodes the `table` of a filter of `kind`.
-    pub(crate) fn read(header: &Header, kind: Kind, table: &[u8]) -> Result<Self> {
+    pub(crate) fn decode(header: &Header, kind: Kind, table: &[u8]) -> Result<Self> {
         header.check_table(kind, table, header.size.checked_mul(BITS / 8))?;
         let lines = Self(format::zeros(header.size)?);
         for (word, stored) in lines.words().zip(format::words(table)) {
@@ -47,7 +63,7 @@ impl Lines {
 
     /// Returns the line that the high bits of `hash` select.
     #[inline(always)]
-    pub(crate) fn of(&self, hash: u64) -> &Line {
+    pub(crate) fn line_of(&self, hash: u64) -> &Line {
         let index = reduce(hash, self.count()) as usize;
         debug_assert!(index < self.0.len());
 
@@ -62,36 +78,36 @@ impl Lines {
     /// Calls `visit` with the line of each hash. If the table is larger than a second-level cache, the lines
     /// of the next hashes are prefetched.
     #[inline(always)]
-    pub(crate) fn each(&self, hashes: &[u64], mut visit: impl FnMut(&Line, u64)) {
+    pub(crate) fn for_each_line(&self, hashes: &[u64], mut visit: impl FnMut(&Line, u64)) {
         /// How many hashes ahead lines are prefetched. This is more than a CPU fetches at once.
         const DISTANCE: usize = 32;
 
         const PREFETCH_MIN_BYTES: usize = 256 << 10;
 
-        // The number of hashes that have another one `DISTANCE` later to prefetch.
-        let paired = if self.size_bytes() < PREFETCH_MIN_BYTES {
+        // While a hash of `head` is visited, the one `DISTANCE` later is prefetched. For the hashes of
+        // `tail`, there is nothing left to prefetch. A small table needs no prefetching, so its `head` is
+        // empty.
+        let head_len = if self.size_bytes() < PREFETCH_MIN_BYTES {
             0
         } else {
             hashes.len().saturating_sub(DISTANCE)
         };
-        // Without prefetching, `first` and `upcoming` are empty. Otherwise `upcoming[i]` is the hash that
-        // comes `DISTANCE` after `first[i]`.
-        let (first, last) = hashes.split_at(paired);
-        let upcoming = &hashes[hashes.len() - paired..];
+        let (head, tail) = hashes.split_at(head_len);
+        let upcoming = &hashes[hashes.len() - head_len..];
 
-        if paired > 0 {
+        if head_len > 0 {
             for hash in &hashes[..DISTANCE] {
                 self.prefetch(*hash);
             }
         }
 
-        for (hash, upcoming) in first.iter().zip(upcoming) {
+        for (hash, upcoming) in head.iter().zip(upcoming) {
             self.prefetch(*upcoming);
-            visit(self.of(*hash), *hash);
+            visit(self.line_of(*hash), *hash);
         }
 
-        for hash in last {
-            visit(self.of(*hash), *hash);
+        for hash in tail {
+            visit(self.line_of(*hash), *hash);
         }
     }
 

@@ -92,8 +92,8 @@ struct Inner {
     rebuilding: AtomicBool,
     closed: AtomicBool,
     files: Option<FilterDirectory>,
-    /// The number of calls of `add` whose keys are on disk, counted as in [`files::Journals::additions`]. `None`
-    /// if announcements do not wait for the disk.
+    /// The number of calls of `add` whose keys are on disk, counted as in [`files::Journals::additions`].
+    /// `None` if announcements do not wait for the disk.
     synced_additions: Option<Arc<tokio::sync::Mutex<u64>>>,
 }
 

@@ -7,6 +7,8 @@ use backends::Result;
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+// This declares the trait as written, and also a macro `Membership!` that repeats its methods: as object-safe
+// signatures (`required`), as calls that box the futures (`boxed`), or as calls on the pointee (`forwarded`).
 backends::contract! {
     /// A filter that a service checks before it queries a cache or a database. It never denies a row that the
     /// database has.
@@ -265,9 +267,9 @@ pub trait PendingWrite: Send {
 }
 
 impl Announced {
-    /// Creates an announcement that reports its outcome to `unsettled`.
-    pub fn new(unsettled: Box<dyn PendingWrite>) -> Self {
-        Self(Some(unsettled))
+    /// Creates an announcement that reports its outcome to `write`.
+    pub fn new(write: Box<dyn PendingWrite>) -> Self {
+        Self(Some(write))
     }
 
     /// Creates an announcement whose outcome the backend does not need.
@@ -277,8 +279,8 @@ impl Announced {
 
     /// Reports that the database has responded. The row now exists, or this write will never create it.
     pub fn settle(self) {
-        if let Some(unsettled) = self.0 {
-            unsettled.settled();
+        if let Some(write) = self.0 {
+            write.settled();
         }
     }
 }
@@ -299,12 +301,14 @@ pub trait Scan: Send {
 /// Scans keys that were read earlier. This is safe only if no row has been written since they were read.
 impl Scan for std::vec::IntoIter<u64> {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
+        const BATCH_LEN: usize = 65_536;
+
         Box::pin(async move {
             // There is nothing to wait for, so yield to other tasks of the runtime.
             tokio::task::yield_now().await;
-            let before = hashes.len();
-            hashes.extend(self.by_ref().take(65_536));
-            Ok(hashes.len() > before)
+            let len_before = hashes.len();
+            hashes.extend(self.by_ref().take(BATCH_LEN));
+            Ok(hashes.len() > len_before)
         })
     }
 }

@@ -50,10 +50,10 @@ impl Plan {
         }
 
         // Collisions of whole hashes may account for at most a sixteenth of the rate.
-        let floor = items as f64 / 2f64.powi(64);
-        if rate < floor * 16.0 {
+        let collision_rate = items as f64 / 2f64.powi(64);
+        if rate < collision_rate * 16.0 {
             return Err(invalid(format!(
-                "a rate of {rate:e} for {items} keys: hashes of 64 bits collide at {floor:e} alone"
+                "a rate of {rate:e} for {items} keys: hashes of 64 bits collide at {collision_rate:e} alone"
             )));
         }
 
@@ -64,7 +64,7 @@ impl Plan {
             ..plan
         };
 
-        plan.with_positions((-rate.log2()).round().clamp(1.0, f64::from(MAX_POSITIONS)) as u32)
+        plan.with_positions(round_positions(-rate.log2()))
     }
 
     /// Creates a plan with `bits` bits per key, and the best number of positions for them.
@@ -90,10 +90,7 @@ impl Plan {
             )));
         }
 
-        let positions = (bits * std::f64::consts::LN_2)
-            .round()
-            .clamp(1.0, f64::from(MAX_POSITIONS)) as u32;
-
+        let positions = round_positions(bits * std::f64::consts::LN_2);
         Ok(Self {
             items,
             bits,
@@ -144,6 +141,11 @@ impl Plan {
     pub fn total_bits(&self) -> u64 {
         (self.items as f64 * self.bits).ceil() as u64
     }
+}
+
+/// Returns the valid number of positions that is closest to `optimum`.
+fn round_positions(optimum: f64) -> u32 {
+    optimum.round().clamp(1.0, f64::from(MAX_POSITIONS)) as u32
 }
 
 pub(crate) fn invalid(message: String) -> Error {

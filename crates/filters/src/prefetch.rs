@@ -4,10 +4,11 @@
 //! prefetch the cache lines of a whole batch, and then read them, so that the waits overlap.
 //!
 //! In a Bloom or counting filter, the table is a slice of 64-bit *words*. A key has several *positions*: the
-//! bits or counters that it sets. [`Sums`] expands the hash of a key into one 64-bit *sum* for each position.
-//! `reduce(sum, len)` scales a sum to `0..len`, which gives the index of the word with that position.
+//! bits or counters that it sets. [`Probes`] expands the hash of a key into one 64-bit *probe* for each
+//! position. `reduce(probe, len)` scales a probe to `0..len`, which gives the index of the word with that
+//! position.
 
-use crate::bloom::{Sums, reduce};
+use crate::bloom::{Probes, reduce};
 
 /// The number of keys in a batch. Prefetched lines must stay in the cache until they are read. With 24
 /// positions per key, a batch has 32 * 24 lines of 64 bytes, which fill a first-level cache of 48 KiB.
@@ -45,28 +46,28 @@ pub(crate) fn cache_line<T>(table: &[T], index: usize) {
 /// It also stores the indices of these words, so that the caller need not compute them again. The index for
 /// position `p` of `batch[k]` goes to `indices[k * positions + p]`.
 #[inline(always)]
-pub(crate) fn words_of<T>(words: &[T], batch: &[u64], positions: usize, indices: &mut [usize]) {
+pub(crate) fn words_of_batch<T>(words: &[T], batch: &[u64], positions: usize, indices: &mut [usize]) {
     for (hash, indices) in batch.iter().zip(indices.chunks_exact_mut(positions)) {
-        for (slot, sum) in indices.iter_mut().zip(Sums::of(*hash)) {
-            *slot = reduce(sum, words.len() as u64) as usize;
-            cache_line(words, *slot);
+        for (entry, probe) in indices.iter_mut().zip(Probes::of(*hash)) {
+            *entry = reduce(probe, words.len() as u64) as usize;
+            cache_line(words, *entry);
         }
     }
 }
 
-/// Returns the word that `sum` selects. Panics if `words` is empty.
+/// Returns the word that `probe` selects. Panics if `words` is empty.
 #[inline(always)]
-pub(crate) fn word<T>(words: &[T], sum: u64) -> &T {
+pub(crate) fn word_at<T>(words: &[T], probe: u64) -> &T {
     assert!(!words.is_empty(), "a table has a word at least");
-    let index = reduce(sum, words.len() as u64) as usize;
+    let index = reduce(probe, words.len() as u64) as usize;
     debug_assert!(index < words.len());
 
     #[expect(
         unsafe_code,
         reason = "a check for each position makes a batch that hits take 1.35 times as long"
     )]
-    // SAFETY: `reduce` returns `sum * len / 2^64`, rounded down. Since `sum < 2^64` and `len > 0`, that is
-    // less than `len`.
+    // SAFETY: `reduce` returns `probe * len / 2^64`, rounded down. Since `probe < 2^64` and `len > 0`, that
+    // is less than `len`.
     unsafe {
         words.get_unchecked(index)
     }
@@ -104,29 +105,29 @@ macro_rules! unrolled {
 }
 pub(crate) use unrolled;
 
-/// Calls `each` with all `hashes`, in batches of [`BATCH`]. The last batch may be shorter.
-pub(crate) fn batches(hashes: impl IntoIterator<Item = u64>, each: impl FnMut(&[u64])) {
-    batches_of::<BATCH>(hashes, each);
+/// Calls `visit` with all `hashes`, in batches of [`BATCH`]. The last batch may be shorter.
+pub(crate) fn batches(hashes: impl IntoIterator<Item = u64>, visit: impl FnMut(&[u64])) {
+    batches_of::<BATCH>(hashes, visit);
 }
 
-/// Calls `each` with all `hashes`, in batches of `LEN`. The last batch may be shorter, but is never empty.
+/// Calls `visit` with all `hashes`, in batches of `LEN`. The last batch may be shorter, but is never empty.
 pub(crate) fn batches_of<const LEN: usize>(
     hashes: impl IntoIterator<Item = u64>,
-    mut each: impl FnMut(&[u64]),
+    mut visit: impl FnMut(&[u64]),
 ) {
     let mut hashes = hashes.into_iter();
     let mut batch = [0; LEN];
     loop {
         let mut len = 0;
-        for (slot, hash) in batch.iter_mut().zip(&mut hashes) {
-            *slot = hash;
+        for (entry, hash) in batch.iter_mut().zip(&mut hashes) {
+            *entry = hash;
             len += 1;
         }
 
         if len == 0 {
             return;
         }
-        each(&batch[..len]);
+        visit(&batch[..len]);
     }
 }
 
@@ -150,11 +151,11 @@ mod tests {
     fn words_are_those_of_their_table() {
         for len in [1, 2, 63, 1_000] {
             let words: Vec<usize> = (0..len).collect();
-            for sum in [0, 1, u64::MAX / 2, u64::MAX - 1, u64::MAX] {
-                assert_eq!(*word(&words, sum), reduce(sum, len as u64) as usize);
+            for probe in [0, 1, u64::MAX / 2, u64::MAX - 1, u64::MAX] {
+                assert_eq!(*word_at(&words, probe), reduce(probe, len as u64) as usize);
             }
         }
 
-        assert!(std::panic::catch_unwind(|| *word::<u8>(&[], 1)).is_err());
+        assert!(std::panic::catch_unwind(|| *word_at::<u8>(&[], 1)).is_err());
     }
 }

@@ -10,7 +10,9 @@
 #[must_use]
 pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
     let positions = f64::from(positions);
-    (-(-positions * items as f64 / bits as f64).exp_m1()).powf(positions)
+    let exponent = -positions * items as f64 / bits as f64;
+    let set_ratio = -exponent.exp_m1();
+    set_ratio.powf(positions)
 }
 
 /// Returns the theoretical rate of a blocked Bloom filter with `blocks` blocks of 512 bits. Each of `items`
@@ -23,20 +25,24 @@ pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
 pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
     const BITS: f64 = 512.0;
 
-    let mean = items as f64 / blocks as f64;
+    let mean_keys = items as f64 / blocks as f64;
     let positions = f64::from(positions);
-    if mean * positions > 64.0 * BITS {
+    if mean_keys * positions > 64.0 * BITS {
         // Only one bit in e^64 is still unset.
         return 1.0;
     }
 
-    over_blocks(mean, |keys| {
+    poisson_mean(mean_keys, |keys| {
         // The probabilities that a given bit, and a given pair of bits, are still unset after all draws.
         let draws = keys * positions;
         let one_unset = (draws * (-1.0 / BITS).ln_1p()).exp();
         let two_unset = (draws * (-2.0 / BITS).ln_1p()).exp();
+
+        // The mean and the variance of the fraction of set bits.
         let set_ratio = 1.0 - one_unset;
         let variance = (1.0 - 1.0 / BITS) * two_unset + one_unset / BITS - one_unset * one_unset;
+
+        // The second-order term of the Taylor series of `x^k` around that mean.
         let curvature = positions * (positions - 1.0) / 2.0 * set_ratio.powf(positions - 2.0);
         set_ratio.powf(positions) + curvature * variance.max(0.0)
     })
@@ -47,26 +53,34 @@ pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
 /// `(1 - (63/64)^i)^8`. The result is the mean over blocks, as for [`blocked`].
 #[must_use]
 pub fn split(blocks: u64, items: u64) -> f64 {
-    const LANE: f64 = 64.0;
-    let mean = items as f64 / blocks as f64;
-    if mean > 64.0 * LANE {
+    const BITS_PER_LANE: f64 = 64.0;
+    let mean_keys = items as f64 / blocks as f64;
+    if mean_keys > 64.0 * BITS_PER_LANE {
+        // Only one bit in e^64 is still unset.
         return 1.0;
     }
-    over_blocks(mean, |keys| (-(keys * (-1.0 / LANE).ln_1p()).exp_m1()).powi(8))
+
+    poisson_mean(mean_keys, |keys| {
+        // `1 - (63/64)^keys`, without the loss of precision near 0.
+        let log_unset_ratio = keys * (-1.0 / BITS_PER_LANE).ln_1p();
+        let set_ratio = -log_unset_ratio.exp_m1();
+        set_ratio.powi(8)
+    })
 }
 
 /// Returns the mean of `rate` over blocks whose number of keys has a Poisson distribution with this `mean`.
 /// `rate` takes the number of keys in a block.
-fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
+fn poisson_mean(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
     // Sum over ten standard deviations on both sides. Use logarithms of the probabilities, because `e^-mean`
     // may round to 0.
-    let spread = 10.0 * mean.sqrt() + 10.0;
-    let mut keys = (mean - spread).floor().max(1.0);
+    let margin = 10.0 * mean.sqrt() + 10.0;
+    let mut keys = (mean - margin).floor().max(1.0);
     let mut log_factorial: f64 = (2..=keys as u64).map(|number| (number as f64).ln()).sum();
 
     let mut sum = 0.0;
-    while keys <= mean + spread {
-        sum += (keys * mean.ln() - mean - log_factorial).exp() * rate(keys);
+    while keys <= mean + margin {
+        let probability = (keys * mean.ln() - mean - log_factorial).exp();
+        sum += probability * rate(keys);
         keys += 1.0;
         log_factorial += keys.ln();
     }
@@ -74,18 +88,18 @@ fn over_blocks(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
     sum.min(1.0)
 }
 
-/// Returns the mean of `part` over a table with `len` parts. For a large table, this uses 65,536 evenly
-/// distributed parts.
-pub(crate) fn mean(len: usize, part: impl Fn(usize) -> f64) -> f64 {
+/// Returns the mean of `value_at` over the indices below `len`. For a large `len`, this samples 65,536 evenly
+/// spaced indices.
+pub(crate) fn mean(len: usize, value_at: impl Fn(usize) -> f64) -> f64 {
     const MAX_SAMPLES: usize = 1 << 16;
     let samples = len.clamp(1, MAX_SAMPLES);
 
     // `index * len / samples` would overflow for a large table.
     let sample_index = |index: usize| index * (len / samples) + index * (len % samples) / samples;
-    (0..samples.min(len))
-        .map(|index| part(sample_index(index)))
-        .sum::<f64>()
-        / samples as f64
+    let sum: f64 = (0..samples.min(len))
+        .map(|index| value_at(sample_index(index)))
+        .sum();
+    sum / samples as f64
 }
 
 /// Counts how often absent keys were reported as present.
@@ -121,8 +135,8 @@ impl Observed {
         let z = 1.959_963_984_540_054_f64;
         let scale = 1.0 + z * z / trials;
         let centre = (rate + z * z / (2.0 * trials)) / scale;
-        let half = z / scale * (rate * (1.0 - rate) / trials + z * z / (4.0 * trials * trials)).sqrt();
-        ((centre - half).max(0.0), (centre + half).min(1.0))
+        let half_width = z / scale * (rate * (1.0 - rate) / trials + z * z / (4.0 * trials * trials)).sqrt();
+        ((centre - half_width).max(0.0), (centre + half_width).min(1.0))
     }
 }
 

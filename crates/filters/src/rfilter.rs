@@ -14,8 +14,8 @@ use crate::{
 /// A filter with one bit per key, in a matrix of words. The numbers of rows and columns are prime, and the
 /// hash modulo each of them gives the row and the column.
 ///
-/// It is included for comparison. With one bit per key, its false-positive rate is `1 - e^(-n/m)`: 9.5 % at
-/// 10 bits per key, where a [`Bloom`](crate::Bloom) filter has 0.82 %. It ignores the positions of its
+/// It is included for comparison. With one bit per key, its false-positive rate is `1 - e^(-keys/bits)`: 9.5
+/// % at 10 bits per key, where a [`Bloom`](crate::Bloom) filter has 0.82 %. It ignores the positions of its
 /// [`Plan`].
 #[derive(Debug)]
 pub struct RFilter {
@@ -34,10 +34,10 @@ struct Dimensions {
 
 impl Dimensions {
     /// Returns the smallest shape with at least `words` words.
-    fn of(words: u64) -> Self {
-        let mut rows = prime_up_to(words.isqrt());
+    fn at_least(words: u64) -> Self {
+        let mut rows = prime_at_or_below(words.isqrt());
         loop {
-            let columns = prime_from(rows + 1);
+            let columns = prime_at_or_above(rows + 1);
             if rows * columns >= words {
                 return Self { rows, columns };
             }
@@ -47,13 +47,16 @@ impl Dimensions {
 
     /// Returns the shape with exactly `words` words, if there is one.
     fn exactly(words: u64) -> Option<Self> {
-        Some(Self::of(words)).filter(|dimensions| dimensions.rows * dimensions.columns == words)
+        let dimensions = Self::at_least(words);
+        (dimensions.rows * dimensions.columns == words).then_some(dimensions)
     }
 
     /// The dimensions are different primes. By the Chinese remainder theorem, every word is equally likely.
     #[inline]
     const fn word_index(self, hash: u64) -> usize {
-        (hash % self.rows * self.columns + hash % self.columns) as usize
+        let row = hash % self.rows;
+        let column = hash % self.columns;
+        (row * self.columns + column) as usize
     }
 }
 
@@ -61,11 +64,11 @@ fn is_prime(number: u64) -> bool {
     number >= 2 && (2..=number.isqrt()).all(|divisor| !number.is_multiple_of(divisor))
 }
 
-fn prime_from(number: u64) -> u64 {
+fn prime_at_or_above(number: u64) -> u64 {
     (number..).find(|number| is_prime(*number)).unwrap_or(2)
 }
 
-fn prime_up_to(number: u64) -> u64 {
+fn prime_at_or_below(number: u64) -> u64 {
     (2..=number).rev().find(|number| is_prime(*number)).unwrap_or(2)
 }
 
@@ -77,7 +80,7 @@ impl RFilter {
     /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
     /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
-        let dimensions = Dimensions::of(plan.table_bits(Kind::RFilter)?.div_ceil(64));
+        let dimensions = Dimensions::at_least(plan.table_bits(Kind::RFilter)?.div_ceil(64));
         Ok(Self {
             words: format::zeros(dimensions.rows * dimensions.columns)?,
             dimensions,
@@ -92,7 +95,7 @@ impl RFilter {
         let dimensions = self.dimensions;
         let mut indices = [0; BATCH];
 
-        let mut new = 0;
+        let mut new_keys = 0;
         prefetch::batches(hashes, |batch| {
             for (index, hash) in indices.iter_mut().zip(batch) {
                 *index = dimensions.word_index(*hash);
@@ -100,12 +103,12 @@ impl RFilter {
             }
 
             for (index, hash) in indices.iter().zip(batch) {
-                // The highest six bits of the hash select the bit, as in `bit`.
-                new += u64::from(set_bit(&words[*index], *hash >> 58) != 0);
+                let changed_bits = set_bit(&words[*index], bit_index(*hash));
+                new_keys += u64::from(changed_bits != 0);
             }
         });
 
-        self.len.fetch_add(new, Ordering::Relaxed);
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
     /// Returns the number of bits in the table.
@@ -137,11 +140,15 @@ impl RFilter {
     }
 }
 
-/// Returns the bit of a key in its word. It depends on the high bits of the hash; the remainders depend on
-/// all bits.
+/// Returns the index of a key's bit in its word: the highest six bits of the hash.
 #[inline]
-const fn bit(hash: u64) -> u64 {
-    1 << (hash >> 58)
+const fn bit_index(hash: u64) -> u64 {
+    hash >> 58
+}
+
+#[inline]
+const fn bit_mask(hash: u64) -> u64 {
+    1 << bit_index(hash)
 }
 
 impl Filter for RFilter {
@@ -151,7 +158,7 @@ impl Filter for RFilter {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        self.words[self.dimensions.word_index(hash)].load(Ordering::Relaxed) & bit(hash) != 0
+        self.words[self.dimensions.word_index(hash)].load(Ordering::Relaxed) & bit_mask(hash) != 0
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
@@ -163,8 +170,9 @@ impl Filter for RFilter {
                 prefetch::cache_line(&self.words, *index);
             }
 
-            let is_set =
-                |(index, hash): (&usize, &u64)| self.words[*index].load(Ordering::Relaxed) & bit(*hash) != 0;
+            let is_set = |(index, hash): (&usize, &u64)| {
+                self.words[*index].load(Ordering::Relaxed) & bit_mask(*hash) != 0
+            };
             found.extend(indices.iter().zip(batch).map(is_set));
         }
     }
@@ -193,8 +201,8 @@ impl Filter for RFilter {
 
 impl Insert for RFilter {
     fn insert_hash(&self, hash: u64) -> bool {
-        let before = self.words[self.dimensions.word_index(hash)].fetch_or(bit(hash), Ordering::Relaxed);
-        let is_new = before & bit(hash) == 0;
+        let before = self.words[self.dimensions.word_index(hash)].fetch_or(bit_mask(hash), Ordering::Relaxed);
+        let is_new = before & bit_mask(hash) == 0;
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -208,13 +216,16 @@ impl Merge for RFilter {
             return Err(invalid("filters of different size cannot be merged".to_owned()));
         }
 
-        let mut new = 0;
+        let mut new_keys = 0;
         for (word, other) in self.words.iter().zip(&other.words) {
             let other = other.load(Ordering::Relaxed);
-            new += u64::from((other & !word.fetch_or(other, Ordering::Relaxed)).count_ones());
+            let before = word.fetch_or(other, Ordering::Relaxed);
+
+            // Each bit that was not set before stands for one new key.
+            new_keys += u64::from((other & !before).count_ones());
         }
 
-        self.len.fetch_add(new, Ordering::Relaxed);
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -226,7 +237,7 @@ mod tests {
     #[test]
     fn dimensions_are_neighbouring_primes() {
         let dimensions = |words| {
-            let Dimensions { rows, columns } = Dimensions::of(words);
+            let Dimensions { rows, columns } = Dimensions::at_least(words);
             (rows, columns)
         };
 

@@ -31,6 +31,8 @@ const MAX_BITS: u32 = 16;
 /// The maximum number of layers. Each has about a hundredth of the keys of the previous one, so even billions
 /// of keys need only five.
 const MAX_LAYERS: usize = 8;
+/// The size of the numbers of groups at the start of a stored table.
+const GROUP_COUNTS_BYTES: usize = 8 * MAX_LAYERS;
 /// The number of seeds to try. The first one works, except for maliciously chosen keys.
 const SEEDS: u64 = 4;
 /// The number of keys of a batch that are prefetched together.
@@ -89,16 +91,16 @@ impl Ribbon {
     /// [`Conflict`](ErrorKind::Conflict) if no seed leads to a solution, which happens only for maliciously
     /// chosen hashes.
     pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
-        Self::with_bits(plan.items(), result_bits(plan)?, hashes)
+        Self::build_with_bits(plan.items(), result_bits(plan)?, hashes)
     }
 
-    fn with_bits(planned: u64, bits: u32, hashes: &[u64]) -> Result<Self> {
+    fn build_with_bits(planned: u64, bits: u32, hashes: &[u64]) -> Result<Self> {
         if u32::try_from(hashes.len()).is_err() {
             return Err(invalid(format!("{} hashes in one Ribbon filter", hashes.len())));
         }
 
         for seed in 0..SEEDS {
-            if let Some((layers, len)) = Self::layers(hashes, bits, seed)? {
+            if let Some((layers, len)) = Self::build_layers(hashes, bits, seed)? {
                 return Ok(Self {
                     layers,
                     bits,
@@ -114,22 +116,21 @@ impl Ribbon {
     }
 
     /// Returns the layers and the number of distinct hashes, or `None` if too many layers would be needed.
-    fn layers(hashes: &[u64], bits: u32, seed: u64) -> Result<Option<(Vec<Layer>, u64)>> {
+    fn build_layers(hashes: &[u64], bits: u32, seed: u64) -> Result<Option<(Vec<Layer>, u64)>> {
         let mut layers = Vec::new();
         if hashes.is_empty() {
             return Ok(Some((layers, 0)));
         }
 
         let mix = |hash| equation::mix(hash, seed);
-        let mut first = Layer::build(hashes, mix, groups(hashes.len()), bits)?;
+        let mut built = Layer::build(hashes, mix, groups_for(hashes.len()), bits)?;
 
-        let distinct = hashes.len() - first.redundant;
+        let distinct = hashes.len() - built.redundant;
         if distinct < hashes.len() / 100 * 95 {
             // Many hashes were duplicates, so the layer is far too large.
-            first = Layer::build(hashes, mix, groups(distinct), bits)?;
+            built = Layer::build(hashes, mix, groups_for(distinct), bits)?;
         }
 
-        let mut built = first;
         let mut redundant = 0;
         loop {
             redundant += built.redundant;
@@ -142,7 +143,12 @@ impl Ribbon {
             if layers.len() == MAX_LAYERS {
                 return Ok(None);
             }
-            built = Layer::build(&built.bumped, equation::next, groups(built.bumped.len()), bits)?;
+            built = Layer::build(
+                &built.bumped,
+                equation::remix,
+                groups_for(built.bumped.len()),
+                bits,
+            )?;
         }
     }
 
@@ -155,40 +161,26 @@ impl Ribbon {
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let bits = u32::from(header.positions);
-        let groups: Vec<u64> = format::words(table).take(MAX_LAYERS).collect();
 
-        let used = groups.iter().take_while(|groups| **groups > 0).count();
-        let expected_len = groups[..used]
-            .iter()
-            .try_fold(8 * MAX_LAYERS as u64, |sum: u64, groups| {
-                sum.checked_add(Layer::stored_bytes(*groups, bits)?)
-            });
+        // The number of groups in each layer. The unused layers at the end have 0.
+        let group_counts: Vec<u64> = format::words(table).take(MAX_LAYERS).collect();
+        let layer_count = group_counts.iter().take_while(|groups| **groups > 0).count();
+        let (used, unused) = group_counts.split_at(layer_count);
+        header.check_table(Kind::Ribbon, table, stored_table_len(used, bits))?;
 
-        header.check_table(Kind::Ribbon, table, expected_len)?;
         let damaged =
             || format::corrupt("the header of a ribbon filter does not match its layers".to_owned());
-
         let is_valid = (1..=MAX_BITS).contains(&bits)
-            && groups[used..].iter().all(|groups| *groups == 0)
-            && (used == 0) == (header.len == 0)
+            && unused.iter().all(|groups| *groups == 0)
+            && used.is_empty() == (header.len == 0)
             && header.len <= header.planned
-            && header.size == groups.iter().sum::<u64>();
+            && header.size == group_counts.iter().sum::<u64>();
 
         if !is_valid {
             return Err(damaged());
         }
 
-        let mut rest = &table[8 * MAX_LAYERS..];
-        let mut layers = Vec::with_capacity(used);
-        for groups in &groups[..used] {
-            let len = Layer::stored_bytes(*groups, bits).and_then(|len| usize::try_from(len).ok());
-            let (layer, remaining) = len
-                .and_then(|len| rest.split_at_checked(len))
-                .ok_or_else(damaged)?;
-            layers.push(Layer::read(layer, *groups).ok_or_else(damaged)?);
-            rest = remaining;
-        }
-
+        let layers = decode_layers(&table[GROUP_COUNTS_BYTES..], used, bits).ok_or_else(damaged)?;
         Ok(Self {
             layers,
             bits,
@@ -204,6 +196,7 @@ impl Ribbon {
         self.bits
     }
 
+    /// Checks a key with the best instructions of this CPU. `BITS` is `self.bits` as a constant.
     #[inline]
     fn contains_with_bits<const BITS: usize>(&self, hash: u64) -> bool {
         #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -227,13 +220,17 @@ impl Ribbon {
     #[inline(never)]
     #[target_feature(enable = "avx2")]
     fn contains_avx2<const BITS: usize>(&self, hash: u64) -> bool {
-        self.contains_mixed::<BITS>(equation::mix(hash, self.seed), |columns, near, far, mixed| {
-            parity::avx2::holds::<BITS>(columns, near, far, mixed)
-        })
+        self.contains_mixed::<BITS>(
+            equation::mix(hash, self.seed),
+            |columns, first_mask, second_mask, mixed| {
+                parity::avx2::holds::<BITS>(columns, first_mask, second_mask, mixed)
+            },
+        )
     }
 
     /// Checks a key by its mixed hash for the first layer. `holds` evaluates its equation: it is
-    /// `parity::holds` or the AVX2 version of it.
+    /// `parity::holds` or the AVX2 version of it. It takes the values of two adjacent blocks of slots, the
+    /// mask that selects slots in each block, and the mixed hash.
     #[inline(always)]
     fn contains_mixed<const BITS: usize>(
         &self,
@@ -241,9 +238,9 @@ impl Ribbon {
         holds: impl FnOnce(&[u32], u32, u32, u64) -> bool,
     ) -> bool {
         match self.layers.first().map(|layer| layer.find::<BITS>(mixed, holds)) {
-            Some(LayerAnswer::Yes) => true,
+            Some(LayerAnswer::Present) => true,
             Some(LayerAnswer::Bumped) => self.contains_bumped::<BITS>(mixed),
-            Some(LayerAnswer::No) | None => false,
+            Some(LayerAnswer::Absent) | None => false,
         }
     }
 
@@ -251,10 +248,10 @@ impl Ribbon {
     #[cold]
     fn contains_bumped<const BITS: usize>(&self, mut mixed: u64) -> bool {
         for layer in &self.layers[1..] {
-            mixed = equation::next(mixed);
+            mixed = equation::remix(mixed);
             match layer.find::<BITS>(mixed, parity::holds::<BITS>) {
-                LayerAnswer::No => return false,
-                LayerAnswer::Yes => return true,
+                LayerAnswer::Absent => return false,
+                LayerAnswer::Present => return true,
                 LayerAnswer::Bumped => {}
             }
         }
@@ -262,6 +259,7 @@ impl Ribbon {
         false
     }
 
+    /// Checks many keys with the best instructions of this CPU.
     fn contains_all<const BITS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         #[cfg(all(target_arch = "x86_64", not(miri)))]
         if std::arch::is_x86_feature_detected!("avx2") {
@@ -276,8 +274,8 @@ impl Ribbon {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     #[target_feature(enable = "avx2")]
     fn contains_all_avx2<const BITS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
-        self.contains_batches::<BITS>(hashes, found, |columns, near, far, mixed| {
-            parity::avx2::holds::<BITS>(columns, near, far, mixed)
+        self.contains_batches::<BITS>(hashes, found, |columns, first_mask, second_mask, mixed| {
+            parity::avx2::holds::<BITS>(columns, first_mask, second_mask, mixed)
         });
     }
 
@@ -288,23 +286,23 @@ impl Ribbon {
         found: &mut Vec<bool>,
         holds: impl Fn(&[u32], u32, u32, u64) -> bool + Copy,
     ) {
-        let to_prefetch = self
+        let layer_to_preload = self
             .layers
             .first()
             .filter(|_| self.size_bytes() > PREFETCH_MIN_BYTES);
-        let mut mixed = [0; BATCH];
-        for hashes in hashes.chunks(BATCH) {
-            let mut touched = 0;
-            for (mixed, hash) in mixed.iter_mut().zip(hashes) {
+        let mut mixed_batch = [0; BATCH];
+        for batch in hashes.chunks(BATCH) {
+            let mut preloaded = 0;
+            for (mixed, hash) in mixed_batch.iter_mut().zip(batch) {
                 *mixed = equation::mix(*hash, self.seed);
-                touched ^= to_prefetch.map_or(0, |layer| layer.touch::<BITS>(*mixed));
+                preloaded ^= layer_to_preload.map_or(0, |layer| layer.preload::<BITS>(*mixed));
             }
 
             // The reads above only load cache lines. Keep the compiler from removing them.
-            std::hint::black_box(touched);
+            std::hint::black_box(preloaded);
 
             found.extend(
-                mixed[..hashes.len()]
+                mixed_batch[..batch.len()]
                     .iter()
                     .map(|mixed| self.contains_mixed::<BITS>(*mixed, holds)),
             );
@@ -312,8 +310,32 @@ impl Ribbon {
     }
 }
 
+/// Returns the size in bytes of a stored table whose layers have these numbers of groups, or `None` on
+/// overflow.
+fn stored_table_len(group_counts: &[u64], bits: u32) -> Option<u64> {
+    let mut len = GROUP_COUNTS_BYTES as u64;
+    for &groups in group_counts {
+        len = len.checked_add(Layer::stored_bytes(groups, bits)?)?;
+    }
+
+    Some(len)
+}
+
+/// Decodes consecutive layers with these numbers of groups. Returns `None` if `bytes` is too short.
+fn decode_layers(mut bytes: &[u8], group_counts: &[u64], bits: u32) -> Option<Vec<Layer>> {
+    let mut layers = Vec::with_capacity(group_counts.len());
+    for &groups in group_counts {
+        let len = usize::try_from(Layer::stored_bytes(groups, bits)?).ok()?;
+        let (layer_bytes, remaining) = bytes.split_at_checked(len)?;
+        layers.push(Layer::decode(layer_bytes, groups)?);
+        bytes = remaining;
+    }
+
+    Some(layers)
+}
+
 /// Returns the number of groups of slots for `keys` keys. A small set gets extra slots for random variation.
-fn groups(keys: usize) -> u64 {
+fn groups_for(keys: usize) -> u64 {
     let keys = keys as f64;
     let slots = keys * SLOTS_PER_KEY + 3.0 * keys.sqrt() + 16.0;
     (slots as u64).div_ceil(equation::GROUP as u64)
@@ -379,12 +401,12 @@ impl Filter for Ribbon {
             ..Header::of(self, hasher, self.bits as u16, groups().sum())
         };
 
-        header.encode_with(8 * MAX_LAYERS + self.size_bytes(), |out| {
+        header.encode_with(GROUP_COUNTS_BYTES + self.size_bytes(), |out| {
             for count in groups() {
                 out.extend_from_slice(&count.to_le_bytes());
             }
             for layer in &self.layers {
-                layer.write(out);
+                layer.encode(out);
             }
         })
     }

@@ -15,6 +15,7 @@ use crate::{
 };
 
 mod portable;
+// `Vectors` comes from the file for the target: AVX2, NEON, or else a type without values.
 #[cfg_attr(
     all(target_arch = "x86_64", not(any(miri, patterns_loom))),
     path = "split/x86.rs"
@@ -66,16 +67,18 @@ impl Split {
 
     /// Adds many keys, several times faster than one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
-        prefetch::batches_of::<512>(hashes, |batch| self.add_all(batch));
+        const BATCH_LEN: usize = 512;
+
+        prefetch::batches_of::<BATCH_LEN>(hashes, |batch| self.add_all(batch));
     }
 
     /// Adds many keys, without a copy of the hashes.
     pub(crate) fn add_all(&mut self, hashes: &[u64]) {
-        let new = match self.vectors {
+        let new_keys = match self.vectors {
             Some(vectors) => vectors.set_all(&mut self.lines, hashes),
             None => portable::set_all(&mut self.lines, hashes),
         };
-        self.len.fetch_add(new, Ordering::Relaxed);
+        self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
     /// Returns the number of blocks, of 512 bits each.
@@ -93,7 +96,7 @@ impl Split {
     /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
-        let lines = Lines::read(&header, Kind::Split, table)?;
+        let lines = Lines::decode(&header, Kind::Split, table)?;
         if header.positions != LANES as u16 {
             return Err(crate::format::corrupt(format!("{} positions", header.positions)));
         }
@@ -125,7 +128,7 @@ impl Filter for Split {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
-        self.contains(self.lines.of(hash), hash)
+        self.contains(self.lines.line_of(hash), hash)
     }
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
@@ -150,21 +153,7 @@ impl Filter for Split {
     }
 
     fn expected_rate(&self) -> f64 {
-        rate::mean(self.lines.len(), |line| {
-            let words = self.lines[line]
-                .0
-                .each_ref()
-                .map(|word| word.load(Ordering::Relaxed));
-
-            // The share of set bits in a lane, which consists of the 32-bit words `lane` and `lane + 8`.
-            let lane = |lane: usize| {
-                let half = |word: usize| (words[word] >> (lane % 2 * 32)) as u32;
-                let ones = half(lane / 2).count_ones() + half(lane / 2 + WORDS / 2).count_ones();
-                f64::from(ones) * LANES as f64 / BITS as f64
-            };
-
-            (0..LANES).map(lane).product()
-        })
+        rate::mean(self.lines.len(), |index| false_positive_rate(&self.lines[index]))
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
@@ -175,21 +164,17 @@ impl Filter for Split {
 
 impl Insert for Split {
     fn insert_hash(&self, hash: u64) -> bool {
-        let line = self.lines.of(hash);
+        let line = self.lines.line_of(hash);
 
         // Check first, because that is far cheaper than an atomic write to each word.
         if self.contains(line, hash) {
             return false;
         }
 
-        let mut bits = [0; WORDS];
-        for_each_bit(hash, |word, bit| bits[word] |= bit);
+        let mut masks = [0; WORDS];
+        for_each_bit(hash, |word, mask| masks[word] |= mask);
 
-        let mut is_new = false;
-        for (word, bits) in line.0.iter().zip(bits).filter(|(_, bits)| *bits != 0) {
-            is_new |= bits & !word.fetch_or(bits, Ordering::Relaxed) != 0;
-        }
-
+        let is_new = line.set_bits(masks);
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);
         }
@@ -209,6 +194,23 @@ impl Merge for Split {
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Returns the probability that an absent key hits a set bit in every lane of `line`.
+fn false_positive_rate(Line(words): &Line) -> f64 {
+    const BITS_PER_LANE: f64 = BITS as f64 / LANES as f64;
+
+    // Seen as sixteen 32-bit halves of words, lane `i` consists of the halves `i` and `i + LANES`.
+    let words = words.each_ref().map(|word| word.load(Ordering::Relaxed));
+    let half_word = |index: usize| (words[index / 2] >> (index % 2 * 32)) as u32;
+
+    let mut rate = 1.0;
+    for lane in 0..LANES {
+        let set_bits = half_word(lane).count_ones() + half_word(lane + LANES).count_ones();
+        rate *= f64::from(set_bits) / BITS_PER_LANE;
+    }
+
+    rate
 }
 
 #[cfg(test)]
@@ -243,9 +245,9 @@ mod tests {
                 let added = &hashes[hashes.len() - len..];
                 ours.extend(added.iter().copied());
 
-                let new = portable::set_all(&mut theirs.lines, added);
+                let new_keys = portable::set_all(&mut theirs.lines, added);
                 assert!(
-                    (ours.len(), bits(&ours)) == (new, bits(&theirs)),
+                    (ours.len(), bits(&ours)) == (new_keys, bits(&theirs)),
                     "{len} keys in {size} lines"
                 );
 

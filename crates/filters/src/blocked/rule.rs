@@ -1,5 +1,5 @@
-//! Maps a key to a block and to the bits that it sets there. Stored and hosted filters depend on this
-//! mapping, so it must never change.
+//! Maps a key of a blocked Bloom filter to one block, and to the bits that it sets there, its *positions*.
+//! Filters in files and on Redis depend on this mapping, so it must never change.
 
 use crate::bloom::reduce;
 /// A block is a cache line. Bit `b` of it is bit `b % 64` of word `b / 64`. A stored block consists of its
@@ -31,10 +31,10 @@ pub(crate) fn block(hash: u64, blocks: u64, positions: u32) -> Block {
     }
 }
 
-/// Calls `each` with the word, and the number of the bit in it, for every position of the key with this
+/// Calls `visit` with the word, and the number of the bit in it, for every position of the key with this
 /// `hash`.
 #[inline(always)]
-pub(crate) fn for_each_bit(hash: u64, positions: u32, mut each: impl FnMut(usize, u32)) {
+pub(crate) fn for_each_bit(hash: u64, positions: u32, mut visit: impl FnMut(usize, u32)) {
     let mut remaining = positions;
     let mut mixed = hash;
     while remaining > 0 {
@@ -46,7 +46,9 @@ pub(crate) fn for_each_bit(hash: u64, positions: u32, mut each: impl FnMut(usize
             let position = mixed >> (index * POSITION_BITS);
 
             // Of the nine bits of a position, the upper three select the word.
-            each((position >> 6) as usize % WORDS, (position % 64) as u32);
+            let word = (position >> 6) as usize % WORDS;
+            let bit = (position % 64) as u32;
+            visit(word, bit);
         }
 
         remaining -= count;

@@ -52,7 +52,7 @@ pub(super) struct Shape {
 
 impl Shape {
     /// Returns the shape for a number of keys (Graf and Lemire, 2022).
-    fn of(keys: usize) -> Self {
+    fn for_keys(keys: usize) -> Self {
         let keys = keys as f64;
         if keys < 2.0 {
             return Self {
@@ -61,11 +61,12 @@ impl Shape {
             };
         }
 
+        // The constants are empirical.
         let exponent = (keys.ln() / 3.33f64.ln() + 2.25).floor() as u32;
         let segment_len = (1 << exponent.min(31)).min(MAX_SEGMENT);
         // The number of slots per key. Small sets need more than the 1.125 of large ones.
-        let factor = (0.875 + 0.25 * 1e6f64.ln() / keys.ln()).max(1.125);
-        let segments = ((keys * factor).round() as u32).div_ceil(segment_len);
+        let slots_per_key = (0.875 + 0.25 * 1e6f64.ln() / keys.ln()).max(1.125);
+        let segments = ((keys * slots_per_key).round() as u32).div_ceil(segment_len);
         Self {
             segment_len,
             start_slots: segments.saturating_sub(2).max(1) * segment_len,
@@ -104,11 +105,9 @@ impl Shape {
         let mask = self.segment_len - 1;
         let third = second + self.segment_len;
 
-        [
-            first as usize,
-            (second ^ (mixed >> 18) as u32 & mask) as usize,
-            (third ^ mixed as u32 & mask) as usize,
-        ]
+        let second = second ^ ((mixed >> 18) as u32 & mask);
+        let third = third ^ (mixed as u32 & mask);
+        [first as usize, second as usize, third as usize]
     }
 }
 
@@ -129,6 +128,7 @@ const fn seed(attempt: u64) -> u64 {
     seed ^ seed >> 31
 }
 
+/// A table whose slots have the type `T` of a fingerprint.
 #[derive(Debug)]
 pub(super) struct Table<T> {
     pub(super) seed: u64,
@@ -140,8 +140,8 @@ pub(super) struct Table<T> {
 impl<T: Fingerprint> Table<T> {
     /// Builds the table, and returns it with the number of distinct hashes. Returns `None` if no seed works.
     pub(super) fn build(hashes: &[u64]) -> Result<Option<(Self, u64)>> {
-        let shape = Shape::of(hashes.len());
-        if let Some(table) = Self::attempt(hashes, shape, 0)? {
+        let shape = Shape::for_keys(hashes.len());
+        if let Some(table) = Self::try_build(hashes, shape, 0)? {
             return Ok(Some((table, hashes.len() as u64)));
         }
 
@@ -151,14 +151,15 @@ impl<T: Fingerprint> Table<T> {
         distinct.dedup();
 
         let had_no_duplicates = distinct.len() == hashes.len();
-        let shape = Shape::of(distinct.len());
+        let shape = Shape::for_keys(distinct.len());
 
         // Without duplicates, attempt 0 would only repeat the failure above, so start at 1.
-        for attempt in u64::from(had_no_duplicates)..SEEDS {
+        let first_attempt = u64::from(had_no_duplicates);
+        for attempt in first_attempt..SEEDS {
             // For small and medium sets, every fourth attempt uses shorter segments.
             let is_halved = attempt % 4 == 1 && (5..1_000_000).contains(&distinct.len());
             let shape = if is_halved { shape.halved() } else { shape };
-            if let Some(table) = Self::attempt(&distinct, shape, attempt)? {
+            if let Some(table) = Self::try_build(&distinct, shape, attempt)? {
                 return Ok(Some((table, distinct.len() as u64)));
             }
         }
@@ -167,10 +168,11 @@ impl<T: Fingerprint> Table<T> {
     }
 
     /// Builds the table with the seed of this `attempt`. Returns `None` if the keys cannot be peeled.
-    fn attempt(hashes: &[u64], shape: Shape, attempt: u64) -> Result<Option<Self>> {
+    fn try_build(hashes: &[u64], shape: Shape, attempt: u64) -> Result<Option<Self>> {
         let seed = seed(attempt);
 
-        // Neighbours in this order have neighbouring slots, which are then in the CPU cache.
+        // Mix the hashes, and sort them roughly by their first slot. Consecutive keys then use slots that are
+        // already in the CPU cache.
         let mut keys = Segments::new(hashes, shape.start_slots.into(), |hash| mix(hash, seed))?.into_mixed();
 
         let mut ranks = format::zeros(keys.len() as u64)?;
@@ -180,8 +182,8 @@ impl<T: Fingerprint> Table<T> {
 
         let mut fingerprints: Box<[T]> = format::zeros(shape.size())?;
         for (mixed, rank) in keys.iter().zip(&ranks).rev() {
-            let [own, second, third] = rotate(shape.slots(*mixed), *rank);
-            fingerprints[own] = T::of(*mixed) ^ fingerprints[second] ^ fingerprints[third];
+            let [peeled_slot, second, third] = rotate(shape.slots(*mixed), *rank);
+            fingerprints[peeled_slot] = T::of(*mixed) ^ fingerprints[second] ^ fingerprints[third];
         }
 
         Ok(Some(Self {
@@ -209,51 +211,62 @@ fn rotate([first, second, third]: [usize; 3], rank: u8) -> [usize; 3] {
     }
 }
 
+// While keys are peeled, each slot has a *tally* of one byte. Its upper six bits count the keys of the slot,
+// and its lower two are the exclusive or of their ranks.
+const RANK_BITS: u8 = 2;
+const RANK_MASK: u8 = (1 << RANK_BITS) - 1;
+/// What one key adds to a tally.
+const ONE_KEY: u8 = 1 << RANK_BITS;
+
+#[inline(always)]
+const fn key_count(tally: u8) -> u8 {
+    tally >> RANK_BITS
+}
+
 /// Orders `keys` so that each has a slot that no later one has. Writes to `ranks` which of its three slots
 /// that is. Returns `false` if there is no such order.
 fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
     let size = shape.size();
 
-    // For each slot, `sums` has the exclusive or of its keys. `counts` has their number in the upper six
-    // bits, and the exclusive or of their ranks in the lower two. With one key left, these are that key and
+    // For each slot, the exclusive or of its keys, and its tally. With one key left, they give that key and
     // its rank.
-    let mut sums: Box<[u64]> = format::zeros(size)?;
-    let mut counts: Box<[u8]> = format::zeros(size)?;
+    let mut key_xors: Box<[u64]> = format::zeros(size)?;
+    let mut tallies: Box<[u8]> = format::zeros(size)?;
 
-    let mut is_overfull = false;
+    let mut has_overflowed = false;
     for mixed in &*keys {
         for (rank, slot) in (0..).zip(shape.slots(*mixed)) {
-            // Adding 4 counts one key. With 64 keys in a slot, the count wraps to 0.
-            counts[slot] = counts[slot].wrapping_add(4) ^ rank;
-            is_overfull |= counts[slot] < 4;
-            sums[slot] ^= mixed;
+            // With 64 keys in a slot, the count wraps to 0.
+            tallies[slot] = tallies[slot].wrapping_add(ONE_KEY) ^ rank;
+            has_overflowed |= key_count(tallies[slot]) == 0;
+            key_xors[slot] ^= mixed;
         }
     }
 
-    if is_overfull {
+    if has_overflowed {
         return Ok(false);
     }
 
     // A stack of the slots that have exactly one key.
-    let mut singles: Box<[u32]> = format::zeros(size + 1)?;
+    let mut stack: Box<[u32]> = format::zeros(size + 1)?;
     let mut stack_len = 0;
-    for (slot, count) in (0..).zip(&counts) {
+    for (slot, tally) in (0..).zip(&tallies) {
         // Always write the entry, and count it only if it is needed, because a branch would be mispredicted.
-        singles[stack_len] = slot;
-        stack_len += usize::from(count >> 2 == 1);
+        stack[stack_len] = slot;
+        stack_len += usize::from(key_count(*tally) == 1);
     }
 
     let mut peeled = 0;
     while stack_len > 0 {
         stack_len -= 1;
-        let slot = singles[stack_len] as usize;
-        if counts[slot] >> 2 != 1 {
+        let slot = stack[stack_len] as usize;
+        if key_count(tallies[slot]) != 1 {
             // The key of this slot was already peeled through another of its slots.
             continue;
         }
 
-        let mixed = sums[slot];
-        let rank = counts[slot] & 3;
+        let mixed = key_xors[slot];
+        let rank = tallies[slot] & RANK_MASK;
         keys[peeled] = mixed;
         ranks[peeled] = rank;
         peeled += 1;
@@ -261,11 +274,11 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
         // Remove the key from its other two slots, which may leave them with one key.
         let [_, second, third] = rotate(shape.slots(mixed), rank);
         for (rank, slot) in [(rank + 1, second), (rank + 2, third)] {
-            singles[stack_len] = slot as u32;
+            stack[stack_len] = slot as u32;
             // A slot with two keys is about to have one, so it stays on the stack.
-            stack_len += usize::from(counts[slot] >> 2 == 2);
-            counts[slot] = (counts[slot] - 4) ^ (rank % 3);
-            sums[slot] ^= mixed;
+            stack_len += usize::from(key_count(tallies[slot]) == 2);
+            tallies[slot] = (tallies[slot] - ONE_KEY) ^ (rank % 3);
+            key_xors[slot] ^= mixed;
         }
     }
 

@@ -1,8 +1,8 @@
 //! The journal of keys that were added after a filter was stored. Each version of the filter, an *epoch*, has
 //! a journal of its own.
 //!
-//! A header is followed by 12 bytes per key: its hash, and a checksum of 32 bits. The checksum is taken from the
-//! XXH3 of the hash, seeded by the epoch and the position. A clean shutdown is marked by a record that
+//! A header is followed by 12 bytes per key: its hash, and a checksum of 32 bits. The checksum is taken from
+//! the XXH3 of the hash, seeded by the epoch and the position. A clean shutdown is marked by a record that
 //! contains the number of preceding records, with an inverted checksum. Numbers are little-endian. The header
 //! has 48 bytes:
 //!

@@ -1,9 +1,10 @@
 //! The ledger: a file with the keys of writes that the database has not confirmed ("settled") yet. After a
 //! crash, the next process reads it, so that its rebuilds keep these keys.
 //!
-//! The file consists of slots of 12 bytes. Each has the hash of a key, and a checksum that is seeded by the fingerprint of the hasher and the number of the slot. A write occupies its slots until it is
-//! settled or has expired. Its keys stay in the file until another write reuses the slots. The
-//! next process then carries over a few more keys than necessary.
+//! The file consists of slots of 12 bytes. Each has the hash of a key, and a checksum that is seeded by the
+//! fingerprint of the hasher and the number of the slot. A write occupies its slots until it is settled or
+//! has expired. Its keys stay in the file until another write reuses the slots. The next process then carries
+//! over a few more keys than necessary.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -321,8 +321,8 @@ fn split_for_script(part: &Part, head: &CachedHead) -> impl Iterator<Item = Part
     })
 }
 
-/// Returns the offsets of the bits that `hashes` set in `table`, numbered as on a server: from the highest bit
-/// of each byte.
+/// Returns the offsets of the bits that `hashes` set in `table`, numbered as on a server: from the highest
+/// bit of each byte.
 fn bit_offsets(table: &Table, hashes: &[u64]) -> Vec<u64> {
     let mut offsets = Vec::with_capacity(hashes.len() * usize::from(table.positions));
     for hash in hashes {

@@ -534,8 +534,8 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Runs `script` like [`Scripts::run`](super::script::Scripts::run). While a slot moves, a cluster refuses
-    /// scripts that name a missing key; they are repeated until the slot has moved.
+    /// Runs `script` like [`Scripts::run`](super::script::Scripts::run). While a slot moves, a cluster
+    /// refuses scripts that name a missing key; they are repeated until the slot has moved.
     async fn run_script(
         &mut self,
         script: Script,

@@ -1,10 +1,10 @@
 //! Gaussian elimination for a Ribbon filter, over bits (addition is exclusive or).
 //!
-//! Each key is an equation: 32 coefficients that begin at a start *slot*, and the *sum* that the selected
-//! slots must have. Equations are reduced until each slot has at most one row that begins there, and then
-//! solved by back substitution. Equations that contradict others are *bumped* to the next layer of the
-//! filter. A *group* is 64 slots, a *block* is 32, and a *segment* is the range of slots that is solved at
-//! once.
+//! Each key, given by its scrambled (*mixed*) hash, is an equation: 32 coefficients that begin at a start *slot*,
+//! and the *sum* that the selected slots must have. Equations are reduced until each slot has at most one row
+//! that begins there, and then solved by back substitution. Equations that contradict others are *bumped* to
+//! the next layer of the filter. A *group* is 64 slots, a *block* is 32, and a *segment* is the range of
+//! slots that is solved at once.
 
 use super::{
     equation::{GROUP, WIDTH, bit, coefficients, sum},
@@ -18,16 +18,16 @@ use super::{
 pub(super) struct Band {
     rows: Vec<u64>,
     /// The slots of the rows that were added for the current start.
-    added: Vec<usize>,
+    added_slots: Vec<usize>,
     /// The number of equations that follow from others. Most are duplicates.
     pub(super) redundant: usize,
 }
 
 impl Band {
-    /// Adds the equations of `sorted`, group by group. `bumped` has one element for each group.
+    /// Adds the equations of `sorted`, group by group. `bump_limits` has one element for each group.
     ///
     /// If an equation contradicts the others, all equations of its group that start at or before its slot are
-    /// moved to `bumped_hashes`. The element of `bumped` is then the number of these start slots.
+    /// moved to `bumped_hashes`. The element of `bump_limits` is then the number of these start slots.
     ///
     /// Groups are processed from left to right, but the slots of a group from right to left. The equations
     /// left out thus start at the first slots of a group, which those of the previous group have filled.
@@ -38,69 +38,62 @@ impl Band {
         sorted: &SortedEquations,
         slots: usize,
         next_block: &[u32; BITS],
-        bumped: &mut [u8],
+        bump_limits: &mut [u8],
         bumped_hashes: &mut Vec<u64>,
     ) {
         self.rows.clear();
         self.rows.resize(slots, 0);
 
-        for (group, bumped) in bumped.iter_mut().enumerate() {
-            let first = group * GROUP;
-            for slot in (first..first + GROUP).rev() {
-                if !self.add(sorted.at(slot), slot, next_block) {
-                    *bumped = (slot - first + 1) as u8;
-                    bumped_hashes.extend_from_slice(sorted.between(first, slot + 1));
+        for (group, bump_limit) in bump_limits.iter_mut().enumerate() {
+            let group_start = group * GROUP;
+            for slot in (group_start..group_start + GROUP).rev() {
+                if !self.try_add(sorted.at(slot), slot, next_block) {
+                    *bump_limit = (slot - group_start + 1) as u8;
+                    bumped_hashes.extend_from_slice(sorted.between(group_start, slot + 1));
                     break;
                 }
             }
         }
     }
 
-    /// Adds all `equations` (mixed hashes), which start at `slot`. Returns `false`, and adds none, if one of
-    /// them contradicts the others.
-    fn add<const BITS: usize>(&mut self, equations: &[u64], slot: usize, next_block: &[u32; BITS]) -> bool {
-        self.added.clear();
+    /// Adds all `equations` (mixed hashes), which start at `start_slot`. Returns `false`, and adds none, if
+    /// one of them contradicts the others.
+    fn try_add<const BITS: usize>(
+        &mut self,
+        equations: &[u64],
+        start_slot: usize,
+        next_block: &[u32; BITS],
+    ) -> bool {
+        self.added_slots.clear();
         let mut redundant = 0;
-        let slots_left = self.rows.len() - slot;
+        let slots_left = self.rows.len() - start_slot;
 
         for mixed in equations {
-            let mut slot = slot;
-            let mut row = coefficients(*mixed);
-
-            let mut sums = pack::<BITS>(sum::<BITS>(*mixed));
-
-            // Coefficients beyond the segment select slots that are solved already. Move them into the sum.
-            if slots_left < WIDTH {
-                let mut blocks = [[0; BITS]; 2];
-                blocks[0] = *next_block;
-                sums ^= pack::<BITS>(dot::<BITS>(blocks.as_flattened(), row >> slots_left, 0));
-                row &= (1 << slots_left) - 1;
-            }
-
-            let mut row = sums << 32 | u64::from(row);
+            let mut slot = start_slot;
+            let mut row = new_row(*mixed, slots_left, next_block);
 
             // While the slot has a row, subtract it, and move on to the first remaining coefficient.
-            while let Some(other) = self.rows.get(slot).filter(|row| **row != 0) {
-                row ^= other;
-                let zeros = (row as u32).trailing_zeros();
-                if zeros == 32 {
+            while let Some(pivot_row) = self.rows.get(slot).filter(|row| **row != 0) {
+                row ^= pivot_row;
+                let distance = coefficients_of(row).trailing_zeros();
+                if distance == u32::BITS {
+                    // No coefficient is left.
                     break;
                 }
 
-                // Shift only the coefficients. The sum in the high half stays in place.
-                row = row >> 32 << 32 | u64::from(row as u32 >> zeros);
-                slot += zeros as usize;
+                row = make_row(coefficients_of(row) >> distance, sum_of(row));
+                slot += distance as usize;
             }
 
-            if row as u32 != 0 {
+            if coefficients_of(row) != 0 {
                 self.rows[slot] = row;
-                self.added.push(slot);
+                self.added_slots.push(slot);
             } else if row == 0 {
                 // 0 = 0: the equation follows from the others.
                 redundant += 1;
             } else {
                 // No coefficients, but a sum: a contradiction. Undo the equations of this start.
-                for slot in &self.added {
+                for slot in &self.added_slots {
                     self.rows[*slot] = 0;
                 }
                 return false;
@@ -117,18 +110,52 @@ impl Band {
         // For each bit of a sum, `window` holds the last 32 solved slots, with the latest in the lowest bit.
         // A slot gets the value that makes the equation of its row hold, or 0 if it has no row.
         let mut window = *next_block;
-        for (columns, rows) in columns.iter_mut().zip(self.rows.as_chunks::<WIDTH>().0).rev() {
+        let (row_blocks, _) = self.rows.as_chunks::<WIDTH>();
+        for (block, rows) in columns.iter_mut().zip(row_blocks).rev() {
             for row in rows.iter().rev() {
                 for (column, window) in window.iter_mut().enumerate() {
                     *window <<= 1;
-                    let sum = (*window & *row as u32).count_ones() ^ (row >> (32 + column)) as u32;
-                    *window |= sum & 1;
+                    let selected_ones = (*window & coefficients_of(*row)).count_ones();
+                    let required_parity = (sum_of(*row) >> column) as u32;
+                    *window |= (selected_ones ^ required_parity) & 1;
                 }
             }
 
-            *columns = window;
+            *block = window;
         }
     }
+}
+
+/// Returns the row for the equation of a key, which starts `slots_left` slots before the end of the segment.
+#[inline(always)]
+fn new_row<const BITS: usize>(mixed: u64, slots_left: usize, next_block: &[u32; BITS]) -> u64 {
+    let mut coefficients = coefficients(mixed);
+    let mut sum = pack::<BITS>(sum::<BITS>(mixed));
+
+    // Coefficients beyond the segment select slots that are solved already. Move their values into the sum.
+    if slots_left < WIDTH {
+        let blocks = [*next_block, [0; BITS]];
+        let solved_part = dot::<BITS>(blocks.as_flattened(), coefficients >> slots_left, 0);
+        sum ^= pack::<BITS>(solved_part);
+        coefficients &= (1 << slots_left) - 1;
+    }
+
+    make_row(coefficients, sum)
+}
+
+#[inline(always)]
+fn make_row(coefficients: u32, sum: u64) -> u64 {
+    (sum << 32) | u64::from(coefficients)
+}
+
+#[inline(always)]
+const fn coefficients_of(row: u64) -> u32 {
+    row as u32
+}
+
+#[inline(always)]
+const fn sum_of(row: u64) -> u64 {
+    row >> 32
 }
 
 /// Converts a sum from one byte for each of its `BITS` bits to an ordinary number.

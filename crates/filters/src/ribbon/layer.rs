@@ -14,8 +14,10 @@ use super::{
 };
 use crate::format;
 
-/// For each block of 32 slots, the solution has one word for each bit of a sum, so that a key reads two
-/// neighbouring blocks. For each group, `bumped` is the offset below which keys are in the next layer.
+const BLOCKS_PER_GROUP: usize = GROUP / WIDTH;
+
+/// The solved slots, in *blocks* of 32. A block has one word for each column. A key reads two adjacent
+/// blocks.
 #[derive(Debug)]
 pub(super) struct Layer {
     /// The number of slots at which an equation can start.
@@ -23,7 +25,8 @@ pub(super) struct Layer {
     /// Word `block * bits + c` has column `c` of the 32 slots of `block`. One extra block follows the last in
     /// which an equation can start.
     columns: Box<[u32]>,
-    bumped: Box<[u8]>,
+    /// For each group: keys that start at a lower offset in the group are in the next layer.
+    bump_limits: Box<[u8]>,
 }
 
 /// A new layer, and what became of the hashes.
@@ -39,13 +42,14 @@ pub(super) struct BuiltLayer {
 /// The result for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LayerAnswer {
-    No,
-    Yes,
+    Absent,
+    Present,
     /// The next layer has the answer.
     Bumped,
 }
 
-/// Evaluates an expression with the number of bits as a constant.
+/// Turns a number of bits from 1 to 16 into a constant: `with_bits!(n, BITS => f::<BITS>())` expands to a
+/// `match` on `n` with one arm for each value.
 macro_rules! with_bits {
     ($bits:expr, $constant:ident => $call:expr) => {
         with_bits!(@ $bits, $constant => $call; 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15; 16)
@@ -66,10 +70,10 @@ impl Layer {
         groups: u64,
         bits: u32,
     ) -> Result<BuiltLayer> {
-        with_bits!(bits, BITS => Self::build_of::<BITS>(hashes, mix, groups))
+        with_bits!(bits, BITS => Self::build_with_bits::<BITS>(hashes, mix, groups))
     }
 
-    fn build_of<const BITS: usize>(
+    fn build_with_bits<const BITS: usize>(
         hashes: &[u64],
         mix: impl Fn(u64) -> u64,
         groups: u64,
@@ -77,32 +81,37 @@ impl Layer {
         let starts = groups * GROUP as u64;
         let blocks = starts / WIDTH as u64 + 1;
         let mut columns: Box<[u32]> = format::zeros(blocks * BITS as u64)?;
-        let mut bumped: Box<[u8]> = format::zeros(groups)?;
+        let mut bump_limits: Box<[u8]> = format::zeros(groups)?;
         let segments = Segments::new(hashes, starts, mix)?;
         let mut sorted = SortedEquations::default();
         let mut band = Band::default();
         let mut bumped_hashes = Vec::new();
 
-        let table = columns.as_chunks_mut::<BITS>().0;
+        let (solved_blocks, _) = columns.as_chunks_mut::<BITS>();
 
         // Go from right to left: the last equations of a segment depend on slots of the next one, which must
         // be solved first.
         for segment in (0..segments.len()).rev() {
             segments.sort(segment, &mut sorted);
             let groups = segments.groups(segment);
-            let first = groups.start * (GROUP / WIDTH);
-            let end = groups.end * (GROUP / WIDTH);
+            let first_block = groups.start * BLOCKS_PER_GROUP;
+            let end_block = groups.end * BLOCKS_PER_GROUP;
 
             // After the last segment, there is one block in which no equation starts.
             let is_last = segment + 1 == segments.len();
-            let next_block = if is_last { [0; BITS] } else { table[end] };
-            let solution = &mut table[first..end + usize::from(is_last)];
+            let next_block = if is_last {
+                [0; BITS]
+            } else {
+                solved_blocks[end_block]
+            };
+            let solution = &mut solved_blocks[first_block..end_block + usize::from(is_last)];
 
+            // Gaussian elimination, and then back substitution.
             band.fill(
                 &sorted,
                 solution.len() * WIDTH,
                 &next_block,
-                &mut bumped[groups],
+                &mut bump_limits[groups],
                 &mut bumped_hashes,
             );
 
@@ -113,7 +122,7 @@ impl Layer {
             layer: Self {
                 starts,
                 columns,
-                bumped,
+                bump_limits,
             },
             bumped: bumped_hashes,
             redundant: band.redundant,
@@ -130,34 +139,36 @@ impl Layer {
         holds: impl FnOnce(&[u32], u32, u32, u64) -> bool,
     ) -> LayerAnswer {
         let start = start(mixed, self.starts) as usize;
-        if start % GROUP < self.bumped[start / GROUP].into() {
+        if start % GROUP < self.bump_limits[start / GROUP].into() {
             return LayerAnswer::Bumped;
         }
 
         let block = start / WIDTH;
         let offset = start % WIDTH;
         let columns = &self.columns[block * BITS..][..2 * BITS];
-        let row = coefficients(mixed);
+        let mask = coefficients(mixed);
 
-        // The coefficients span two blocks: `near` has those in the first, and `far` those in the second.
-        // `far` takes two shifts, because a single one would be by 32 bits if `offset` is 0, and overflow.
-        let near = row << offset;
+        // The coefficients span two blocks: `first_mask` has those in the first, and `second_mask` those in
+        // the second. `second_mask` takes two shifts, because a single one would be by 32 bits if `offset` is
+        // 0, and overflow.
+        let first_mask = mask << offset;
+        let second_mask = mask >> 1 >> (WIDTH - 1 - offset);
 
-        let far = row >> 1 >> (WIDTH - 1 - offset);
-        if holds(columns, near, far, mixed) {
-            LayerAnswer::Yes
+        if holds(columns, first_mask, second_mask, mixed) {
+            LayerAnswer::Present
         } else {
-            LayerAnswer::No
+            LayerAnswer::Absent
         }
     }
 
     /// Reads the ends of the data that [`find`](Self::find) will read, to bring it into the cache. The result
     /// has no meaning. The caller must use it, so that the compiler keeps the reads.
     #[inline]
-    pub(super) fn touch<const BITS: usize>(&self, mixed: u64) -> u32 {
+    pub(super) fn preload<const BITS: usize>(&self, mixed: u64) -> u32 {
         let start = start(mixed, self.starts) as usize;
-        let block = start / WIDTH * BITS;
-        self.columns[block] ^ self.columns[block + 2 * BITS - 1] ^ u32::from(self.bumped[start / GROUP])
+        let first_word = start / WIDTH * BITS;
+        let last_word = first_word + 2 * BITS - 1;
+        self.columns[first_word] ^ self.columns[last_word] ^ u32::from(self.bump_limits[start / GROUP])
     }
 
     pub(super) fn groups(&self) -> u64 {
@@ -165,37 +176,34 @@ impl Layer {
     }
 
     pub(super) fn size_bytes(&self) -> usize {
-        size_of_val(&*self.columns) + size_of_val(&*self.bumped)
+        size_of_val(&*self.columns) + size_of_val(&*self.bump_limits)
     }
 
     /// Returns the size of a stored layer in bytes, or `None` on overflow.
     pub(super) fn stored_bytes(groups: u64, bits: u32) -> Option<u64> {
-        let blocks = groups.checked_mul((GROUP / WIDTH) as u64)?.checked_add(1)?;
+        let blocks = groups.checked_mul(BLOCKS_PER_GROUP as u64)?.checked_add(1)?;
         blocks.checked_mul(u64::from(bits) * 4)?.checked_add(groups)
     }
 
-    /// Appends the stored form: the columns, then the offsets in `bumped`.
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    /// Appends the stored form: the columns, then `bump_limits`.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         for column in &self.columns {
             out.extend_from_slice(&column.to_le_bytes());
         }
-        out.extend_from_slice(&self.bumped);
+        out.extend_from_slice(&self.bump_limits);
     }
 
     /// Reads a layer with `groups` groups from its [`stored_bytes`](Self::stored_bytes).
-    pub(super) fn read(bytes: &[u8], groups: u64) -> Option<Self> {
-        let (columns, bumped) =
-            bytes.split_at_checked(bytes.len().checked_sub(usize::try_from(groups).ok()?)?)?;
+    pub(super) fn decode(bytes: &[u8], groups: u64) -> Option<Self> {
+        // The last bytes are the limits, one for each group.
+        let columns_len = bytes.len().checked_sub(usize::try_from(groups).ok()?)?;
+        let (column_bytes, bump_limits) = bytes.split_at(columns_len);
+        let (words, _) = column_bytes.as_chunks::<4>();
 
         Some(Self {
             starts: groups.checked_mul(GROUP as u64)?,
-            columns: columns
-                .as_chunks::<4>()
-                .0
-                .iter()
-                .map(|column| u32::from_le_bytes(*column))
-                .collect(),
-            bumped: bumped.into(),
+            columns: words.iter().map(|word| u32::from_le_bytes(*word)).collect(),
+            bump_limits: bump_limits.into(),
         })
     }
 }

@@ -71,10 +71,9 @@ fn lane_positions(hash: u64) -> [LanePositions; 2] {
         let products = vmulq_u32(factors, hash);
         let is_high = vreinterpretq_u32_s32(vshrq_n_s32::<31>(vreinterpretq_s32_u32(products)));
 
-        (
-            is_high,
-            vreinterpretq_s32_u32(vshrq_n_u32::<27>(vshlq_n_u32::<1>(products))),
-        )
+        // Drop the highest bit, and keep the next five.
+        let bit_numbers = vreinterpretq_s32_u32(vshrq_n_u32::<27>(vshlq_n_u32::<1>(products)));
+        (is_high, bit_numbers)
     })
 }
 
@@ -104,7 +103,8 @@ fn load(line: &Line) -> [uint32x4_t; 4] {
     [a, b, c, d]
 }
 
-/// Moves the bit of each lane to its highest bit, and returns whether all of them are set.
+/// Moves the bit of each lane to its highest bit, and returns whether all of them are set. Lanes 0 to 3 have
+/// their words in `a` and `c`, and lanes 4 to 7 in `b` and `d`.
 #[inline]
 #[target_feature(enable = "neon")]
 fn all_set(
@@ -126,7 +126,7 @@ fn contains(line: &Line, hash: u64) -> bool {
 #[target_feature(enable = "neon")]
 fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
-    lines.each(hashes, |line, hash| {
+    lines.for_each_line(hashes, |line, hash| {
         if let Some(found) = found.next() {
             *found = contains(line, hash);
         }
@@ -135,18 +135,18 @@ fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
 
 #[target_feature(enable = "neon")]
 fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
-    let mut new = 0;
-    lines.each(hashes, |line, hash| {
+    let mut new_keys = 0;
+    lines.for_each_line(hashes, |line, hash| {
         let words = load(line);
         let lane_positions = lane_positions(hash);
-        new += u64::from(!all_set(words, lane_positions));
+        new_keys += u64::from(!all_set(words, lane_positions));
 
         let address: *mut u32 = line.0.as_ptr().cast_mut().cast();
-        for (quarter, (is_high, bit)) in lane_positions.into_iter().enumerate() {
+        for (quarter, (is_high, bit_numbers)) in lane_positions.into_iter().enumerate() {
             // A shift to the left by a negative count shifts to the right.
-            let bit = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit));
-            let low = vorrq_u32(words[quarter], vbicq_u32(bit, is_high));
-            let high = vorrq_u32(words[quarter + 2], vandq_u32(bit, is_high));
+            let masks = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit_numbers));
+            let low = vorrq_u32(words[quarter], vbicq_u32(masks, is_high));
+            let high = vorrq_u32(words[quarter + 2], vandq_u32(masks, is_high));
 
             #[expect(unsafe_code, reason = "vectors have no atomic stores")]
             // SAFETY: a line has 16 numbers of 32 bits, and consists of atomics, which may be written through
@@ -158,5 +158,5 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
         }
     });
 
-    new
+    new_keys
 }

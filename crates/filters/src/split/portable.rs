@@ -26,30 +26,36 @@ pub(super) const FACTORS: [u32; LANES] = [
     0x5C6B_FB31,
 ];
 
-/// Calls `each` for every lane, with the index of a 64-bit word of the line and the mask of the bit in it.
+/// Calls `visit` for every lane, with the index of a 64-bit word of the line and the mask of the bit in it.
 #[inline(always)]
-pub(super) fn for_each_bit(hash: u64, mut each: impl FnMut(usize, u64)) {
+pub(super) fn for_each_bit(hash: u64, mut visit: impl FnMut(usize, u64)) {
     for (lane, factor) in FACTORS.into_iter().enumerate() {
         let product = (hash as u32).wrapping_mul(factor);
-        let bit = 0x8000_0000 >> (product >> 26 & 31);
+        let is_second_word = (product >> 31) as usize;
+        let bit_from_top = (product >> 26) & 31;
+        let mask_in_32_bits: u64 = 0x8000_0000 >> bit_from_top;
+
         // A 64-bit word holds two 32-bit words: that of an even lane in its low half, and of an odd lane
         // above.
-        let word = (product >> 31) as usize * (WORDS / 2) + lane / 2;
-        each(word, bit << (lane % 2 * 32));
+        let word = is_second_word * (WORDS / 2) + lane / 2;
+        let shift = (lane % 2) * 32;
+        visit(word, mask_in_32_bits << shift);
     }
 }
 
+/// Returns whether all bits of `hash` are set in `line`.
 pub(super) fn contains(line: &Line, hash: u64) -> bool {
     let mut missing = 0;
-    for_each_bit(hash, |word, bit| {
-        missing |= bit & !line.0[word].load(Ordering::Relaxed);
+    for_each_bit(hash, |word, mask| {
+        missing |= mask & !line.0[word].load(Ordering::Relaxed);
     });
     missing == 0
 }
 
+/// Writes one result for each hash to `found`.
 pub(super) fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
-    lines.each(hashes, |line, hash| {
+    lines.for_each_line(hashes, |line, hash| {
         if let Some(found) = found.next() {
             *found = contains(line, hash);
         }
@@ -58,19 +64,19 @@ pub(super) fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
 
 /// Sets the bits of all hashes, and returns the number of new keys.
 pub(super) fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
-    let mut new = 0;
-    lines.each(hashes, |line, hash| {
+    let mut new_keys = 0;
+    lines.for_each_line(hashes, |line, hash| {
         let mut changed = 0;
-        for_each_bit(hash, |word, bit| {
+        for_each_bit(hash, |word, mask| {
             let before = line.0[word].load(Ordering::Relaxed);
-            line.0[word].store(before | bit, Ordering::Relaxed);
-            changed |= bit & !before;
+            line.0[word].store(before | mask, Ordering::Relaxed);
+            changed |= mask & !before;
         });
 
-        new += u64::from(changed != 0);
+        new_keys += u64::from(changed != 0);
     });
 
-    new
+    new_keys
 }
 
 #[cfg(test)]

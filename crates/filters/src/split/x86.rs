@@ -21,11 +21,14 @@ use crate::lines::{Line, Lines};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors(());
 
+/// A mask with one bit for each of the eight lanes.
+const ALL_LANES: u8 = 0xFF;
+
 /// Aligns a vector so that it lies within one cache line, which makes it faster to load.
 #[repr(align(32))]
 struct Aligned([u32; LANES]);
 
-static ALIGNED: Aligned = Aligned(FACTORS);
+static ALIGNED_FACTORS: Aligned = Aligned(FACTORS);
 
 impl Vectors {
     pub(super) fn detect() -> Option<Self> {
@@ -35,7 +38,7 @@ impl Vectors {
     /// Returns whether all bits of `hash` are set in `line`.
     #[inline(always)]
     pub(super) fn contains(self, line: &Line, hash: u64) -> bool {
-        let set: u32;
+        let lanes_found: u32;
         #[expect(
             unsafe_code,
             reason = "a function with intrinsics cannot be inlined, and its call takes a third of a look-up"
@@ -55,12 +58,12 @@ impl Vectors {
                 "vmovdqa ymm2, [{line}]",
                 "vblendvps ymm0, ymm2, [{line} + 32], ymm0",
                 "vpsllvd ymm0, ymm0, ymm1",
-                "vmovmskps {set:e}, ymm0",
+                "vmovmskps {lanes_found:e}, ymm0",
                 "vzeroupper",
                 hash = in(reg) hash,
                 line = in(reg) line,
-                factors = sym ALIGNED,
-                set = lateout(reg) set,
+                factors = sym ALIGNED_FACTORS,
+                lanes_found = lateout(reg) lanes_found,
                 out("xmm0") _, out("xmm1") _, out("xmm2") _, out("xmm3") _, out("xmm4") _, out("xmm5") _,
                 out("xmm6") _, out("xmm7") _, out("xmm8") _, out("xmm9") _, out("xmm10") _, out("xmm11") _,
                 out("xmm12") _, out("xmm13") _, out("xmm14") _, out("xmm15") _,
@@ -68,8 +71,7 @@ impl Vectors {
             );
         }
 
-        // `set` has one bit for each of the eight lanes.
-        set == 0xFF
+        lanes_found == u32::from(ALL_LANES)
     }
 
     /// Writes one result for each hash.
@@ -96,11 +98,11 @@ impl Vectors {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn lane_positions(hash: u64) -> (__m256i, __m256i) {
-    let products = _mm256_mullo_epi32(bytemuck::cast(ALIGNED.0), _mm256_set1_epi32(hash as i32));
-    (
-        products,
-        _mm256_srli_epi32::<27>(_mm256_slli_epi32::<1>(products)),
-    )
+    let products = _mm256_mullo_epi32(bytemuck::cast(ALIGNED_FACTORS.0), _mm256_set1_epi32(hash as i32));
+
+    // Drop the highest bit, and keep the next five.
+    let bit_numbers = _mm256_srli_epi32::<27>(_mm256_slli_epi32::<1>(products));
+    (products, bit_numbers)
 }
 
 /// Returns both halves of a line.
@@ -146,51 +148,52 @@ fn store(line: &Line, [low, high]: [__m256i; 2]) {
 /// Moves the bit of each lane to its highest bit, and returns whether all of them are set.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn all_set(low: __m256i, high: __m256i, products: __m256i, bits: __m256i) -> bool {
-    let words = _mm256_blendv_ps(float(low), float(high), float(products));
-    _mm256_movemask_ps(float(_mm256_sllv_epi32(_mm256_castps_si256(words), bits))) == 0xFF
+fn all_set(low: __m256i, high: __m256i, products: __m256i, bit_numbers: __m256i) -> bool {
+    let words = _mm256_blendv_ps(as_floats(low), as_floats(high), as_floats(products));
+    let bits_on_top = _mm256_sllv_epi32(_mm256_castps_si256(words), bit_numbers);
+    _mm256_movemask_ps(as_floats(bits_on_top)) == i32::from(ALL_LANES)
 }
 
 /// Reinterprets a vector as floats, because AVX2 can select 32-bit lanes by their highest bit only for
 /// floats.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn float(vector: __m256i) -> __m256 {
+fn as_floats(vector: __m256i) -> __m256 {
     _mm256_castsi256_ps(vector)
 }
 
 #[target_feature(enable = "avx2")]
 fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
-    lines.each(hashes, |line, hash| {
+    lines.for_each_line(hashes, |line, hash| {
         if let Some(found) = found.next() {
             let [low, high] = load(line);
-            let (products, bits) = lane_positions(hash);
-            *found = all_set(low, high, products, bits);
+            let (products, bit_numbers) = lane_positions(hash);
+            *found = all_set(low, high, products, bit_numbers);
         }
     });
 }
 
 #[target_feature(enable = "avx2")]
 fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
-    let mut new = 0;
-    lines.each(hashes, |line, hash| {
-        let (products, bits) = lane_positions(hash);
+    let mut new_keys = 0;
+    lines.for_each_line(hashes, |line, hash| {
+        let (products, bit_numbers) = lane_positions(hash);
         let [low, high] = load(line);
-        new += u64::from(!all_set(low, high, products, bits));
+        new_keys += u64::from(!all_set(low, high, products, bit_numbers));
 
         // Turn the numbers of the bits into masks. `is_high` has all ones where a lane uses its second word.
-        let bits = _mm256_srlv_epi32(_mm256_set1_epi32(i32::MIN), bits);
+        let masks = _mm256_srlv_epi32(_mm256_set1_epi32(i32::MIN), bit_numbers);
         let is_high = _mm256_srai_epi32::<31>(products);
 
         store(
             line,
             [
-                _mm256_or_si256(low, _mm256_andnot_si256(is_high, bits)),
-                _mm256_or_si256(high, _mm256_and_si256(is_high, bits)),
+                _mm256_or_si256(low, _mm256_andnot_si256(is_high, masks)),
+                _mm256_or_si256(high, _mm256_and_si256(is_high, masks)),
             ],
         );
     });
 
-    new
+    new_keys
 }
