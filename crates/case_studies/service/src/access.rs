@@ -24,7 +24,7 @@ use url::form_urlencoded;
 
 use crate::{
     Caller, Problem, PublicUrl, Role, Tokens, origin,
-    request::{is_reading, text, wants_page},
+    request::{is_reading, text as header_text, wants_page},
     response::{allow_any_origin, redirect},
 };
 
@@ -36,23 +36,23 @@ const COOKIE_MAX_AGE: u32 = 30 * 86_400;
 /// - With [`Tokens`], a request needs one, in the header `Authorization: Bearer ..` or in the cookie of the
 ///   [login](Self::login).
 /// - A page of another site cannot make a browser change or read anything here.
-/// - An address that has tried too many wrong tokens gets no response for a while, so it does not learn which
+/// - An address that has tried too many wrong tokens gets only 429 for a while, so it does not learn which
 ///   are right. A token that it repeats, such as an old cookie, counts once.
 ///
 /// Clones share the counts of guesses. The [crate](crate) has an example.
 #[derive(Clone, Debug)]
 pub struct Access {
-    public: PublicUrl,
+    public_url: PublicUrl,
     tokens: Tokens,
-    guesses: Arc<RateLimiter<rate_limiter::Memory<IpAddr>>>,
+    /// Limits the wrong guesses of each address.
+    guess_limiter: Arc<RateLimiter<rate_limiter::Memory<IpAddr>>>,
     wrong_tokens: Arc<WrongTokens>,
     /// Finds the address of the client, also behind trusted proxies.
-    client: ClientIp,
-    unlisted: Arc<UnlistedProxies>,
-    /// The name of the cookie.
-    cookie: &'static str,
+    client_ip: ClientIp,
+    unlisted_proxies: Arc<UnlistedProxies>,
+    cookie_name: &'static str,
     /// Whether reading needs no token.
-    is_public: bool,
+    is_reading_public: bool,
 }
 
 /// The sender of a permitted request.
@@ -78,17 +78,17 @@ impl Access {
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "the quota is valid")]
     #[expect(clippy::unwrap_used, reason = "the quota is valid")]
-    pub fn new(public: PublicUrl, cookie: &'static str) -> Self {
+    pub fn new(public_url: PublicUrl, cookie: &'static str) -> Self {
         let limit = Limit::token_bucket(Quota::per_minute(60).unwrap()).unwrap();
         Self {
-            public,
+            public_url,
             tokens: Tokens::default(),
-            guesses: Arc::new(RateLimiter::in_memory(limit)),
+            guess_limiter: Arc::new(RateLimiter::in_memory(limit)),
             wrong_tokens: Arc::new(WrongTokens::new()),
-            client: with_peer(ClientIp::direct()),
-            unlisted: Arc::default(),
-            cookie,
-            is_public: false,
+            client_ip: with_peer(ClientIp::direct()),
+            unlisted_proxies: Arc::default(),
+            cookie_name: cookie,
+            is_reading_public: false,
         }
     }
 
@@ -103,7 +103,7 @@ impl Access {
     #[must_use]
     pub fn public_reading(self) -> Self {
         Self {
-            is_public: true,
+            is_reading_public: true,
             ..self
         }
     }
@@ -115,7 +115,7 @@ impl Access {
     /// [`Config`](backends::ErrorKind::Config) for a quota that the rate limiter cannot represent.
     pub fn guesses(self, quota: Quota) -> Result<Self> {
         Ok(Self {
-            guesses: Arc::new(RateLimiter::in_memory(Limit::token_bucket(quota)?)),
+            guess_limiter: Arc::new(RateLimiter::in_memory(Limit::token_bucket(quota)?)),
             ..self
         })
     }
@@ -128,7 +128,7 @@ impl Access {
     /// [`Config`](backends::ErrorKind::Config) for an invalid block.
     pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         Ok(Self {
-            client: with_peer(ClientIp::trusting(proxies)?),
+            client_ip: with_peer(ClientIp::trusting(proxies)?),
             ..self
         })
     }
@@ -143,7 +143,7 @@ impl Access {
             reported: Mutex::default(),
         };
         Self {
-            unlisted: Arc::new(unlisted),
+            unlisted_proxies: Arc::new(unlisted),
             ..self
         }
     }
@@ -151,7 +151,7 @@ impl Access {
     /// The URL by which the service is reached.
     #[must_use]
     pub const fn public_url(&self) -> &PublicUrl {
-        &self.public
+        &self.public_url
     }
 
     /// Whether there are no tokens, so that anyone who can reach the service may do everything.
@@ -162,10 +162,10 @@ impl Access {
 
     /// The address that the quotas of a client apply to.
     pub fn client<B>(&self, request: &axum::http::Request<B>) -> Option<IpAddr> {
-        if let Some(address) = self.client.unlisted(request) {
-            self.unlisted.report_once(address);
+        if let Some(address) = self.client_ip.unlisted(request) {
+            self.unlisted_proxies.report_once(address);
         }
-        self.client.of(request)
+        self.client_ip.of(request)
     }
 
     /// Returns the sender of a request, if its token has the role.
@@ -207,20 +207,18 @@ impl Access {
         reading: Role,
         changing: Role,
     ) -> Router<S> {
-        routes.layer(from_fn_with_state(
-            Arc::new(Guard {
-                access: self.clone(),
-                reading,
-                changing,
-            }),
-            check,
-        ))
+        let guard = Arc::new(Guard {
+            access: self.clone(),
+            reading,
+            changing,
+        });
+        routes.layer(from_fn_with_state(guard, check_permission))
     }
 
     /// Redirects a browser that has asked for `uri` to the [login](Self::login), which returns it there.
     #[must_use]
     pub fn login_redirect(&self, uri: &Uri) -> Response {
-        let prefix = self.public.path();
+        let prefix = self.public_url.path();
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         if path == "/" {
             return redirect(&format!("{prefix}/login"));
@@ -239,12 +237,12 @@ impl Access {
     #[inline]
     pub fn may_guess(&self, client: Option<IpAddr>) -> Result<(), Problem> {
         let Some(client) = client else { return Ok(()) };
-        let limit = self.guesses.limit();
+        let limit = self.guess_limiter.limit();
         // `Peek` asks whether one more guess would be allowed, without charging it.
-        let outcome = self
-            .guesses
-            .store()
-            .try_decide(&client, limit, rate_limiter::Request::Peek(1))?;
+        let outcome =
+            self.guess_limiter
+                .store()
+                .try_decide(&client, limit, rate_limiter::Request::Peek(1))?;
 
         match outcome.decision {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many wrong guesses", retry_after)),
@@ -256,14 +254,17 @@ impl Access {
     pub fn guessed(&self, client: Option<IpAddr>) {
         if let Some(client) = client {
             // The result matters only for the next request.
-            let _ = self.guesses.try_acquire(&client, 1);
+            let _ = self.guess_limiter.try_acquire(&client, 1);
         }
     }
 
     /// Checks that a request has a valid token, with any role.
     pub(super) fn authenticate(&self, request: &Request) -> Result<(), Problem> {
         let (caller, _) = self.identify(request)?;
-        caller.map(drop).ok_or_else(unauthorized)
+        match caller {
+            Some(_) => Ok(()),
+            None => Err(unauthorized()),
+        }
     }
 
     /// Returns the owner of the token of a request, if it has a valid one, and the address of the client.
@@ -283,14 +284,18 @@ impl Access {
         };
 
         let caller = self.tokens.of(token).cloned();
-        if caller.is_none() && self.wrong_tokens.insert(client, token) {
-            self.guessed(client);
+        if caller.is_none() {
+            let is_new_guess = self.wrong_tokens.insert(client, token);
+            if is_new_guess {
+                self.guessed(client);
+            }
         }
+
         Ok((caller, client))
     }
 
     fn is_public_request(&self, method: &Method, role: Role) -> bool {
-        self.is_public && role == Role::Read && is_reading(method)
+        self.is_reading_public && role == Role::Read && is_reading(method)
     }
 
     /// Refuses requests that a page of another site makes a browser send.
@@ -298,35 +303,39 @@ impl Access {
         // Another site can point its own host name to this service (DNS rebinding). With tokens that gains it
         // nothing, since a browser sends the cookie only to our name. Without them, the name must be checked.
         if self.is_open() {
-            origin::check_host(&self.public, request.headers())?;
+            origin::check_host(&self.public_url, request.headers())?;
         }
-        origin::check_same_site(&self.public, request)
+        origin::check_same_site(&self.public_url, request)
     }
 
     /// Whether a token belongs to an owner.
-    pub(super) fn knows(&self, token: &str) -> bool {
+    pub(super) fn is_valid_token(&self, token: &str) -> bool {
         self.tokens.of(token).is_some()
     }
 
     /// The cookie that stores a token in the browser, or deletes it if `token` is empty.
     pub(super) fn cookie(&self, token: &str) -> String {
-        let secure = if self.public.is_https() { "; Secure" } else { "" };
+        let secure = if self.public_url.is_https() {
+            "; Secure"
+        } else {
+            ""
+        };
         let age = if token.is_empty() { 0 } else { COOKIE_MAX_AGE };
-        let name = self.cookie;
-        let path = self.public.base();
+        let name = self.cookie_name;
+        let path = self.public_url.base();
         format!("{name}={token}; Path={path}; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
     }
 
     /// The bearer token in the header `Authorization` or, without one, the token in the cookie.
     fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        bearer_token(headers).or_else(|| cookie_value(headers, self.cookie))
+        bearer_token(headers).or_else(|| cookie_value(headers, self.cookie_name))
     }
 }
 
 /// The token in `Authorization: Bearer ..`. Other schemes are ignored, as they are not meant for this
 /// service: a browser sends `Basic` to a proxy that asks for a password.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    let value = text(headers, header::AUTHORIZATION)?;
+    let value = header_text(headers, header::AUTHORIZATION)?;
     let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
@@ -353,7 +362,7 @@ struct Guard {
 }
 
 /// The middleware of [`Access::guard`]. It is not generic, so it is compiled once for all routers.
-async fn check(State(guard): State<Arc<Guard>>, mut request: Request, next: Next) -> Response {
+async fn check_permission(State(guard): State<Arc<Guard>>, mut request: Request, next: Next) -> Response {
     let role = if is_reading(request.method()) {
         guard.reading
     } else {
@@ -426,6 +435,7 @@ impl UnlistedProxies {
         let mut reported = self.reported.lock();
         if reported.len() < Self::MAX_REPORTS && !reported.contains(&address) {
             reported.push(address);
+            // The callback runs without the lock.
             drop(reported);
             report(address);
         }
@@ -440,5 +450,8 @@ impl fmt::Debug for UnlistedProxies {
 
 /// Tells `client` where to find the address of the connection's other end: in the `ConnectInfo` of axum.
 fn with_peer(client: ClientIp) -> ClientIp {
-    client.peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()))
+    client.peer(|extensions| {
+        let ConnectInfo(peer) = extensions.get::<ConnectInfo<SocketAddr>>()?;
+        Some(peer.ip())
+    })
 }

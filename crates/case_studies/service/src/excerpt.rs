@@ -30,26 +30,44 @@ pub(crate) fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
         return message;
     }
 
-    let mut short = String::new();
+    let mut shortened = cut_long_words(&message);
+    if shortened.len() > max_length {
+        cut_middle(&mut shortened, max_length);
+    }
+    shortened.into()
+}
+
+/// Replaces the end of each word of more than [`MAX_WORD_CHARS`] characters by an ellipsis.
+#[cfg(any(feature = "http", feature = "table"))]
+fn cut_long_words(text: &str) -> String {
+    let mut shortened = String::new();
     let mut word_chars = 0;
-    for c in message.chars() {
+    for c in text.chars() {
         word_chars = if c.is_whitespace() { 0 } else { word_chars + 1 };
         if word_chars <= MAX_WORD_CHARS {
-            short.push(c);
+            shortened.push(c);
         } else if word_chars == MAX_WORD_CHARS + 1 {
-            short.push('…');
+            shortened.push('…');
         }
     }
 
-    if short.len() > max_length {
-        let half = (max_length - '…'.len_utf8()) / 2;
-        let is_boundary = |offset: &usize| short.is_char_boundary(*offset);
-        let start = (0..=half).rfind(is_boundary).unwrap_or_default();
-        let end = (short.len() - half..short.len())
-            .find(is_boundary)
-            .unwrap_or(short.len());
-        short.replace_range(start..end, "…");
+    shortened
+}
+
+/// Replaces the middle of a longer text by an ellipsis, so that it has at most `max_length` bytes.
+#[cfg(any(feature = "http", feature = "table"))]
+fn cut_middle(text: &mut String, max_length: usize) {
+    let bytes_per_side = (max_length - '…'.len_utf8()) / 2;
+
+    // The cut widens until it splits no character.
+    let mut start = bytes_per_side;
+    while !text.is_char_boundary(start) {
+        start -= 1;
+    }
+    let mut end = text.len() - bytes_per_side;
+    while !text.is_char_boundary(end) {
+        end += 1;
     }
 
-    short.into()
+    text.replace_range(start..end, "…");
 }

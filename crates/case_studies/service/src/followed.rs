@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use tokio::sync::watch;
 
-/// The newest state, for any number of followers.
+/// The newest state, for any number of followers. `S` is the type of the state, and `C` that of a change.
 ///
 /// A follower gets the whole state first, and then each change. A follower that is too slow for a change gets
 /// the whole state again, so no queue of old states builds up, and a stalled follower costs the others
@@ -24,10 +24,10 @@ use tokio::sync::watch;
 /// # });
 /// # Ok::<(), std::io::Error>(())
 /// ```
-pub struct Followed<S: ?Sized, C: ?Sized>(watch::Sender<Frame<S, C>>);
+pub struct Followed<S: ?Sized, C: ?Sized>(watch::Sender<Revision<S, C>>);
 
 /// What followers watch.
-struct Frame<S: ?Sized, C: ?Sized> {
+struct Revision<S: ?Sized, C: ?Sized> {
     /// Counts the states, so that a follower knows whether it has missed one.
     version: u64,
     state: Option<Arc<S>>,
@@ -37,7 +37,7 @@ struct Frame<S: ?Sized, C: ?Sized> {
 
 /// A follower of a [`Followed`] state.
 pub struct Follower<S: ?Sized, C: ?Sized> {
-    frames: watch::Receiver<Frame<S, C>>,
+    revisions: watch::Receiver<Revision<S, C>>,
     /// The version of the state that it has received last.
     seen_version: Option<u64>,
 }
@@ -55,7 +55,7 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     /// Starts without a state: followers wait for the first one.
     #[must_use]
     pub fn new() -> Self {
-        Self(watch::Sender::new(Frame {
+        Self(watch::Sender::new(Revision {
             version: 0,
             state: None,
             change: None,
@@ -88,20 +88,20 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     /// Adds a follower, which gets the newest state first.
     #[must_use]
     pub fn follow(&self) -> Follower<S, C> {
-        let mut frames = self.0.subscribe();
-        frames.mark_changed();
+        let mut revisions = self.0.subscribe();
+        revisions.mark_changed();
         Follower {
-            frames,
+            revisions,
             seen_version: None,
         }
     }
 
     fn set(&self, state: Arc<S>, change: Option<Arc<C>>) {
-        self.0.send_modify(|frame| {
+        self.0.send_modify(|revision| {
             // The first state has no previous one to which a change could apply.
-            let change = change.filter(|_| frame.state.is_some());
-            *frame = Frame {
-                version: frame.version + 1,
+            let change = if revision.state.is_some() { change } else { None };
+            *revision = Revision {
+                version: revision.version + 1,
                 state: Some(state),
                 change,
             };
@@ -115,7 +115,7 @@ impl<S: ?Sized, C: ?Sized> Follower<S, C> {
     /// Cancel safe: a dropped call loses nothing.
     pub async fn next(&mut self) -> Option<Update<S, C>> {
         loop {
-            self.frames.changed().await.ok()?;
+            self.revisions.changed().await.ok()?;
             if let Some(update) = self.take_update() {
                 return Some(update);
             }
@@ -124,16 +124,16 @@ impl<S: ?Sized, C: ?Sized> Follower<S, C> {
 
     /// `None` while there is no state yet.
     fn take_update(&mut self) -> Option<Update<S, C>> {
-        let frame = self.frames.borrow_and_update();
-        let state = frame.state.as_ref()?;
+        let revision = self.revisions.borrow_and_update();
+        let state = revision.state.as_ref()?;
 
         // A change is of use only to a follower that has the state just before it.
-        let is_up_to_date = self.seen_version.replace(frame.version) == Some(frame.version - 1);
-        let change = frame.change.as_ref().filter(|_| is_up_to_date);
+        let has_previous_state = self.seen_version == Some(revision.version - 1);
+        self.seen_version = Some(revision.version);
 
-        Some(match change {
-            Some(change) => Update::Change(Arc::clone(change)),
-            None => Update::State(Arc::clone(state)),
+        Some(match &revision.change {
+            Some(change) if has_previous_state => Update::Change(Arc::clone(change)),
+            _ => Update::State(Arc::clone(state)),
         })
     }
 }

@@ -51,7 +51,7 @@ fn routes(access: &Access, title: &'static str) -> Router {
     Router::new()
         .route("/login", login.clone())
         .route("/login/", login)
-        .route("/login/check", get(check))
+        .route("/login/check", get(check_token))
         .route("/logout", logout.clone())
         .route("/logout/", logout)
         .with_state(Arc::new(Login {
@@ -65,7 +65,7 @@ async fn show_form(State(login): State<Arc<Login>>, uri: Uri) -> Response {
     if login.access.is_open() {
         redirect(&next)
     } else {
-        form(&login, &next, "")
+        login_page(&login, &next, "")
     }
 }
 
@@ -73,7 +73,7 @@ async fn go_home(State(login): State<Arc<Login>>) -> Response {
     redirect(&login.access.public_url().base())
 }
 
-async fn check(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
+async fn check_token(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
     login.access.authenticate(&request)?;
     Ok((StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, "no-store")]).into_response())
 }
@@ -89,7 +89,7 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
     let token = token.trim();
     let next = return_path(access.public_url(), field(&body, "next"));
 
-    if access.knows(token) {
+    if access.is_valid_token(token) {
         return Ok(with_header(
             redirect(&next),
             header::SET_COOKIE,
@@ -98,7 +98,7 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
     }
 
     access.guessed(client);
-    let page = form(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
+    let page = login_page(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
     Ok(Problem::new(StatusCode::FORBIDDEN, "no owner has this token").finish(page))
 }
 
@@ -107,27 +107,38 @@ async fn log_out(State(login): State<Arc<Login>>, request: Request) -> HandlerRe
     access.check_origin(&request)?;
 
     let response = redirect(&format!("{}/login", access.public_url().path()));
+    // A cookie without a token deletes the stored one.
     Ok(with_header(response, header::SET_COOKIE, &access.cookie("")))
 }
 
 /// The path to go to after the login: `next` if it is a page of this service, and else the home page. Anyone
 /// can make a link with any `next`, so it must not lead to another site.
 fn return_path(public: &PublicUrl, next: Option<String>) -> String {
-    let next = next.filter(|next| next.starts_with('/') && next.len() <= MAX_NEXT_LENGTH);
+    match next.and_then(|next| resolve_within_service(public, &next)) {
+        // The path, the query and the fragment.
+        Some(url) => url[Position::BeforePath..].to_owned(),
+        None => public.base(),
+    }
+}
 
-    // Resolved as a browser would, which also reads `/\host` as `//host`, and removes `..`.
-    let resolved = next.and_then(|next| Url::parse(public.as_str()).ok()?.join(&next).ok());
-    let own = resolved.filter(|url| {
-        url.origin().ascii_serialization() == public.origin()
-            && url.path().starts_with(&public.base())
-            && !url.path().starts_with("//")
-    });
+/// The URL that a browser makes of `path`; `None` unless it belongs to this service.
+fn resolve_within_service(public: &PublicUrl, path: &str) -> Option<Url> {
+    if !path.starts_with('/') || path.len() > MAX_NEXT_LENGTH {
+        return None;
+    }
 
-    own.map_or_else(|| public.base(), |url| url[Position::BeforePath..].to_owned())
+    // Like a browser, `join` reads `/\host` as `//host`, and removes `..`.
+    let url = Url::parse(public.as_str()).ok()?.join(path).ok()?;
+    let is_same_origin = url.origin().ascii_serialization() == public.origin();
+    let is_below_base = url.path().starts_with(&public.base());
+    // In a redirect, `//host` would name another site.
+    let looks_like_host = url.path().starts_with("//");
+
+    (is_same_origin && is_below_base && !looks_like_host).then_some(url)
 }
 
 /// The login page. `note` is HTML above the field.
-fn form(login: &Login, next: &str, note: &str) -> Response {
+fn login_page(login: &Login, next: &str, note: &str) -> Response {
     // Browsers want a user name beside a password, under which they store it.
     let body = format!(
         "<header><h1>{}</h1></header>\n<form class=\"card\" method=\"post\" action=\"login\">\n{note}\

@@ -57,23 +57,30 @@ struct Operation {
 
 impl Operation {
     fn matches(&self, method: &Method, path: &str) -> bool {
-        let expected = self.path.trim_end_matches('/').split('/');
-        let actual = path.trim_end_matches('/').split('/');
+        if !self.method.eq_ignore_ascii_case(method.as_str()) {
+            return false;
+        }
 
-        self.method.eq_ignore_ascii_case(method.as_str())
-            && expected.clone().count() == actual.clone().count()
-            && expected
-                .zip(actual)
-                .all(|(expected, actual)| expected == actual || expected.contains('{'))
+        let patterns = self.path.trim_end_matches('/').split('/');
+        let segments = path.trim_end_matches('/').split('/');
+        if patterns.clone().count() != segments.clone().count() {
+            return false;
+        }
+
+        // A variable, such as `{board}`, matches any segment.
+        patterns
+            .zip(segments)
+            .all(|(pattern, segment)| pattern == segment || pattern.contains('{'))
     }
 }
 
 /// The operations of a description. Of two that match a request, the one with fewer variables comes first.
 fn operations(description: &Value) -> Arc<[Operation]> {
     let mut operations = Vec::new();
-    for (path, item) in members(&description["paths"]) {
-        for (method, operation) in members(item).filter(|(_, member)| member.is_object()) {
-            let mut parameters = query_parameters(description, item);
+    for (path, path_item) in members(&description["paths"]) {
+        for (method, operation) in members(path_item).filter(|(_, member)| member.is_object()) {
+            // The parameters of a path apply to all of its operations.
+            let mut parameters = query_parameters(description, path_item);
             parameters.extend(query_parameters(description, operation));
 
             operations.push(Operation {
@@ -94,8 +101,8 @@ fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 /// The names of the query parameters that a path or an operation lists.
-fn query_parameters(description: &Value, owner: &Value) -> Vec<String> {
-    let parameters = owner["parameters"].as_array().into_iter().flatten();
+fn query_parameters(description: &Value, path_or_operation: &Value) -> Vec<String> {
+    let parameters = path_or_operation["parameters"].as_array().into_iter().flatten();
     parameters
         .filter_map(|parameter| match parameter["$ref"].as_str() {
             Some(reference) => description.pointer(reference.trim_start_matches('#')),
@@ -116,15 +123,18 @@ async fn check(State(operations): State<Arc<[Operation]>>, request: Request, nex
 
 fn check_query(operations: &[Operation], request: &Request) -> Result<(), Problem> {
     let method = request.method();
-    let Some(query) = request.uri().query().filter(|_| !method.is_safe()) else {
+    if method.is_safe() {
+        return Ok(());
+    }
+    let Some(query) = request.uri().query() else {
         return Ok(());
     };
 
     let path = request.uri().path();
-    let known = match operations
+    let operation = operations
         .iter()
-        .find(|operation| operation.matches(method, path))
-    {
+        .find(|operation| operation.matches(method, path));
+    let known = match operation {
         Some(operation) if operation.is_exempt => return Ok(()),
         Some(operation) => &operation.query_parameters[..],
         None => &[],
@@ -132,13 +142,16 @@ fn check_query(operations: &[Operation], request: &Request) -> Result<(), Proble
 
     let mut seen = Vec::new();
     for (name, _) in form_urlencoded::parse(query.as_bytes()) {
-        if !known.iter().any(|known| *known == name) {
-            let takes = if known.is_empty() {
+        if !known.iter().any(|parameter| *parameter == name) {
+            let accepted = if known.is_empty() {
                 "none".to_owned()
             } else {
                 known.join(", ")
             };
-            let detail = format!("unknown parameter {}; this request takes {takes}", quote(&name));
+            let detail = format!(
+                "unknown parameter {}; this request takes {accepted}",
+                quote(&name)
+            );
             return Err(Problem::bad_request(detail));
         }
         if seen.contains(&name) {

@@ -10,7 +10,7 @@ use url::Url;
 
 use crate::{
     Problem, PublicUrl,
-    request::{is_reading, text},
+    request::{is_reading, text as header_text},
 };
 
 /// Domains that cannot be registered (RFC 6761, 6762 and 8375; ICANN has reserved `internal`).
@@ -21,7 +21,7 @@ pub(crate) fn check_same_site<B>(public: &PublicUrl, request: &Request<B>) -> Re
     let headers = request.headers();
 
     // A page may read what a WebSocket of any site sends, unlike other responses.
-    let is_socket = text(headers, header::UPGRADE).is_some();
+    let is_socket = header_text(headers, header::UPGRADE).is_some();
     if is_reading(request.method()) && !is_socket {
         return Ok(());
     }
@@ -46,7 +46,7 @@ pub(crate) fn check_same_site<B>(public: &PublicUrl, request: &Request<B>) -> Re
 
 /// Refuses a request whose header `Host` has a name that another site may have pointed to this service.
 pub(crate) fn check_host(public: &PublicUrl, headers: &HeaderMap) -> Result<(), Problem> {
-    if text(headers, header::HOST).is_none_or(|host| is_own_name(public, host)) {
+    if header_text(headers, header::HOST).is_none_or(|host| is_trusted_host(public, host)) {
         return Ok(());
     }
 
@@ -58,22 +58,21 @@ pub(crate) fn check_host(public: &PublicUrl, headers: &HeaderMap) -> Result<(), 
 }
 
 /// Whether `host` names the public URL, an address, or a machine of a local network.
-fn is_own_name(public: &PublicUrl, host: &str) -> bool {
+fn is_trusted_host(public: &PublicUrl, host: &str) -> bool {
     let (name, _) = split_port(host);
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
     let address = name.trim_start_matches('[').trim_end_matches(']');
 
-    name == public.host()
-        || !name.contains('.')
-        || LOCAL_DOMAINS.iter().any(|domain| name.ends_with(domain))
-        || address.parse::<IpAddr>().is_ok()
+    let is_local_name = !name.contains('.') || LOCAL_DOMAINS.iter().any(|domain| name.ends_with(domain));
+    let is_ip_address = address.parse::<IpAddr>().is_ok();
+    name == public.host() || is_local_name || is_ip_address
 }
 
 /// Whether a page was loaded from the host that its form is sent to. A browser omits the default port of the
 /// scheme; a proxy may include it.
 fn is_same_host(origin: &HeaderValue, headers: &HeaderMap) -> bool {
     let origin = origin.to_str().ok().and_then(|origin| Url::parse(origin).ok());
-    let (Some(origin), Some(host)) = (origin, text(headers, header::HOST)) else {
+    let (Some(origin), Some(host)) = (origin, header_text(headers, header::HOST)) else {
         return false;
     };
 
@@ -83,10 +82,10 @@ fn is_same_host(origin: &HeaderValue, headers: &HeaderMap) -> bool {
         None => origin.port().is_none(),
     };
 
-    is_same_port
-        && origin
-            .host_str()
-            .is_some_and(|host| host.eq_ignore_ascii_case(name))
+    let is_same_name = origin
+        .host_str()
+        .is_some_and(|origin| origin.eq_ignore_ascii_case(name));
+    is_same_name && is_same_port
 }
 
 /// Splits a header `Host` into the host and the port.

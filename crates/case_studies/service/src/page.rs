@@ -56,7 +56,8 @@ pub fn grouped(number: impl Into<i128>) -> String {
 
     let mut text = if number < 0 { "-".to_owned() } else { String::new() };
     for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+        let digits_left = digits.len() - index;
+        if index > 0 && digits_left.is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -81,16 +82,16 @@ struct Escaping<'a, 'b>(&'a mut fmt::Formatter<'b>);
 impl Write for Escaping<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let mut rest = text;
-        while let Some(at) = rest.find(['&', '<', '>', '"', '\'']) {
-            self.0.write_str(&rest[..at])?;
-            self.0.write_str(match rest.as_bytes()[at] {
+        while let Some(offset) = rest.find(['&', '<', '>', '"', '\'']) {
+            self.0.write_str(&rest[..offset])?;
+            self.0.write_str(match rest.as_bytes()[offset] {
                 b'&' => "&amp;",
                 b'<' => "&lt;",
                 b'>' => "&gt;",
                 b'"' => "&quot;",
                 _ => "&#39;",
             })?;
-            rest = &rest[at + 1..];
+            rest = &rest[offset + 1..];
         }
 
         self.0.write_str(rest)

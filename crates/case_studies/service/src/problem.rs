@@ -52,6 +52,7 @@ impl Problem {
     /// 429: the client sent too much of something, and may try again after this time.
     #[must_use]
     pub fn too_many(what: &str, retry_after: Duration) -> Self {
+        // Rounded up, so that the client does not come back too early.
         let seconds = retry_after.as_secs() + u64::from(retry_after.subsec_nanos() > 0);
         let detail = format!("{what}; try again in {seconds} s");
         Self::new(StatusCode::TOO_MANY_REQUESTS, detail).retry_after(seconds)

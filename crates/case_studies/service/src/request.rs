@@ -64,14 +64,22 @@ pub fn wants_page(headers: &HeaderMap) -> bool {
 /// Returns a 413 if the body has more than `max_bytes`, or does not arrive completely.
 pub async fn body(request: Request, max_bytes: usize) -> Result<Bytes, Problem> {
     to_bytes(request.into_body(), max_bytes).await.map_err(|_| {
-        let limit = match max_bytes {
-            ..0x400 => format!("{max_bytes} bytes"),
-            0x400..0x10_0000 => format!("{} KiB", max_bytes >> 10),
-            _ => format!("{} MiB", max_bytes >> 20),
-        };
+        let limit = format_size(max_bytes);
         let detail = format!("a request has at most {limit}, and must arrive completely");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     })
+}
+
+/// A number of bytes in the largest unit that it reaches, rounded down.
+fn format_size(bytes: usize) -> String {
+    const KIB: usize = 1024;
+    const MIB: usize = 1024 * KIB;
+
+    match bytes {
+        ..KIB => format!("{bytes} bytes"),
+        KIB..MIB => format!("{} KiB", bytes / KIB),
+        _ => format!("{} MiB", bytes / MIB),
+    }
 }
 
 /// Parses a body as JSON. It may begin with a byte order mark, as programs on Windows write one.
@@ -95,25 +103,26 @@ pub fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
 pub fn form(body: &[u8], fields: &[&str]) -> Result<HashMap<String, String>, Problem> {
     let mut values = HashMap::new();
     for (name, value) in url::form_urlencoded::parse(body) {
-        let reason = if !fields.contains(&&*name) {
-            format!("is unknown; this form has {}", fields.join(", "))
-        } else if values.contains_key(&*name) {
-            "is given twice".to_owned()
-        } else if value.contains(char::REPLACEMENT_CHARACTER) {
-            // The parser puts this character in place of invalid bytes.
-            "is not UTF-8".to_owned()
-        } else {
-            values.insert(name.into_owned(), value.into_owned());
-            continue;
-        };
+        if !fields.contains(&name.as_ref()) {
+            let reason = format!("is unknown; this form has {}", fields.join(", "));
+            return Err(invalid_field(&name, &reason));
+        }
+        if values.contains_key(name.as_ref()) {
+            return Err(invalid_field(&name, "is given twice"));
+        }
+        // The parser puts this character in place of invalid bytes.
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(invalid_field(&name, "is not UTF-8"));
+        }
 
-        return Err(Problem::bad_request(format!(
-            "the field {} {reason}",
-            quote(&name)
-        )));
+        values.insert(name.into_owned(), value.into_owned());
     }
 
     Ok(values)
+}
+
+fn invalid_field(name: &str, reason: &str) -> Problem {
+    Problem::bad_request(format!("the field {} {reason}", quote(name)))
 }
 
 /// The key by which a repeated request is recognized.
@@ -125,9 +134,11 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let Some(key) = headers.get("idempotency-key") else {
         return Ok(None);
     };
-    let key = key.to_str().ok().filter(|key| (1..=255).contains(&key.len()));
-    key.map(Some)
-        .ok_or_else(|| Problem::bad_request("an Idempotency-Key has 1 to 255 characters"))
+
+    match key.to_str() {
+        Ok(key) if (1..=255).contains(&key.len()) => Ok(Some(key)),
+        _ => Err(Problem::bad_request("an Idempotency-Key has 1 to 255 characters")),
+    }
 }
 
 /// The value of a query parameter.
@@ -152,7 +163,12 @@ pub fn number(uri: &Uri, name: &str, default: u64, range: RangeInclusive<u64>) -
     let Some(text) = parameter(uri, name) else {
         return Ok(default);
     };
-    let number = text.parse().ok().filter(|number| range.contains(number));
-    let detail = || format!("{name} takes a number from {} to {}", range.start(), range.end());
-    number.ok_or_else(|| Problem::bad_request(detail()))
+
+    match text.parse() {
+        Ok(number) if range.contains(&number) => Ok(number),
+        _ => {
+            let detail = format!("{name} takes a number from {} to {}", range.start(), range.end());
+            Err(Problem::bad_request(detail))
+        }
+    }
 }

@@ -6,6 +6,8 @@ use backends::{Error, ErrorKind, Result};
 
 const MIN_TOKEN_LENGTH: usize = 16;
 const ALL_ROLES: u8 = u8::MAX;
+/// Editors on Windows may begin a file with it.
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The secret tokens of a service, each with the name and the roles of its owner.
 ///
@@ -51,7 +53,8 @@ impl Tokens {
     pub fn parse(text: &str) -> Result<Self> {
         let mut tokens = HashMap::new();
 
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
+        for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
             if line.trim().is_empty() {
                 continue;

@@ -37,7 +37,7 @@ const STATE_PREFIX: &str = "retry: 500\n";
 const CHANGE_PREFIX: &str = "event: change\n";
 /// Proxies close silent connections, so a comment is sent after this time without an event.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-const COMMENT: Bytes = Bytes::from_static(b":\n\n");
+const KEEP_ALIVE_COMMENT: Bytes = Bytes::from_static(b":\n\n");
 
 impl Live {
     /// Starts without a state: browsers wait for the first one.
@@ -58,7 +58,7 @@ impl Live {
     ///
     /// Returns an error if the state cannot be written as JSON.
     pub fn publish(&self, state: &impl Serialize) -> serde_json::Result<()> {
-        self.0.show(event(STATE_PREFIX, state)?);
+        self.0.show(encode_event(STATE_PREFIX, state)?);
         Ok(())
     }
 
@@ -69,8 +69,10 @@ impl Live {
     ///
     /// Returns an error if one of them cannot be written as JSON.
     pub fn advance(&self, state: &impl Serialize, change: &impl Serialize) -> serde_json::Result<()> {
-        self.0
-            .advance(event(STATE_PREFIX, state)?, event(CHANGE_PREFIX, change)?);
+        self.0.advance(
+            encode_event(STATE_PREFIX, state)?,
+            encode_event(CHANGE_PREFIX, change)?,
+        );
         Ok(())
     }
 
@@ -80,10 +82,10 @@ impl Live {
     pub fn events(&self) -> Response {
         let events = stream::unfold(self.0.follow(), |mut follower| async {
             let event = match timeout(KEEP_ALIVE_INTERVAL, follower.next()).await {
-                Ok(update) => match update? {
-                    Update::State(event) | Update::Change(event) => Bytes::clone(&event),
-                },
-                Err(_) => COMMENT,
+                Ok(Some(Update::State(event) | Update::Change(event))) => Bytes::clone(&event),
+                // The last `Live` was dropped, which ends the stream.
+                Ok(None) => return None,
+                Err(_elapsed) => KEEP_ALIVE_COMMENT,
             };
 
             Some((Ok::<_, Infallible>(event), follower))
@@ -96,7 +98,7 @@ impl Live {
 
 /// An event in the format of `EventSource`. The JSON written here has no line breaks, so one `data` line
 /// holds it.
-fn event(prefix: &str, data: &impl Serialize) -> serde_json::Result<Bytes> {
+fn encode_event(prefix: &str, data: &impl Serialize) -> serde_json::Result<Bytes> {
     let mut event = format!("{prefix}data: ").into_bytes();
     serde_json::to_writer(&mut event, data)?;
     event.extend_from_slice(b"\n\n");

@@ -95,6 +95,7 @@ pub fn serve(
 struct Shared {
     routes: Router,
     limits: Limits,
+    /// Limits how often closing a silent client is logged.
     timeout_log: Throttle,
 }
 
@@ -120,7 +121,7 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch:
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             // Usually, other parts of the process have used up its file descriptors.
             Err(error) => {
-                if error_log.count().is_some() {
+                if error_log.record_event().is_some() {
                     tracing::warn!(target: SERVER_TARGET, "connections cannot be accepted: {error}");
                 }
                 // Closing a connection that waits for its client frees a descriptor.
@@ -139,13 +140,15 @@ async fn run_connection(
     shared: Arc<Shared>,
     mut closing: watch::Receiver<()>,
 ) {
-    // An event is a small packet, which must not be delayed.
+    // A server-sent event is a small packet, which must not be delayed.
     let _ = stream.set_nodelay(true);
 
     let client_timeout = shared.limits.client_timeout;
     let connection = Arc::clone(&slot.connection);
-    // Writes get twice the timeout, as `Limits::client_timeout` documents.
-    let socket = Socket::new(stream, slot, 2 * client_timeout);
+    // `Limits::client_timeout` documents this factor.
+    let write_timeout = 2 * client_timeout;
+    // The socket keeps the slot, which counts the connection as open.
+    let socket = Socket::new(stream, slot, write_timeout);
 
     let has_sent_request = AtomicBool::new(false);
     let service = service_fn(|request| {
@@ -170,9 +173,9 @@ async fn run_connection(
     };
 
     // It is normal that a connection is idle after its requests, so that is not logged.
-    let is_silent =
-        result.is_err_and(|error| error.is_timeout()) && !has_sent_request.load(Ordering::Relaxed);
-    if is_silent && let Some(connections) = shared.timeout_log.count() {
+    let has_timed_out = result.is_err_and(|error| error.is_timeout());
+    let is_silent = has_timed_out && !has_sent_request.load(Ordering::Relaxed);
+    if is_silent && let Some(connections) = shared.timeout_log.record_event() {
         tracing::info!(target: SERVER_TARGET, connections, %peer, "closed connections that sent no request in time");
     }
 }

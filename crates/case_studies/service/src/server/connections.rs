@@ -54,7 +54,7 @@ impl Connections {
     pub(super) async fn admit(self: &Arc<Self>, id: u64) -> Option<Slot> {
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => permit,
-            Err(_) => self.make_room().await?,
+            Err(_) => self.evict_for_permit().await?,
         };
 
         let connection = Arc::new(Connection {
@@ -74,10 +74,11 @@ impl Connections {
     /// Closes the connection that has waited longest. Returns whether there was one.
     pub(super) fn evict(&self) -> bool {
         let by_id = self.by_id.lock();
-        let waiting = by_id
-            .values()
-            .filter_map(|connection| Some(((*connection.waiting_since.lock())?, connection)));
-        let Some((_, oldest)) = waiting.min_by_key(|(since, _)| *since) else {
+        let waiting = by_id.values().filter_map(|connection| {
+            let waiting_since = (*connection.waiting_since.lock())?;
+            Some((waiting_since, connection))
+        });
+        let Some((_, oldest)) = waiting.min_by_key(|(waiting_since, _)| *waiting_since) else {
             return false;
         };
 
@@ -87,8 +88,8 @@ impl Connections {
 
     /// Evicts a connection, and waits for its permit. `None` if none waits for its client, or it is not
     /// closed in time.
-    async fn make_room(&self) -> Option<OwnedSemaphorePermit> {
-        if let Some(connections) = self.overload_log.count() {
+    async fn evict_for_permit(&self) -> Option<OwnedSemaphorePermit> {
+        if let Some(connections) = self.overload_log.record_event() {
             tracing::warn!(
                 target: SERVER_TARGET,
                 connections,
@@ -96,12 +97,17 @@ impl Connections {
                 self.max
             );
         }
-        if !self.evict() {
+
+        let has_evicted = self.evict();
+        if !has_evicted {
             return None;
         }
 
         let permit = Arc::clone(&self.permits).acquire_owned();
-        timeout(EVICTION_TIMEOUT, permit).await.ok()?.ok()
+        match timeout(EVICTION_TIMEOUT, permit).await {
+            Ok(Ok(permit)) => Some(permit),
+            _ => None,
+        }
     }
 }
 

@@ -103,7 +103,7 @@ impl Handler {
         // A `Problem` hides its cause from the client, and attaches it to the response.
         if response.status().is_server_error()
             && let Some(cause) = response.extensions().get::<Arc<Error>>()
-            && let Some(requests) = self.failure_log.count()
+            && let Some(requests) = self.failure_log.record_event()
         {
             tracing::warn!(target: SERVER_TARGET, requests, "requests fail: {cause}");
         }
@@ -132,23 +132,23 @@ fn strip_prefix(uri: &mut Uri, prefix: &str) {
     if prefix.is_empty() {
         return;
     }
-    let Some(rest) = uri
-        .path_and_query()
-        .and_then(|path| path.as_str().strip_prefix(prefix))
-    else {
+    let Some(original) = uri.path_and_query() else {
+        return;
+    };
+    let Some(after_prefix) = original.as_str().strip_prefix(prefix) else {
         return;
     };
 
-    let rest = match rest.as_bytes().first() {
-        Some(b'/') => rest.to_owned(),
-        None | Some(b'?') => format!("/{rest}"),
-        // `/gone` is not below `/go`.
+    let stripped = match after_prefix.as_bytes().first() {
+        Some(b'/') => after_prefix.to_owned(),
+        None | Some(b'?') => format!("/{after_prefix}"),
+        // The prefix ends within a segment, as `/go` does in `/gone`.
         Some(_) => return,
     };
 
-    if let Ok(rest) = PathAndQuery::try_from(rest) {
+    if let Ok(stripped) = PathAndQuery::try_from(stripped) {
         let mut parts = mem::take(uri).into_parts();
-        parts.path_and_query = Some(rest);
+        parts.path_and_query = Some(stripped);
         // The parts of a valid URI with another path are valid.
         *uri = Uri::from_parts(parts).unwrap_or_default();
     }

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     Limits, ServerError, accept,
-    handler::{Handler, Phase, handle},
+    handler::{Handler, HealthCheck, Phase, handle},
     log::SERVER_TARGET,
     metrics, shutdown_signal,
 };
@@ -53,10 +53,10 @@ impl Server {
     pub fn start(listener: TcpListener, access: Access, limits: Limits) -> Result<Self, ServerError> {
         // The first process of a container ignores signals that have no handler, so they get one early.
         let signal = shutdown_signal();
-        let (signalled, is_signalled) = watch::channel(false);
+        let (signal_sender, is_signalled) = watch::channel(false);
         tokio::spawn(async move {
             signal.await;
-            signalled.send_replace(true);
+            signal_sender.send_replace(true);
         });
 
         let address = listener
@@ -132,7 +132,7 @@ impl Server {
     pub async fn unless_signalled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = signalled(self.is_signalled.clone()) => None,
+            () = wait_for_signal(self.is_signalled.clone()) => None,
             output = work => Some(output),
         }
     }
@@ -144,8 +144,8 @@ impl Server {
     where
         F: Future<Output = backends::Result<()>> + Send + 'static,
     {
-        self.handler
-            .set_phase(Phase::Serving(routes, Arc::new(move || Box::pin(check_health()))));
+        let check_health: HealthCheck = Arc::new(move || Box::pin(check_health()));
+        self.handler.set_phase(Phase::Serving(routes, check_health));
         tracing::info!(target: SERVER_TARGET, "{} is ready", self.access().public_url());
     }
 
@@ -158,7 +158,7 @@ impl Server {
     /// [`ServerError::Ended`] if the task of the server has panicked.
     pub async fn run_until_signal(mut self) -> Result<(), ServerError> {
         tokio::select! {
-            () = signalled(self.is_signalled.clone()) => self.close().await,
+            () = wait_for_signal(self.is_signalled.clone()) => self.close().await,
             result = &mut self.task => result.map_err(|error| ServerError::Ended(error.into())),
         }
     }
@@ -185,7 +185,7 @@ pub fn local_address(mut bound: SocketAddr) -> SocketAddr {
     bound
 }
 
-async fn signalled(mut is_signalled: watch::Receiver<bool>) {
+async fn wait_for_signal(mut is_signalled: watch::Receiver<bool>) {
     // The sender is dropped early only when the runtime ends.
     let _ = is_signalled.wait_for(|is_signalled| *is_signalled).await;
 }

@@ -56,22 +56,23 @@ pub(super) struct Throttle(Mutex<ThrottleState>);
 #[derive(Debug, Default)]
 struct ThrottleState {
     last_line: Option<Instant>,
-    events_since: u64,
+    unlogged_events: u64,
 }
 
 impl Throttle {
     /// Counts an event. If it is time for a line, returns the number of events that the line stands for.
-    pub(super) fn count(&self) -> Option<u64> {
+    pub(super) fn record_event(&self) -> Option<u64> {
         let mut state = self.0.lock();
-        state.events_since += 1;
-        if state
+        state.unlogged_events += 1;
+
+        let is_too_soon = state
             .last_line
-            .is_some_and(|last_line| last_line.elapsed() < THROTTLE_INTERVAL)
-        {
+            .is_some_and(|last_line| last_line.elapsed() < THROTTLE_INTERVAL);
+        if is_too_soon {
             return None;
         }
 
         state.last_line = Some(Instant::now());
-        Some(mem::take(&mut state.events_since))
+        Some(mem::take(&mut state.unlogged_events))
     }
 }

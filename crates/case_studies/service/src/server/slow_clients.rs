@@ -31,7 +31,8 @@ pub(super) struct Socket {
     write_timeout: Duration,
     /// Runs while a write is blocked.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Kept here, since the socket outlives the task of its connection when it becomes a WebSocket.
+    /// Counts the connection as open. It is kept here, since the socket outlives the task of its connection
+    /// when it becomes a WebSocket.
     _slot: Slot,
 }
 
@@ -161,7 +162,9 @@ impl Body for RequestBody {
         };
 
         let frame = frame.transpose()?;
-        self.on_received(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
+        // Trailers and the end of the body have no data.
+        let data = frame.as_ref().and_then(Frame::data_ref);
+        self.on_received(data.map_or(0, Bytes::len));
         Poll::Ready(frame.map(Ok))
     }
 

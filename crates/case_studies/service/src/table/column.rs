@@ -37,16 +37,23 @@ impl Column {
     /// How well a label matches: 0 for the name, 1 for the first alias, and so on.
     pub(super) fn rank(&self, label: &str) -> Option<usize> {
         let mut known = [self.name].into_iter().chain(self.aliases.iter().copied());
-        known.position(|known| significant(known).eq(significant(label)))
+        known.position(|known| normalized(known).eq(normalized(label)))
     }
 }
 
 /// The letters and digits of a label, in lower case.
-fn significant(label: &str) -> impl Iterator<Item = char> {
+fn normalized(label: &str) -> impl Iterator<Item = char> {
     label
         .chars()
         .filter(|c| c.is_alphanumeric())
         .flat_map(char::to_lowercase)
+}
+
+/// A label of the header that matches a column.
+struct LabelMatch {
+    /// See [`Column::rank`].
+    rank: usize,
+    position: usize,
 }
 
 /// Returns, for each label of the header on `line`, the name of the column that it stands for.
@@ -58,26 +65,30 @@ pub(super) fn match_header(
     let mut names = vec![None; header.len()];
 
     for column in columns {
-        // Pairs of a rank and a position, among the labels that no earlier column has taken.
-        let mut matches: Vec<(usize, usize)> = (0..header.len())
-            .filter(|position| names[*position].is_none())
-            .filter_map(|position| Some((column.rank(&header[position])?, position)))
-            .collect();
-        matches.sort_unstable();
+        // The labels that match, among those that no earlier column has taken; the best first.
+        let mut matches = Vec::new();
+        for (position, label) in header.iter().enumerate() {
+            if names[position].is_none()
+                && let Some(rank) = column.rank(label)
+            {
+                matches.push(LabelMatch { rank, position });
+            }
+        }
+        matches.sort_by_key(|found| found.rank);
 
         if !column.is_repeated {
-            if let [(best, position), (second, _), ..] = matches[..]
-                && best == second
+            if let [best, second, ..] = &matches[..]
+                && best.rank == second.rank
             {
-                let label = quote(&header[position]);
+                let label = quote(&header[best.position]);
                 let message = format!("two columns are named {label}; rename or remove one");
                 return Err(LineError::new(line, message));
             }
             matches.truncate(1);
         }
 
-        for (_, position) in matches {
-            names[position] = Some(column.name);
+        for found in matches {
+            names[found.position] = Some(column.name);
         }
     }
 

@@ -7,11 +7,11 @@ use crate::excerpt::shorten;
 /// The max length of the message about one line, in bytes.
 const MAX_MESSAGE_LENGTH: usize = 400;
 /// How many errors [`Errors`] keeps.
-const MAX_KEPT: usize = 1000;
+const MAX_STORED: usize = 1000;
 /// The text of [`Errors`] has the messages of this many errors, as long as they fit into
-/// [`MAX_MESSAGES_LENGTH`] bytes, and then up to [`MAX_LINE_NUMBERS`] further lines by their numbers.
+/// [`MAX_TOTAL_LENGTH`] bytes, and then up to [`MAX_LINE_NUMBERS`] further lines by their numbers.
 const MAX_MESSAGES: usize = 20;
-const MAX_MESSAGES_LENGTH: usize = 2800;
+const MAX_TOTAL_LENGTH: usize = 2800;
 const MAX_LINE_NUMBERS: usize = 100;
 
 /// A line of a file, and what is wrong there. It is displayed as `line 3: there is no URL`.
@@ -57,7 +57,9 @@ impl Error for LineError {}
 /// line, and then only the numbers of the lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Errors {
-    kept: Vec<LineError>,
+    /// The first [`MAX_STORED`] errors.
+    stored: Vec<LineError>,
+    /// The number of all errors.
     count: usize,
 }
 
@@ -71,8 +73,8 @@ impl Errors {
     /// Adds an error.
     pub fn push(&mut self, error: LineError) {
         self.count += 1;
-        if self.kept.len() < MAX_KEPT {
-            self.kept.push(error);
+        if self.stored.len() < MAX_STORED {
+            self.stored.push(error);
         }
     }
 
@@ -95,7 +97,7 @@ impl Errors {
 
     /// The first 1,000 errors, in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = &LineError> {
-        self.kept.iter()
+        self.stored.iter()
     }
 
     /// Succeeds if there is no error.
@@ -111,7 +113,7 @@ impl Errors {
 impl From<LineError> for Errors {
     fn from(error: LineError) -> Self {
         Self {
-            kept: vec![error],
+            stored: vec![error],
             count: 1,
         }
     }
@@ -123,7 +125,7 @@ impl fmt::Display for Errors {
         let mut length = 0;
         for message in self.iter().take(MAX_MESSAGES).map(ToString::to_string) {
             length += message.len();
-            if length > MAX_MESSAGES_LENGTH {
+            if length > MAX_TOTAL_LENGTH {
                 break;
             }
             messages.push(message);

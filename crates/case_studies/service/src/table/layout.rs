@@ -18,24 +18,29 @@ const SAMPLE_ROWS: usize = 30;
 
 /// The separator that a first line such as `sep=;` names.
 pub(super) fn declared_separator(text: &str) -> Option<u8> {
+    const KEY: &[u8] = b"sep=";
+
     let first_line = text.split(['\r', '\n']).next()?;
     let declaration = first_line
         .trim_start_matches('\u{feff}')
         .trim_matches('"')
         .as_bytes();
 
-    match declaration.split_at_checked(4)? {
-        // A spreadsheet that saves the file again pads this line with separators.
-        (key, [separator, padding @ ..]) if key.eq_ignore_ascii_case(b"sep=") => {
-            let is_padded = padding.iter().all(|byte| byte == separator || *byte == b' ');
-            (is_padded && separator.is_ascii() && *separator != b'"').then_some(*separator)
-        }
-        _ => None,
+    let (key, value) = declaration.split_at_checked(KEY.len())?;
+    if !key.eq_ignore_ascii_case(KEY) {
+        return None;
     }
+
+    // A spreadsheet that saves the file again pads this line with separators.
+    let (&separator, padding) = value.split_first()?;
+    let is_only_padding = padding.iter().all(|byte| *byte == separator || *byte == b' ');
+    let is_usable = separator.is_ascii() && separator != b'"';
+    (is_only_padding && is_usable).then_some(separator)
 }
 
 /// The separator under which a row has the most known labels or, without a header, most rows are split.
 pub(super) fn detect_separator(text: &str, columns: &[Column]) -> u8 {
+    // Of equal candidates, `min_by_key` returns the first, and `max_by_key` would return the last.
     let best = SEPARATORS
         .into_iter()
         .filter_map(|separator| Some((separator, fitness(text, separator, columns)?)))
@@ -44,9 +49,17 @@ pub(super) fn detect_separator(text: &str, columns: &[Column]) -> u8 {
     best.map_or(b',', |(separator, _)| separator)
 }
 
-/// How well a separator fits: the number of known labels in the header, then the number of rows that it
-/// splits. `None` if the separator is only part of the content of some cells.
-fn fitness(text: &str, separator: u8, columns: &[Column]) -> Option<(usize, usize)> {
+/// How well a separator fits a file. The fields are compared in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Fitness {
+    /// How many labels of the header are those of a column that the caller looks for.
+    known_labels: usize,
+    /// How many rows have more than one cell.
+    split_rows: usize,
+}
+
+/// `None` if the separator is only part of the content of some cells.
+fn fitness(text: &str, separator: u8, columns: &[Column]) -> Option<Fitness> {
     let rows = sample(text, separator);
     let header = header_index(&rows, columns).map(|index| &rows[index]);
     let split_rows = rows.iter().filter(|row| row.width() > 1).count();
@@ -58,8 +71,12 @@ fn fitness(text: &str, separator: u8, columns: &[Column]) -> Option<(usize, usiz
         Some(header) => header.width() > 1,
         None => split_rows * 2 > rows.len() || (separator == b'\t' && split_rows > 0),
     };
-    let labels = header.map_or(0, |header| count_known_labels(header, columns));
-    is_plausible.then_some((labels, split_rows))
+
+    let known_labels = header.map_or(0, |header| count_known_labels(header, columns));
+    is_plausible.then_some(Fitness {
+        known_labels,
+        split_rows,
+    })
 }
 
 /// The first rows of a file.
@@ -101,7 +118,8 @@ fn header_index(rows: &[Record<'_>], columns: &[Column]) -> Option<usize> {
 
         // One label among or below values is a value itself, such as a player who is called "user".
         let labels = count_known_labels(row, columns);
-        if labels > max_labels && (labels > 1 || !has_seen_values) {
+        let may_be_header = labels > 1 || !has_seen_values;
+        if may_be_header && labels > max_labels {
             best = Some(index);
             max_labels = labels;
         }

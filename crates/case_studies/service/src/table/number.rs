@@ -45,13 +45,17 @@ impl Decimal {
         let is_plain = text
             .bytes()
             .all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
-        parse(text, DecimalMark::Point).filter(|_| is_plain)
+        if !is_plain {
+            return None;
+        }
+        parse(text, DecimalMark::Point)
     }
 
     /// The number times `10^decimals`. `None` if that is not whole, or too large.
     #[must_use]
     pub fn scaled(self, decimals: u32) -> Option<i128> {
-        let factor = 10_i128.checked_pow(decimals.checked_sub(self.decimals)?)?;
+        let added_decimals = decimals.checked_sub(self.decimals)?;
+        let factor = 10_i128.checked_pow(added_decimals)?;
         self.digits.checked_mul(factor)
     }
 }
@@ -74,9 +78,10 @@ impl fmt::Display for Decimal {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NumberFormat {
     /// Whether a cell is valid only with a decimal point, or only with a decimal comma.
-    has_point: bool,
-    has_comma: bool,
-    /// Whether a number does not end in `.000` or `,000`. The column then has no fixed three decimals.
+    requires_point: bool,
+    requires_comma: bool,
+    /// Whether a number does not end in `.000` or `,000`. If all do, they may be whole numbers that were
+    /// written with three decimals.
     has_other_ending: bool,
     /// Whether commas separate the cells. Programs that write a decimal comma use another separator.
     is_comma_separated: bool,
@@ -103,8 +108,8 @@ impl NumberFormat {
             let with_comma = parse(&cell, DecimalMark::Comma).is_some();
             let ends_in_zeros = cell.ends_with(".000") || cell.ends_with(",000");
 
-            format.has_point |= with_point && !with_comma;
-            format.has_comma |= with_comma && !with_point;
+            format.requires_point |= with_point && !with_comma;
+            format.requires_comma |= with_comma && !with_point;
             format.has_other_ending |= (with_point || with_comma) && !ends_in_zeros;
         }
 
@@ -118,21 +123,36 @@ impl NumberFormat {
 
     /// Reads a cell of a column of whole numbers.
     pub(super) fn integer(self, cell: &str) -> Result<i128, String> {
-        // `1.234` is whole only if its mark groups thousands, but `5.000` may be 5000 or 5. The mark is taken
-        // for that of thousands unless all numbers of the column end in three zeros, as with three fixed
-        // decimals. A comma in a comma-separated file groups thousands in any case. `mark` is the decimal
-        // mark under this reading: the one that the cell does not have.
-        let is_thousands = self.has_other_ending || (self.is_comma_separated && cell.contains(','));
-        let mark = if cell.contains(',') {
-            DecimalMark::Point
-        } else {
-            DecimalMark::Comma
-        };
-
-        let number = self.read(cell, is_thousands.then_some(mark))?;
+        let number = self.read(cell, self.decimal_mark_of_integer(cell))?;
         number
             .scaled(0)
             .ok_or_else(|| format!("{} is not a whole number", quote(cell)))
+    }
+
+    /// The decimal mark under which the point or comma in a whole number groups thousands. `None` if that
+    /// reading is in doubt: `5.000` may be 5000, or 5 in a column that is written with three decimals.
+    fn decimal_mark_of_integer(self, cell: &str) -> Option<DecimalMark> {
+        if cell.contains(',') {
+            // A comma-separated file has no decimal commas.
+            let groups_thousands = self.has_other_ending || self.is_comma_separated;
+            groups_thousands.then_some(DecimalMark::Point)
+        } else {
+            self.has_other_ending.then_some(DecimalMark::Comma)
+        }
+    }
+
+    /// The decimal mark that the cells of the column require, or `fallback` if none does. `None` if they
+    /// contradict each other.
+    const fn detected_mark(self, fallback: Option<DecimalMark>) -> Option<DecimalMark> {
+        if self.requires_point && self.requires_comma {
+            None
+        } else if self.requires_point {
+            Some(DecimalMark::Point)
+        } else if self.requires_comma {
+            Some(DecimalMark::Comma)
+        } else {
+            fallback
+        }
     }
 
     /// `fallback` decides between two readings if no cell of the column does.
@@ -148,16 +168,18 @@ impl NumberFormat {
             return parse(cell, mark).ok_or_else(not_a_number);
         }
 
-        let (with_point, with_comma) =
-            match (parse(cell, DecimalMark::Point), parse(cell, DecimalMark::Comma)) {
-                (Some(with_point), Some(with_comma)) if with_point != with_comma => (with_point, with_comma),
-                (with_point, with_comma) => return with_point.or(with_comma).ok_or_else(not_a_number),
-            };
+        let with_point = parse(cell, DecimalMark::Point);
+        let with_comma = parse(cell, DecimalMark::Comma);
+        let (with_point, with_comma) = match (with_point, with_comma) {
+            (Some(with_point), Some(with_comma)) if with_point != with_comma => (with_point, with_comma),
+            // The cell has at most one reading.
+            _ => return with_point.or(with_comma).ok_or_else(not_a_number),
+        };
 
-        match (self.has_point, self.has_comma, fallback) {
-            (true, false, _) | (false, false, Some(DecimalMark::Point)) => Ok(with_point),
-            (false, true, _) | (false, false, Some(DecimalMark::Comma)) => Ok(with_comma),
-            _ => Err(format!(
+        match self.detected_mark(fallback) {
+            Some(DecimalMark::Point) => Ok(with_point),
+            Some(DecimalMark::Comma) => Ok(with_comma),
+            None => Err(format!(
                 "{} may be {with_point} or {with_comma}; write thousands without a separator, and a fraction \
                  with one more 0",
                 quote(cell)
@@ -191,12 +213,14 @@ fn parse(text: &str, mark: DecimalMark) -> Option<Decimal> {
     let (sign, text) = split_sign(text);
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
-    if (whole.is_empty() && fraction.is_empty()) || !is_digits(fraction) {
+    if whole.is_empty() && fraction.is_empty() {
         return None;
     }
+
     // Scientific notation has no groups: `1.234E+3` is 1234.
-    let may_have_groups = mantissa.len() == text.len();
-    if !(is_digits(whole) || (may_have_groups && is_grouped(whole, group_mark))) {
+    let has_exponent = mantissa.len() < text.len();
+    let is_whole_valid = is_digits(whole) || (!has_exponent && is_grouped(whole, group_mark));
+    if !is_whole_valid || !is_digits(fraction) {
         return None;
     }
 
@@ -255,10 +279,10 @@ fn is_grouped(whole: &str, group_mark: char) -> bool {
         return false;
     };
 
-    let all_middle_have = |length| middle.iter().all(|group| group.len() == length);
-    groups.iter().all(|group| is_digits(group))
-        && (1..=3).contains(&first.len())
-        && !first.starts_with('0')
-        && (all_middle_have(3) || (mark == ',' && all_middle_have(2)))
-        && last.len() == 3
+    let is_first_valid = (1..=3).contains(&first.len()) && !first.starts_with('0');
+    let is_western = middle.iter().all(|group| group.len() == 3);
+    let is_indian = mark == ',' && middle.iter().all(|group| group.len() == 2);
+    let has_valid_lengths = is_first_valid && (is_western || is_indian) && last.len() == 3;
+
+    has_valid_lengths && groups.iter().all(|group| is_digits(group))
 }

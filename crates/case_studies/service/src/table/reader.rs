@@ -90,16 +90,10 @@ impl<'a> Table<'a> {
         let declared = layout::declared_separator(&text);
         let separator = declared.unwrap_or_else(|| layout::detect_separator(&text, columns));
 
-        // This pass finds all errors of syntax, so that later passes cannot fail. `declaration_line` is 1 if
-        // the first line is like `sep=;`, which is no row, and otherwise 0.
-        let mut max_width = 0;
+        // A first line like `sep=;` is no row. This is its number, or 0 without one.
         let declaration_line = u64::from(declared.is_some());
-        for record in Records::new(&text, separator) {
-            let record = record?;
-            if record.line > declaration_line {
-                max_width = max_width.max(record.width());
-            }
-        }
+        // This pass finds all errors of syntax, so that later passes cannot fail.
+        let max_width = max_width(&text, separator, declaration_line)?;
         if max_width == 0 {
             return Err(LineError::new(1, "the file is empty"));
         }
@@ -152,8 +146,12 @@ impl<'a> Table<'a> {
 
     /// Takes the first row for a header whose labels are all unknown. Does nothing if there is a header.
     pub fn use_first_row_as_header(&mut self) {
+        if self.has_header() {
+            return;
+        }
+
         let first_row = self.records().next().map(|record| Header::from(&record));
-        if let Some(header) = first_row.filter(|_| !self.has_header()) {
+        if let Some(header) = first_row {
             self.columns.truncate(header.labels.len());
             self.named_positions
                 .retain(|position| *position < header.labels.len());
@@ -275,7 +273,8 @@ impl<'a> Table<'a> {
     /// an error, and the iteration continues after it.
     pub fn rows(&self) -> impl Iterator<Item = Result<Row<'_>, LineError>> {
         self.records().map(|record| {
-            if record.cells().skip(self.width()).any(|cell| !cell.is_empty()) {
+            let has_extra_cells = record.cells().skip(self.width()).any(|cell| !cell.is_empty());
+            if has_extra_cells {
                 let message = format!(
                     "this row has more cells than the header; put a cell that contains {:?} in quotation marks",
                     self.separator()
@@ -291,7 +290,8 @@ impl<'a> Table<'a> {
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
         Records::new(&self.text, self.separator)
             .map_while(Result::ok)
-            .filter(|record| record.line > self.header.line && !record.cells().eq(&self.header.labels))
+            .filter(|record| record.line > self.header.line)
+            .filter(|record| !record.cells().eq(&self.header.labels))
     }
 
     fn positions(&self, name: &str) -> impl Iterator<Item = usize> {
@@ -323,6 +323,19 @@ impl<'a> Table<'a> {
             None => *self.columns[position].date_format.get_or_init(detect),
         }
     }
+}
+
+/// The number of cells in the widest row below `after_line`. Fails at the first error of syntax.
+fn max_width(text: &str, separator: u8, after_line: u64) -> Result<usize, LineError> {
+    let mut max_width = 0;
+    for record in Records::new(text, separator) {
+        let record = record?;
+        if record.line > after_line {
+            max_width = max_width.max(record.width());
+        }
+    }
+
+    Ok(max_width)
 }
 
 impl fmt::Debug for Table<'_> {

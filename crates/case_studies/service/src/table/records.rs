@@ -43,8 +43,8 @@ impl Record<'_> {
 
 /// An iterator over the records of a text. It skips empty rows, and ends after an error.
 pub(super) struct Records<'a> {
-    /// The text that has not been read yet, and the line on which it begins.
-    rest: &'a str,
+    unread: &'a str,
+    /// The line on which `unread` begins.
     line: u64,
     separator: u8,
 }
@@ -53,7 +53,7 @@ impl<'a> Records<'a> {
     /// `separator` is a character of ASCII.
     pub(super) const fn new(text: &'a str, separator: u8) -> Self {
         Self {
-            rest: text,
+            unread: text,
             line: 1,
             separator,
         }
@@ -64,7 +64,7 @@ impl<'a> Records<'a> {
         let line = self.line;
         let mut cells = vec![self.read_cell()?];
 
-        while let Some(rest) = self.rest.strip_prefix(char::from(self.separator)) {
+        while let Some(rest) = self.unread.strip_prefix(char::from(self.separator)) {
             // Sheets often have long runs of empty cells, which need no parsing.
             let empty_cells = rest.bytes().take_while(|byte| *byte == self.separator).count();
             if cells.len() + empty_cells >= MAX_CELLS {
@@ -72,12 +72,12 @@ impl<'a> Records<'a> {
             }
 
             cells.resize(cells.len() + empty_cells, Cow::Borrowed(""));
-            self.rest = &rest[empty_cells..];
+            self.unread = &rest[empty_cells..];
             cells.push(self.read_cell()?);
         }
 
-        let line_break_length = if self.rest.starts_with("\r\n") { 2 } else { 1 };
-        self.rest = self.rest.get(line_break_length..).unwrap_or_default();
+        let line_break_length = if self.unread.starts_with("\r\n") { 2 } else { 1 };
+        self.unread = self.unread.get(line_break_length..).unwrap_or_default();
         self.line += 1;
 
         Ok(Record { line, cells })
@@ -85,15 +85,14 @@ impl<'a> Records<'a> {
 
     /// Reads a cell, up to the separator or line break after it.
     fn read_cell(&mut self) -> Result<Cow<'a, str>, LineError> {
-        let (cell, rest) = self.split_at_cell_end(self.rest);
-        // The rest of the file from the first character of the cell that is not padding. If that is a
-        // quotation mark, the cell may go on beyond the separator at which `cell` ends.
-        let from_content = &self.rest[cell.len() - cell.trim_start_matches(is_padding).len()..];
+        let (cell, rest) = self.split_at_cell_end(self.unread);
+        let leading_padding = cell.len() - cell.trim_start_matches(is_padding).len();
 
-        if let Some(after_quote) = from_content.strip_prefix('"') {
+        // A quoted cell may go on beyond the separator at which `cell` ends.
+        if let Some(after_quote) = self.unread[leading_padding..].strip_prefix('"') {
             return self.read_quoted_cell(after_quote);
         }
-        self.rest = rest;
+        self.unread = rest;
         Ok(Cow::Borrowed(cell.trim_matches(is_padding)))
     }
 
@@ -111,7 +110,7 @@ impl<'a> Records<'a> {
             return Err(stray_quote());
         }
 
-        self.rest = rest;
+        self.unread = rest;
         self.line += count_line_breaks(&text[..length]);
 
         let cell = text[..length].trim_matches(is_padding);
@@ -135,12 +134,12 @@ impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, LineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.rest.is_empty() {
+        while !self.unread.is_empty() {
             match self.read_row() {
                 Ok(record) if record.filled_cells().next().is_none() => {}
                 Ok(record) => return Some(Ok(record)),
                 Err(error) => {
-                    self.rest = "";
+                    self.unread = "";
                     return Some(Err(error));
                 }
             }
@@ -172,7 +171,11 @@ pub(super) fn count_line_breaks(text: &str) -> u64 {
     let mut count = 0;
     let mut previous = 0;
     for byte in text.bytes() {
-        count += u64::from(byte == b'\r' || (byte == b'\n' && previous != b'\r'));
+        match byte {
+            b'\r' => count += 1,
+            b'\n' if previous != b'\r' => count += 1,
+            _ => {}
+        }
         previous = byte;
     }
 

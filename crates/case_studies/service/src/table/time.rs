@@ -40,6 +40,7 @@ const FILLERS: [&str; 9] = [
 ];
 /// Spreadsheets store a date as the number of days since this one, its *serial day*.
 const SERIAL_DAY_ZERO: Date = civil::date(1899, 12, 30);
+const SECONDS_PER_DAY: i64 = 86_400;
 /// No time is written with more bytes.
 const MAX_LENGTH: usize = 100;
 
@@ -56,8 +57,8 @@ pub enum DateOrder {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DateFormat {
     /// Whether a cell is valid only with the day first, or only with the month first.
-    has_day_first: bool,
-    has_month_first: bool,
+    requires_day_first: bool,
+    requires_month_first: bool,
     /// The order that the user has named.
     declared: Option<DateOrder>,
 }
@@ -76,8 +77,8 @@ impl DateFormat {
             let day_first = parse(&cell, DateOrder::DayFirst, &TimeZone::UTC).is_some();
             let month_first = parse(&cell, DateOrder::MonthFirst, &TimeZone::UTC).is_some();
 
-            format.has_day_first |= day_first && !month_first;
-            format.has_month_first |= month_first && !day_first;
+            format.requires_day_first |= day_first && !month_first;
+            format.requires_month_first |= month_first && !day_first;
         }
 
         format
@@ -102,21 +103,33 @@ impl DateFormat {
             _ => return day_first.or(month_first).ok_or_else(not_a_time),
         };
 
-        // Countries that write dates with dots put the day first.
-        let has_dots = cell
-            .trim_start_matches(|c: char| c.is_ascii_digit())
-            .starts_with('.');
-        match (self.has_day_first, self.has_month_first) {
-            (true, false) => Ok(day_first),
-            (false, true) => Ok(month_first),
-            (false, false) if has_dots => Ok(day_first),
-            _ => Err(format!(
+        match self.detected_order(cell) {
+            Some(DateOrder::DayFirst) => Ok(day_first),
+            Some(DateOrder::MonthFirst) => Ok(month_first),
+            None => Err(format!(
                 "{} may be {} or {}; write the dates of this column with the year first",
                 quote(cell),
                 zone.to_datetime(day_first).date(),
                 zone.to_datetime(month_first).date(),
             )),
         }
+    }
+
+    /// The order for a cell with two readings. `None` if nothing shows it, or the cells of the column
+    /// contradict each other.
+    fn detected_order(self, cell: &str) -> Option<DateOrder> {
+        if self.requires_day_first && self.requires_month_first {
+            return None;
+        }
+        if self.requires_month_first {
+            return Some(DateOrder::MonthFirst);
+        }
+
+        // Countries that write dates with dots put the day first.
+        let has_dots = cell
+            .trim_start_matches(|c: char| c.is_ascii_digit())
+            .starts_with('.');
+        (self.requires_day_first || has_dots).then_some(DateOrder::DayFirst)
     }
 }
 
@@ -125,13 +138,18 @@ fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<Timestamp> {
     if text.len() > MAX_LENGTH {
         return None;
     }
-    if let Some(timestamp) = text.parse().ok().or_else(|| parse_number(text, zone)) {
+    // ISO 8601 with an offset, such as `2021-06-25T08:30:00Z`.
+    if let Ok(timestamp) = text.parse() {
+        return Some(timestamp);
+    }
+    if let Some(timestamp) = parse_number(text, zone) {
         return Some(timestamp);
     }
 
     let text = text.to_lowercase();
     let Some(colon) = text.find(':') else {
-        return zone.to_timestamp(parse_date(&text, order)?.into()).ok();
+        let midnight = parse_date(&text, order)?.to_datetime(Time::midnight());
+        return zone.to_timestamp(midnight).ok();
     };
 
     // The time of day begins with the digits before the first colon.
@@ -149,11 +167,8 @@ fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<Timestamp> {
 /// Parses a time that is one number. The count of its digits shows what it is.
 fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
-    if !whole
-        .bytes()
-        .chain(fraction.bytes())
-        .all(|byte| byte.is_ascii_digit())
-    {
+    let mut digits = whole.bytes().chain(fraction.bytes());
+    if !digits.all(|byte| byte.is_ascii_digit()) {
         return None;
     }
     let number: i64 = whole.parse().ok()?;
@@ -163,7 +178,7 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     match whole.len() {
         // Serial days from 1954 to 2119, with the time of day as the fraction.
         5 if (20_000..=80_000).contains(&number) => {
-            let seconds = number * 86_400 + (fraction * 86_400.0).round() as i64;
+            let seconds = number * SECONDS_PER_DAY + (fraction * SECONDS_PER_DAY as f64).round() as i64;
             let midnight = SERIAL_DAY_ZERO.to_datetime(Time::midnight());
             let datetime = midnight.checked_add(SignedDuration::from_secs(seconds)).ok()?;
             zone.to_timestamp(datetime).ok()
@@ -186,24 +201,42 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
 fn parse_date(text: &str, order: DateOrder) -> Option<Date> {
     let words: Vec<&str> = text
         .split(|c: char| !c.is_alphanumeric())
-        .filter(|word| !word.is_empty() && !FILLERS.iter().any(|filler| abbreviates(word, filler)))
+        .filter(|word| !word.is_empty() && !is_filler(word))
         .map(strip_number_suffix)
         .collect();
     let [first, second, third] = words[..] else {
         return None;
     };
 
-    let (year, month, day) = match (month_by_name(first), month_by_name(second)) {
-        (Some(month), _) => (third, month, second),
-        (_, Some(month)) if first.len() == 4 => (first, month, third),
-        (_, Some(month)) => (third, month, first),
-        _ if first.len() == 4 => (first, second.parse().ok()?, third),
-        // In `21-06-25`, the year may be at either end.
-        _ if third.len() == 2 && text.contains('-') => return None,
-        _ if order == DateOrder::DayFirst => (third, second.parse().ok()?, first),
-        _ => (third, first.parse().ok()?, second),
-    };
+    let starts_with_year = first.len() == 4;
 
+    if let Some(month) = month_by_name(first) {
+        // `june 25 2021`
+        return build_date(third, month, second);
+    }
+    if let Some(month) = month_by_name(second) {
+        // `2021 june 25`, or `25 june 2021`
+        return if starts_with_year {
+            build_date(first, month, third)
+        } else {
+            build_date(third, month, first)
+        };
+    }
+    if starts_with_year {
+        return build_date(first, second.parse().ok()?, third);
+    }
+
+    // In `21-06-25`, the year may be at either end.
+    if third.len() == 2 && text.contains('-') {
+        return None;
+    }
+    match order {
+        DateOrder::DayFirst => build_date(third, second.parse().ok()?, first),
+        DateOrder::MonthFirst => build_date(third, first.parse().ok()?, second),
+    }
+}
+
+fn build_date(year: &str, month: i8, day: &str) -> Option<Date> {
     Date::new(parse_year(year)?, month, day.parse().ok()?).ok()
 }
 
@@ -217,14 +250,22 @@ fn strip_number_suffix(word: &str) -> &str {
     }
 }
 
+fn is_filler(word: &str) -> bool {
+    FILLERS.iter().any(|filler| abbreviates(word, filler))
+}
+
 fn abbreviates(word: &str, name: &str) -> bool {
     word == name || (word.len() >= 3 && name.starts_with(word))
 }
 
 fn month_by_name(word: &str) -> Option<i8> {
-    let mut months = (1..).zip(MONTHS);
-    let (month, _) = months.find(|(_, names)| names.iter().any(|name| abbreviates(word, name)))?;
-    Some(month)
+    for (month, names) in (1..).zip(MONTHS) {
+        if names.iter().any(|name| abbreviates(word, name)) {
+            return Some(month);
+        }
+    }
+
+    None
 }
 
 /// A year of two digits is between 1969 and 2068, as in POSIX.
@@ -240,7 +281,8 @@ fn parse_year(text: &str) -> Option<i16> {
 /// Parses `8:30`, `08:30:15.25` or `8:30 pm`, and returns the text that follows.
 fn parse_time_of_day(text: &str) -> Option<(Time, &str)> {
     let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ','));
-    let (hour, minutes_and_seconds) = text[..text.len() - rest.len()].split_once(':')?;
+    let clock_time = &text[..text.len() - rest.len()];
+    let (hour, minutes_and_seconds) = clock_time.split_once(':')?;
     let hour: u8 = hour.parse().ok()?;
 
     let rest = rest.trim_start();
