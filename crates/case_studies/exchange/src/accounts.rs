@@ -22,7 +22,7 @@ pub struct Balance {
 /// The balances of all traders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounts {
-    symbols: usize,
+    symbol_count: usize,
     /// By trader.
     cash: Vec<Balance>,
     /// One row for each trader, with one balance for each symbol: the index is `trader * symbols + symbol`.
@@ -30,14 +30,13 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    pub(super) fn new(traders: u32, symbols: usize, cash: u64, shares: u64) -> Self {
-        let each = |free, count| vec![Balance { free, held: 0 }; count];
+    pub(super) fn new(traders: u32, symbol_count: usize, cash: u64, shares: u64) -> Self {
         let traders = traders as usize;
 
         Self {
-            symbols,
-            cash: each(cash, traders),
-            shares: each(shares, traders * symbols),
+            symbol_count,
+            cash: vec![Balance::all_free(cash); traders],
+            shares: vec![Balance::all_free(shares); traders * symbol_count],
         }
     }
 
@@ -50,16 +49,20 @@ impl Accounts {
     /// The shares of one symbol that a trader has; zero for an unknown trader or symbol.
     #[must_use]
     pub fn shares(&self, trader: u32, symbol: u32) -> Balance {
-        let is_known = (symbol as usize) < self.symbols;
-        let shares = self.shares.get(self.index(trader, symbol)).filter(|_| is_known);
-        shares.copied().unwrap_or_default()
+        if symbol as usize >= self.symbol_count {
+            return Balance::default();
+        }
+        self.shares
+            .get(self.shares_index(trader, symbol))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The free balance that an order of that side draws on.
     pub(super) fn free(&self, trader: u32, symbol: u32, side: Side) -> u64 {
         match side {
             Side::Buy => self.cash[trader as usize].free,
-            Side::Sell => self.shares[self.index(trader, symbol)].free,
+            Side::Sell => self.shares[self.shares_index(trader, symbol)].free,
         }
     }
 
@@ -75,8 +78,8 @@ impl Accounts {
             } => {
                 let value = u64::from(price) * u64::from(quantity);
                 let shares = u64::from(quantity);
-                let taker_shares = self.index(taker, symbol);
-                let maker_shares = self.index(owner, symbol);
+                let taker_shares = self.shares_index(taker, symbol);
+                let maker_shares = self.shares_index(owner, symbol);
                 let taker = taker as usize;
                 let maker = owner as usize;
 
@@ -110,36 +113,27 @@ impl Accounts {
     }
 
     /// Reads the balances of as many traders and symbols as there are.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn read(&mut self, input: &mut &[u8]) -> Result<(), DecodeError> {
         for balance in self.cash.iter_mut().chain(&mut self.shares) {
-            *balance = Balance::read(from)?;
+            *balance = Balance::read(input)?;
         }
         Ok(())
     }
 
     /// Adds a trader with these balances.
     pub(super) fn add_trader(&mut self, cash: u64, shares: u64) {
-        self.cash.push(Balance { free: cash, held: 0 });
-
-        self.shares.extend(std::iter::repeat_n(
-            Balance {
-                free: shares,
-                held: 0,
-            },
-            self.symbols,
-        ));
+        self.cash.push(Balance::all_free(cash));
+        self.shares
+            .extend(std::iter::repeat_n(Balance::all_free(shares), self.symbol_count));
     }
 
     /// Adds a symbol of which each trader has this many shares.
     pub(super) fn add_symbol(&mut self, shares: u64) {
-        let new = Balance {
-            free: shares,
-            held: 0,
-        };
+        let new = Balance::all_free(shares);
         // Append the new balance to the row of each trader.
-        let rows = self.shares.chunks(self.symbols);
+        let rows = self.shares.chunks(self.symbol_count);
         self.shares = rows.flat_map(|row| row.iter().copied().chain([new])).collect();
-        self.symbols += 1;
+        self.symbol_count += 1;
     }
 
     /// Holds back what a new resting order needs.
@@ -174,8 +168,8 @@ impl Accounts {
             return Err(format!("the traders have {found} in cash, and had {expected}"));
         }
 
-        for symbol in 0..self.symbols {
-            let found = total(self.shares[symbol..].iter().step_by(self.symbols));
+        for symbol in 0..self.symbol_count {
+            let found = total(self.shares[symbol..].iter().step_by(self.symbol_count));
             let expected = u128::from(shares) * traders;
             if found != expected {
                 return Err(format!(
@@ -201,19 +195,19 @@ impl Accounts {
         price: u32,
         quantity: u32,
     ) -> (&mut Balance, u64) {
-        let index = self.index(trader, symbol);
+        let shares_index = self.shares_index(trader, symbol);
         match side {
             Side::Buy => (
                 &mut self.cash[trader as usize],
                 u64::from(price) * u64::from(quantity),
             ),
-            Side::Sell => (&mut self.shares[index], quantity.into()),
+            Side::Sell => (&mut self.shares[shares_index], quantity.into()),
         }
     }
 
     /// The index of a balance in `shares`.
-    fn index(&self, trader: u32, symbol: u32) -> usize {
-        trader as usize * self.symbols + symbol as usize
+    fn shares_index(&self, trader: u32, symbol: u32) -> usize {
+        trader as usize * self.symbol_count + symbol as usize
     }
 }
 
@@ -223,16 +217,23 @@ fn total<'a>(balances: impl Iterator<Item = &'a Balance>) -> u128 {
         .sum()
 }
 
+impl Balance {
+    /// A balance of which nothing is held.
+    pub(crate) const fn all_free(free: u64) -> Self {
+        Self { free, held: 0 }
+    }
+}
+
 impl Wire for Balance {
     fn write(&self, out: &mut Vec<u8>) {
         self.free.write(out);
         self.held.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
-            free: u64::read(from)?,
-            held: u64::read(from)?,
+            free: u64::read(input)?,
+            held: u64::read(input)?,
         })
     }
 }

@@ -1,10 +1,10 @@
 //! The orders of one symbol, in price-time priority: the best price first, and the oldest order first at each
 //! price.
 //!
-//! A *resting* order waits in the book. It occupies a *slot* of one table, and the slots of the orders at one
-//! price form a doubly linked list: a *level*. An [`OrderId`] is the index of the slot in its low 32 bits,
-//! and the *generation* of the slot in its high ones, so an id finds its order without a search, and is never
-//! reused.
+//! A *resting* order, the *maker* of a later trade, waits in the book. It occupies a *slot* of one table, and
+//! the slots of the orders at one price form a doubly linked list: a *level*. An [`OrderId`] is the index of
+//! the slot in its low 32 bits, and the *generation* of the slot in its high ones, so an id finds its order
+//! without a search, and is never reused.
 
 use crate::order::{Kind, Order, OrderId, Placed, Refusal, Resting, Side};
 
@@ -37,17 +37,17 @@ use price_set::PriceSet;
 pub struct Book {
     /// Resting orders and free slots; slot 0 is neither.
     slots: Vec<Slot>,
-    /// The head of the list of free slots; `NONE` if there is none.
-    free: u32,
+    /// The head of the list of free slots; `NO_SLOT` if there is none.
+    first_free: u32,
     /// Indexed by price. Every bid is below every ask, so all orders at one price are on the same side.
     levels: Levels,
     /// The prices that have orders.
     prices: PriceSet,
     max_price: u32,
-    /// The highest bid; 0 without one.
-    bid: u32,
-    /// The lowest ask; above every price without one.
-    ask: u32,
+    /// The highest bid, or `NO_BID`.
+    best_bid: u32,
+    /// The lowest ask, or `NO_ASK`.
+    best_ask: u32,
 }
 
 /// What happens when an incoming order meets a resting one.
@@ -84,12 +84,12 @@ struct Slot {
     owner: u32,
     price: u32,
     /// The shares that have not traded yet; zero in a free slot.
-    left: u32,
+    remaining: u32,
     /// The quantity, including what has traded.
-    whole: u32,
-    /// The next order at the same price, or the next free slot; 0 without one.
+    total: u32,
+    /// The next order at the same price, or the next free slot; `NO_SLOT` without one.
     next: u32,
-    /// The previous order at the same price; 0 without one.
+    /// The previous order at the same price; `NO_SLOT` without one.
     previous: u32,
     is_buy: bool,
     is_post_only: bool,
@@ -99,7 +99,9 @@ struct Slot {
 const _: () = assert!(levels::PAGE_LEN == price_set::BITS as usize);
 
 /// The slot index that ends a list.
-const NONE: u32 = 0;
+const NO_SLOT: u32 = 0;
+/// The best bid of a book without one: below every price.
+const NO_BID: u32 = 0;
 /// The best ask of a book without one: above every price.
 const NO_ASK: u32 = u32::MAX;
 /// The highest price that a book supports.
@@ -116,12 +118,12 @@ impl Book {
     pub fn new(max_price: u32) -> Self {
         Self {
             slots: vec![Slot::default()],
-            free: NONE,
+            first_free: NO_SLOT,
             levels: Levels::default(),
             prices: PriceSet::default(),
             max_price: max_price.clamp(1, MAX_PRICE),
-            bid: 0,
-            ask: NO_ASK,
+            best_bid: NO_BID,
+            best_ask: NO_ASK,
         }
     }
 
@@ -158,8 +160,8 @@ impl Book {
             return Err(Refusal::Price);
         }
 
-        let rests = matches!(kind, Kind::Limit | Kind::PostOnly);
-        if rests && self.free == NONE && self.slots.len() > MAX_ORDERS {
+        let may_rest = matches!(kind, Kind::Limit | Kind::PostOnly);
+        if may_rest && self.is_full() {
             return Err(Refusal::Full);
         }
 
@@ -167,9 +169,11 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
 
-        // The first number is how many shares would trade.
-        if kind == Kind::FillOrKill && self.fillable(owner, side, limit, quantity).0 < quantity {
-            return Err(Refusal::NotWhole);
+        if kind == Kind::FillOrKill {
+            let (fillable_shares, _) = self.fillable(owner, side, limit, quantity);
+            if fillable_shares < quantity {
+                return Err(Refusal::NotWhole);
+            }
         }
 
         let (filled, value) = self.match_order(owner, side, limit, quantity, &mut on_match);
@@ -179,12 +183,12 @@ impl Book {
             resting: None,
         };
 
-        if rests && filled < quantity {
+        if may_rest && filled < quantity {
             let slot = Slot {
                 owner,
                 price,
-                left: quantity - filled,
-                whole: quantity,
+                remaining: quantity - filled,
+                total: quantity,
                 is_buy: side == Side::Buy,
                 is_post_only: kind == Kind::PostOnly,
                 ..Slot::default()
@@ -225,21 +229,21 @@ impl Book {
         }
 
         let side = slot.side();
-        // `whole - left` shares have already traded.
-        let left = quantity.saturating_sub(slot.whole - slot.left);
-        if left == 0 {
+        let already_traded = slot.total - slot.remaining;
+        let remaining = quantity.saturating_sub(already_traded);
+        if remaining == 0 {
             self.unlink(index);
             self.release(index);
             return Ok(Placed::default());
         }
 
         // An order that only shrinks keeps its priority.
-        if price == slot.price && left <= slot.left {
-            self.levels[price].quantity -= u64::from(slot.left - left);
+        if price == slot.price && remaining <= slot.remaining {
+            self.levels[price].quantity -= u64::from(slot.remaining - remaining);
 
             self.slots[index as usize] = Slot {
-                left,
-                whole: quantity,
+                remaining,
+                total: quantity,
                 ..slot
             };
 
@@ -255,8 +259,8 @@ impl Book {
 
         // Any other change is a new order in the old slot.
         self.unlink(index);
-        let (filled, value) = self.match_order(owner, side, price, left, &mut on_match);
-        if filled == left {
+        let (filled, value) = self.match_order(owner, side, price, remaining, &mut on_match);
+        if filled == remaining {
             self.release(index);
             return Ok(Placed {
                 filled,
@@ -267,8 +271,8 @@ impl Book {
 
         self.slots[index as usize] = Slot {
             price,
-            left: left - filled,
-            whole: quantity,
+            remaining: remaining - filled,
+            total: quantity,
             ..slot
         };
 
@@ -301,8 +305,8 @@ impl Book {
     #[must_use]
     pub fn best(&self, side: Side) -> Option<u32> {
         match side {
-            Side::Buy => Some(self.bid).filter(|bid| *bid > 0),
-            Side::Sell => Some(self.ask).filter(|ask| *ask != NO_ASK),
+            Side::Buy => Some(self.best_bid).filter(|bid| *bid != NO_BID),
+            Side::Sell => Some(self.best_ask).filter(|ask| *ask != NO_ASK),
         }
     }
 
@@ -318,12 +322,8 @@ impl Book {
 
     /// All orders of a side with their ids and owners, in the order in which they trade.
     pub fn orders(&self, side: Side) -> impl Iterator<Item = (OrderId, u32, Resting)> {
-        let at_price = move |(price, _): (u32, u64)| {
-            let next = move |index: &u32| Some(self.slots[*index as usize].next).filter(|next| *next != NONE);
-            std::iter::successors(Some(self.levels[price].first), next)
-        };
-
-        self.depth(side).flat_map(at_price).map(move |index| {
+        let slots = self.depth(side).flat_map(move |(price, _)| self.slots_at(price));
+        slots.map(move |index| {
             let slot = &self.slots[index as usize];
             (self.id_of(index), slot.owner, slot.resting())
         })
@@ -333,26 +333,26 @@ impl Book {
     /// cost.
     #[must_use]
     pub fn fillable(&self, owner: u32, side: Side, limit: u32, quantity: u32) -> (u32, u64) {
-        let mut left = quantity;
+        let mut remaining = quantity;
         let mut value = 0;
-        for (_, other, resting) in self.orders(side.opposite()) {
+        for (_, maker_owner, resting) in self.orders(side.opposite()) {
             let is_worse = match side {
                 Side::Buy => resting.price > limit,
                 Side::Sell => resting.price < limit,
             };
 
-            if left == 0 || is_worse {
+            if remaining == 0 || is_worse {
                 break;
             }
 
-            if other != owner {
-                let traded = left.min(resting.left);
-                left -= traded;
+            if maker_owner != owner {
+                let traded = remaining.min(resting.left);
+                remaining -= traded;
                 value += u64::from(traded) * u64::from(resting.price);
             }
         }
 
-        (quantity - left, value)
+        (quantity - remaining, value)
     }
 
     /// The highest price that the book supports.
@@ -369,11 +369,17 @@ impl Book {
         }
     }
 
+    /// Whether no further order can rest.
+    #[inline]
+    const fn is_full(&self) -> bool {
+        self.first_free == NO_SLOT && self.slots.len() > MAX_ORDERS
+    }
+
     /// Whether an order at this price would trade at once.
     fn crosses(&self, side: Side, price: u32) -> bool {
         match side {
-            Side::Buy => price >= self.ask,
-            Side::Sell => price <= self.bid,
+            Side::Buy => price >= self.best_ask,
+            Side::Sell => price <= self.best_bid,
         }
     }
 
@@ -406,10 +412,10 @@ impl Book {
         quantity: u32,
         on_match: &mut impl FnMut(MatchEvent),
     ) -> (u32, u64) {
-        let mut left = quantity;
+        let mut remaining = quantity;
         let mut value = 0;
-        while left > 0 {
-            let price = if BUY { self.ask } else { self.bid };
+        while remaining > 0 {
+            let price = if BUY { self.best_ask } else { self.best_bid };
             // Without an order, the best price lies beyond every limit.
             let is_beyond = if BUY { price > limit } else { price < limit };
             if is_beyond {
@@ -418,57 +424,66 @@ impl Book {
 
             let level = &mut self.levels[price];
             let mut index = level.first;
-            while index != NONE && left > 0 {
+            while index != NO_SLOT && remaining > 0 {
                 let maker = &mut self.slots[index as usize];
                 let order = order_id(index, maker.generation);
 
                 // How many shares leave the resting order. An order of the same owner is removed whole,
                 // without trading.
-                let quantity = if maker.owner == owner {
+                let removed = if maker.owner == owner {
                     on_match(MatchEvent::Own {
                         order,
                         price,
-                        quantity: maker.left,
+                        quantity: maker.remaining,
                     });
-                    maker.left
+                    maker.remaining
                 } else {
-                    let quantity = left.min(maker.left);
-                    left -= quantity;
-                    value += u64::from(price) * u64::from(quantity);
+                    let traded = remaining.min(maker.remaining);
+                    remaining -= traded;
+                    value += u64::from(price) * u64::from(traded);
 
                     on_match(MatchEvent::Trade {
                         order,
                         owner: maker.owner,
                         price,
-                        quantity,
+                        quantity: traded,
                     });
 
-                    quantity
+                    traded
                 };
 
-                level.quantity -= u64::from(quantity);
-                maker.left -= quantity;
+                level.quantity -= u64::from(removed);
+                maker.remaining -= removed;
 
-                if maker.left > 0 {
+                if maker.remaining > 0 {
                     break;
                 }
 
                 let next = maker.next;
-                free_slot(maker, index, &mut self.free);
+                free_slot(maker, index, &mut self.first_free);
                 index = next;
             }
 
             // The orders before this slot have left the level.
             level.first = index;
-            if index == NONE {
-                level.last = NONE;
+            if index == NO_SLOT {
+                level.last = NO_SLOT;
                 self.remove_level(price);
             } else {
-                self.slots[index as usize].previous = NONE;
+                self.slots[index as usize].previous = NO_SLOT;
             }
         }
 
-        (quantity - left, value)
+        (quantity - remaining, value)
+    }
+
+    /// The slots of the orders at a price that has some, the oldest first.
+    #[inline]
+    fn slots_at(&self, price: u32) -> impl Iterator<Item = u32> {
+        std::iter::successors(Some(self.levels[price].first), move |index| {
+            let next = self.slots[*index as usize].next;
+            (next != NO_SLOT).then_some(next)
+        })
     }
 
     /// The slot of an order of `owner`.
@@ -476,7 +491,8 @@ impl Book {
     fn find_slot(&self, owner: u32, order: OrderId) -> Option<u32> {
         let (index, generation) = split_id(order);
         let slot = self.slots.get(index as usize)?;
-        (slot.generation == generation && slot.left > 0 && slot.owner == owner).then_some(index)
+        let is_resting = slot.generation == generation && slot.remaining > 0;
+        (is_resting && slot.owner == owner).then_some(index)
     }
 
     /// The id of the order in a slot.
@@ -487,13 +503,13 @@ impl Book {
     /// Adds an order to the book; returns its slot.
     #[inline]
     fn insert(&mut self, slot: Slot) -> u32 {
-        let index = if self.free == NONE {
+        let index = if self.first_free == NO_SLOT {
             self.slots.push(slot);
             self.slots.len() as u32 - 1
         } else {
-            let index = self.free;
+            let index = self.first_free;
             let reused = &mut self.slots[index as usize];
-            self.free = reused.next;
+            self.first_free = reused.next;
             *reused = Slot {
                 generation: reused.generation,
                 ..slot
@@ -510,8 +526,8 @@ impl Book {
     fn link(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         let level = self.levels.get_or_insert(slot.price);
-        level.quantity += u64::from(slot.left);
-        slot.next = NONE;
+        level.quantity += u64::from(slot.remaining);
+        slot.next = NO_SLOT;
         slot.previous = level.last;
 
         let price = slot.price;
@@ -519,14 +535,14 @@ impl Book {
         let last = level.last;
         level.last = index;
 
-        if last == NONE {
+        if last == NO_SLOT {
             level.first = index;
             self.prices.insert(price);
 
             if is_buy {
-                self.bid = self.bid.max(price);
+                self.best_bid = self.best_bid.max(price);
             } else {
-                self.ask = self.ask.min(price);
+                self.best_ask = self.best_ask.min(price);
             }
         } else {
             self.slots[last as usize].next = index;
@@ -538,26 +554,26 @@ impl Book {
     fn unlink(&mut self, index: u32) {
         let Slot {
             price,
-            left,
+            remaining,
             next,
             previous,
             ..
         } = self.slots[index as usize];
 
         let level = &mut self.levels[price];
-        level.quantity -= u64::from(left);
+        level.quantity -= u64::from(remaining);
 
         match previous {
-            NONE => level.first = next,
+            NO_SLOT => level.first = next,
             _ => self.slots[previous as usize].next = next,
         }
 
         match next {
-            NONE => level.last = previous,
+            NO_SLOT => level.last = previous,
             _ => self.slots[next as usize].previous = previous,
         }
 
-        if level.first == NONE {
+        if level.first == NO_SLOT {
             self.remove_level(price);
         }
     }
@@ -565,22 +581,22 @@ impl Book {
     /// Updates the best prices after the last order at a price has gone.
     #[inline]
     fn remove_level(&mut self, price: u32) {
-        // `remove` returns whether all 64 prices of the page are empty now.
-        if self.prices.remove(price) {
+        let is_page_empty = self.prices.remove(price);
+        if is_page_empty {
             self.levels.remove_page(price);
         }
 
-        if price == self.bid {
-            self.bid = self.prices.below(price).unwrap_or(0);
-        } else if price == self.ask {
-            self.ask = self.prices.above(price).unwrap_or(NO_ASK);
+        if price == self.best_bid {
+            self.best_bid = self.prices.below(price).unwrap_or(NO_BID);
+        } else if price == self.best_ask {
+            self.best_ask = self.prices.above(price).unwrap_or(NO_ASK);
         }
     }
 
     /// Frees the slot of an order that is in no level any more.
     #[inline]
     fn release(&mut self, index: u32) {
-        free_slot(&mut self.slots[index as usize], index, &mut self.free);
+        free_slot(&mut self.slots[index as usize], index, &mut self.first_free);
     }
 }
 
@@ -600,7 +616,7 @@ const fn split_id(id: OrderId) -> (u32, u32) {
 /// again, so that no id repeats.
 #[inline]
 fn free_slot(slot: &mut Slot, index: u32, free_list: &mut u32) {
-    slot.left = 0;
+    slot.remaining = 0;
     if slot.generation < u32::MAX {
         slot.generation += 1;
         slot.next = *free_list;
@@ -617,8 +633,8 @@ impl Slot {
         Resting {
             side: self.side(),
             price: self.price,
-            left: self.left,
-            whole: self.whole,
+            left: self.remaining,
+            whole: self.total,
         }
     }
 }

@@ -56,60 +56,11 @@ pub struct Exchange {
     books: Vec<Book>,
     accounts: Accounts,
     /// The last response of each trader.
-    last: Vec<Response>,
+    last_responses: Vec<Response>,
 }
 
 /// The maximum number of balances of shares (traders times symbols) that an exchange supports.
 const MAX_BALANCES: u64 = 1 << 26;
-
-impl Setup {
-    fn check(&self) -> Result<()> {
-        let balances = u64::from(self.traders) * self.symbols.len() as u64;
-        if balances == 0 || balances > MAX_BALANCES {
-            return Err(invalid_setup("traders x symbols must be from 1 to 2^26"));
-        }
-
-        let mut names = HashSet::new();
-        if !self
-            .symbols
-            .iter()
-            .all(|name| is_symbol_name(name) && names.insert(name))
-        {
-            return Err(invalid_setup(
-                "each symbol needs a unique name of 1 to 32 letters, digits, - and _",
-            ));
-        }
-
-        if !(1..=book::MAX_PRICE).contains(&self.highest) {
-            return Err(invalid_setup("the highest price must be from 1 to 2^24"));
-        }
-
-        // One trader may come to own everything.
-        if self
-            .cash
-            .max(self.shares)
-            .checked_mul(self.traders.into())
-            .is_none()
-        {
-            return Err(invalid_setup(
-                "the total cash or shares of all traders are too large",
-            ));
-        }
-
-        Ok(())
-    }
-}
-
-fn is_symbol_name(name: &str) -> bool {
-    (1..=32).contains(&name.len())
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-}
-
-fn invalid_setup(text: &str) -> Error {
-    Error::new(ErrorKind::Invalid, "memory", "setup", text)
-}
 
 impl Exchange {
     /// Opens an exchange with empty books.
@@ -129,7 +80,7 @@ impl Exchange {
         } = &setup;
 
         let accounts = Accounts::new(*traders, symbols.len(), *cash, *shares);
-        let last = (0..*traders)
+        let last_responses = (0..*traders)
             .map(|trader| initial_response(&accounts, trader))
             .collect();
         let books = symbols.iter().map(|_| Book::new(*highest)).collect();
@@ -138,7 +89,7 @@ impl Exchange {
             setup,
             books,
             accounts,
-            last,
+            last_responses,
         })
     }
 
@@ -174,16 +125,13 @@ impl Exchange {
             action,
         } = *command;
 
-        let Some(last) = self.last.get(trader as usize) else {
-            let outcome = Outcome::Refused(Refusal::Trader);
-            let none = Balance::default();
-
+        let Some(last) = self.last_responses.get(trader as usize) else {
             return Reply::Known(Response {
                 trader,
                 number,
-                outcome,
-                cash: none,
-                shares: none,
+                outcome: Outcome::Refused(Refusal::Trader),
+                cash: Balance::default(),
+                shares: Balance::default(),
             });
         };
 
@@ -229,7 +177,7 @@ impl Exchange {
             shares,
         };
 
-        self.last[trader as usize] = response;
+        self.last_responses[trader as usize] = response;
         Reply::New(response)
     }
 
@@ -290,20 +238,21 @@ impl Exchange {
     ) -> Outcome {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
-        let Some(before) = book.order(trader, order) else {
+        let Some(old) = book.order(trader, order) else {
             return Outcome::Refused(Refusal::Unknown);
         };
 
-        let side = before.side;
+        let side = old.side;
         // The new quantity includes the shares that have already traded.
-        let left = quantity.saturating_sub(before.whole - before.left);
+        let already_traded = old.whole - old.left;
+        let remaining = quantity.saturating_sub(already_traded);
 
         // The new order may use what the old one holds. A refusal holds it again.
-        accounts.release(trader, symbol, side, before.price, before.left);
+        accounts.release(trader, symbol, side, old.price, old.left);
 
         let required = match side {
-            Side::Buy => u64::from(price) * u64::from(left),
-            Side::Sell => left.into(),
+            Side::Buy => u64::from(price) * u64::from(remaining),
+            Side::Sell => remaining.into(),
         };
 
         let replaced = if required > accounts.free(trader, symbol, side) {
@@ -319,12 +268,12 @@ impl Exchange {
         match replaced {
             Ok(placed) => {
                 if placed.resting.is_some() {
-                    accounts.hold(trader, symbol, side, price, left - placed.filled);
+                    accounts.hold(trader, symbol, side, price, remaining - placed.filled);
                 }
                 Outcome::Placed(placed)
             }
             Err(refusal) => {
-                accounts.hold(trader, symbol, side, before.price, before.left);
+                accounts.hold(trader, symbol, side, old.price, old.left);
                 Outcome::Refused(refusal)
             }
         }
@@ -356,7 +305,7 @@ impl Exchange {
         setup.check()?;
         self.setup = setup;
         self.accounts.add_trader(self.setup.cash, self.setup.shares);
-        self.last.push(initial_response(&self.accounts, trader));
+        self.last_responses.push(initial_response(&self.accounts, trader));
         Ok(trader)
     }
 
@@ -378,7 +327,7 @@ impl Exchange {
 
     /// Writes the state without the setup: the last response of each trader, the balances, and the books.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        for response in &self.last {
+        for response in &self.last_responses {
             response.write(out);
         }
         self.accounts.write(out);
@@ -388,17 +337,17 @@ impl Exchange {
     }
 
     /// Reads what [`write`](Self::write) has written, into an exchange with the same setup.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
-        for (trader, last) in (0..).zip(&mut self.last) {
-            *last = Response::read(from)?;
+    pub(super) fn read(&mut self, input: &mut &[u8]) -> Result<(), DecodeError> {
+        for (trader, last) in (0..).zip(&mut self.last_responses) {
+            *last = Response::read(input)?;
             if last.trader != trader {
                 return Err(DecodeError::Malformed);
             }
         }
 
-        self.accounts.read(from)?;
+        self.accounts.read(input)?;
         for book in &mut self.books {
-            *book = Book::read(self.setup.highest, self.setup.traders, from)?;
+            *book = Book::read(self.setup.highest, self.setup.traders, input)?;
         }
 
         // Later commands rely on what is checked here.
@@ -426,7 +375,7 @@ impl Exchange {
     /// The last response of a trader.
     #[must_use]
     pub fn last(&self, trader: u32) -> Option<&Response> {
-        self.last.get(trader as usize)
+        self.last_responses.get(trader as usize)
     }
 
     /// Checks that the total cash and shares are those of the setup, that no book is crossed, and that the
@@ -464,6 +413,50 @@ impl Exchange {
 
         self.accounts.audit(&held, *cash, *shares)
     }
+}
+
+impl Setup {
+    fn check(&self) -> Result<()> {
+        let balances = u64::from(self.traders) * self.symbols.len() as u64;
+        if balances == 0 || balances > MAX_BALANCES {
+            return Err(invalid_setup("traders x symbols must be from 1 to 2^26"));
+        }
+
+        let mut names = HashSet::new();
+        for name in &self.symbols {
+            let is_new = names.insert(name);
+            if !is_new || !is_symbol_name(name) {
+                return Err(invalid_setup(
+                    "each symbol needs a unique name of 1 to 32 letters, digits, - and _",
+                ));
+            }
+        }
+
+        if !(1..=book::MAX_PRICE).contains(&self.highest) {
+            return Err(invalid_setup("the highest price must be from 1 to 2^24"));
+        }
+
+        // One trader may come to own everything.
+        let largest_total = self.cash.max(self.shares).checked_mul(self.traders.into());
+        if largest_total.is_none() {
+            return Err(invalid_setup(
+                "the total cash or shares of all traders are too large",
+            ));
+        }
+
+        Ok(())
+    }
+}
+
+fn is_symbol_name(name: &str) -> bool {
+    (1..=32).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn invalid_setup(text: &str) -> Error {
+    Error::new(ErrorKind::Invalid, "memory", "setup", text)
 }
 
 /// The last response of a trader who has sent no command.

@@ -1,4 +1,5 @@
-//! The client side of the bus: sends the commands of many traders to a venue, until each has its response.
+//! The client side of the bus: sends the commands of many traders to an exchange, until each has its
+//! response.
 //!
 //! A trader puts its command into a shared table and waits. One task publishes the commands in that table,
 //! and publishes them again while they have no response. Another task passes each response to its trader.
@@ -57,9 +58,9 @@ pub struct Trader {
     pending: Arc<PendingCommands>,
     trader: u32,
     /// The number of the last command; unknown at first.
-    last: Option<u64>,
+    last_number: Option<u64>,
     /// Receives the response to the command that was sent.
-    waiting: Option<oneshot::Receiver<Response>>,
+    receiver: Option<oneshot::Receiver<Response>>,
 }
 
 /// The commands of all traders that have no response yet.
@@ -86,11 +87,13 @@ struct PendingCommand {
     /// Whether the command is among those to be sent.
     is_queued: bool,
     /// How many retry intervals have passed without a response.
-    ticks: u32,
+    intervals_waited: u32,
 }
 
 /// The maximum number of commands in a message.
 const MAX_BATCH: usize = 2_048;
+/// The first interval may end right after a command was sent, so only the second one proves a timeout.
+const INTERVALS_BEFORE_RETRY: u32 = 2;
 
 impl Gateway {
     /// Connects to the exchange named `exchange`. `gateway` is a name that no other gateway of the exchange
@@ -102,8 +105,7 @@ impl Gateway {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) for names that are not valid tokens of a topic. Any other kind means
-    /// that
-    /// [`Bus::subscribe`] has failed.
+    /// that [`Bus::subscribe`] has failed.
     pub async fn open(
         bus: impl Bus + 'static,
         exchange: &str,
@@ -141,8 +143,8 @@ impl Gateway {
         Ok(Trader {
             pending: Arc::clone(&self.pending),
             trader,
-            last: None,
-            waiting: None,
+            last_number: None,
+            receiver: None,
         })
     }
 }
@@ -163,14 +165,14 @@ impl Trader {
         // A dropped call may have left a response to wait for.
         self.receive_response().await?;
 
-        let last = match self.last {
-            Some(last) => last,
+        let last_number = match self.last_number {
+            Some(number) => number,
             // The exchange knows the number of this trader's last command. `Resume` asks for it, and ignores
             // its own number.
             None => self.request(0, symbol, Action::Resume).await?.number,
         };
 
-        self.request(last + 1, symbol, action).await
+        self.request(last_number + 1, symbol, action).await
     }
 
     /// Queues one command for the gateway, and waits for its response.
@@ -181,7 +183,7 @@ impl Trader {
             symbol,
             action,
         };
-        let (sender, waiting) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.pending.state.lock();
             if state.is_closed {
@@ -194,7 +196,7 @@ impl Trader {
                     command,
                     sender,
                     is_queued: true,
-                    ticks: 0,
+                    intervals_waited: 0,
                 }),
             );
 
@@ -205,24 +207,24 @@ impl Trader {
             }
         }
 
-        self.waiting = Some(waiting);
+        self.receiver = Some(receiver);
         self.receive_response().await?.ok_or_else(closed)
     }
 
     /// Waits for the pending response, if there is one.
     async fn receive_response(&mut self) -> Result<Option<Response>> {
-        let Some(waiting) = &mut self.waiting else {
+        let Some(receiver) = &mut self.receiver else {
             return Ok(None);
         };
 
-        let response = waiting.await;
-        self.waiting = None;
+        let response = receiver.await;
+        self.receiver = None;
         let response = response.map_err(|_| closed())?;
 
         // After a failover, the exchange may know fewer commands than this handle: then ask it for the last
         // number again.
         let is_known = response.outcome != Outcome::Refused(Refusal::Number);
-        self.last = is_known.then_some(response.number);
+        self.last_number = is_known.then_some(response.number);
         Ok(Some(response))
     }
 }
@@ -239,10 +241,10 @@ impl PendingCommands {
         let mut state = self.state.lock();
         let State { by_trader, queue, .. } = &mut *state;
 
-        // A length of 1 means that the message has only its version byte. It stays so if the traders of a
-        // round are gone, or have their responses by now.
         let mut out = vec![VERSION];
-        while out.len() == 1 && !queue.is_empty() {
+        let header_len = out.len();
+        // A round adds no command if its traders are gone, or have their responses by now.
+        while out.len() == header_len && !queue.is_empty() {
             for trader in queue.drain(..queue.len().min(MAX_BATCH)) {
                 if let Some(Some(pending)) = by_trader.get_mut(&trader) {
                     pending.is_queued = false;
@@ -251,17 +253,18 @@ impl PendingCommands {
             }
         }
 
-        (out.len() > 1).then_some(out)
+        (out.len() > header_len).then_some(out)
     }
 
-    /// Counts one more tick for each pending command, and queues those again that have more than `ticks`.
-    fn repeat(&self, ticks: u32) {
+    /// Counts one more retry interval for each pending command, and queues those again that have waited for
+    /// at least `min_intervals`.
+    fn requeue(&self, min_intervals: u32) {
         let mut state = self.state.lock();
         let State { by_trader, queue, .. } = &mut *state;
         for (trader, slot) in by_trader {
             if let Some(pending) = slot {
-                pending.ticks += 1;
-                if pending.ticks > ticks && !pending.is_queued {
+                pending.intervals_waited += 1;
+                if pending.intervals_waited >= min_intervals && !pending.is_queued {
                     pending.is_queued = true;
                     queue.push(*trader);
                 }
@@ -275,15 +278,12 @@ impl PendingCommands {
         {
             let mut state = self.state.lock();
             for response in responses {
-                let is_for = |pending: &mut PendingCommand| {
-                    pending.command.action == Action::Resume || pending.command.number == response.number
+                let Some(slot) = state.by_trader.get_mut(&response.trader) else {
+                    continue;
                 };
-
-                let pending = state
-                    .by_trader
-                    .get_mut(&response.trader)
-                    .and_then(|slot| slot.take_if(is_for));
-                replies.extend(pending.map(|pending| (pending.sender, response)));
+                if let Some(pending) = slot.take_if(|pending| pending.is_completed_by(&response)) {
+                    replies.push((pending.sender, response));
+                }
             }
         }
 
@@ -303,6 +303,14 @@ impl PendingCommands {
     }
 }
 
+impl PendingCommand {
+    /// `Resume` has no number of its own, so any response to its trader completes it.
+    #[inline]
+    fn is_completed_by(&self, response: &Response) -> bool {
+        self.command.action == Action::Resume || self.command.number == response.number
+    }
+}
+
 /// Publishes new commands at once, and others again when they have had no response for `timeout`.
 async fn publish_commands(pending: Arc<PendingCommands>, bus: impl Bus, orders: Topic, timeout: Duration) {
     let mut retry = interval(timeout.max(Duration::from_millis(1)));
@@ -310,10 +318,9 @@ async fn publish_commands(pending: Arc<PendingCommands>, bus: impl Bus, orders: 
 
     loop {
         tokio::select! {
-                    () = pending.wake.notified() => {}
-                    // The first tick may come right after a command was sent, so only the second one counts.
-        _ = retry.tick() => pending.repeat(1),
-                }
+            () = pending.wake.notified() => {}
+            _ = retry.tick() => pending.requeue(INTERVALS_BEFORE_RETRY),
+        }
 
         while let Some(commands) = pending.next_batch() {
             // If the bus does not take the message, its commands are repeated later.
@@ -331,7 +338,7 @@ async fn dispatch_responses(pending: Arc<PendingCommands>, mut responses: Subscr
             }
             Event::Lagged(_) | Event::Gap(_) => {
                 // Responses may have been lost, so every pending command is sent again at once.
-                pending.repeat(0);
+                pending.requeue(0);
                 pending.wake.notify_one();
             }
             Event::Closed => break,

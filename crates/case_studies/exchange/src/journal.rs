@@ -30,7 +30,7 @@ use entry::Entry;
 pub use entry::Event;
 #[cfg(feature = "journal")]
 pub use file::JournalFile;
-use frame::{Content, FRAMES, SNAPSHOT, corrupt, read_entries, read_frame};
+use frame::{Content, FRAMES_MARKER, SNAPSHOT_MARKER, corrupt, read_entries, read_frame};
 pub use setup::header;
 use setup::read_header;
 
@@ -107,33 +107,11 @@ impl Replay {
         };
 
         // Plain commands follow the header, until a marker begins a snapshot or the frames.
-        while matches!(self.part, Part::Commands) {
-            if let Some(frames) = rest.strip_prefix(FRAMES) {
-                rest = frames;
-                self.part = Part::Frames;
-                break;
+        if matches!(self.part, Part::Commands) {
+            match replay_plain_commands(market, &mut rest, &mut on_event)? {
+                Some(next_part) => self.part = next_part,
+                None => return Ok(rest),
             }
-
-            if let Some(snapshot) = rest.strip_prefix(SNAPSHOT) {
-                rest = snapshot;
-                self.part = Part::Snapshot(Vec::new());
-                break;
-            }
-
-            let mut next = rest;
-            match Command::read(&mut next) {
-                Ok(command) => market.replay(Entry::Command(command), &mut on_event)?,
-                Err(DecodeError::Truncated) => return Ok(rest),
-                // The beginning of a marker, whose rest has not been read yet.
-                Err(DecodeError::Malformed)
-                    if [FRAMES, SNAPSHOT].iter().any(|mark| mark.starts_with(rest)) =>
-                {
-                    return Ok(rest);
-                }
-                Err(DecodeError::Malformed) => return Err(corrupt("the journal is damaged")),
-            }
-
-            rest = next;
         }
 
         // A snapshot is collected from its frames, and replaces the market at its end.
@@ -174,9 +152,47 @@ impl Replay {
     /// The rebuilt exchange with the names of its traders and the ids of their orders.
     #[must_use]
     pub fn into_market(self) -> Option<Market> {
-        let is_partial = matches!(self.part, Part::Snapshot(_));
-        self.market.filter(|_| !is_partial)
+        match self.part {
+            // The journal has ended within its snapshot.
+            Part::Snapshot(_) => None,
+            Part::Commands | Part::Frames => self.market,
+        }
     }
+}
+
+/// Executes the plain commands at the start of `input`, and advances it. Returns the part that follows their
+/// end marker, or `None` if the input ends before that.
+fn replay_plain_commands(
+    market: &mut Market,
+    input: &mut &[u8],
+    on_event: &mut impl FnMut(Event),
+) -> Result<Option<Part>> {
+    loop {
+        if let Some(frames) = input.strip_prefix(FRAMES_MARKER) {
+            *input = frames;
+            return Ok(Some(Part::Frames));
+        }
+
+        if let Some(snapshot) = input.strip_prefix(SNAPSHOT_MARKER) {
+            *input = snapshot;
+            return Ok(Some(Part::Snapshot(Vec::new())));
+        }
+
+        let mut after_command = *input;
+        match Command::read(&mut after_command) {
+            Ok(command) => market.replay(Entry::Command(command), on_event)?,
+            Err(DecodeError::Truncated) => return Ok(None),
+            Err(DecodeError::Malformed) if is_partial_marker(input) => return Ok(None),
+            Err(DecodeError::Malformed) => return Err(corrupt("the journal is damaged")),
+        }
+
+        *input = after_command;
+    }
+}
+
+/// Whether the bytes are the beginning of a marker whose end has not been read yet.
+fn is_partial_marker(bytes: &[u8]) -> bool {
+    FRAMES_MARKER.starts_with(bytes) || SNAPSHOT_MARKER.starts_with(bytes)
 }
 
 impl Exchange {
@@ -192,12 +208,10 @@ impl Exchange {
                 response.write(&mut out);
             }
 
-            let shares = symbols
-                .clone()
-                .map(|symbol| self.accounts().shares(trader, symbol));
-            for balance in shares.chain([self.accounts().cash(trader)]) {
-                balance.write(&mut out);
+            for symbol in symbols.clone() {
+                self.accounts().shares(trader, symbol).write(&mut out);
             }
+            self.accounts().cash(trader).write(&mut out);
         }
 
         let books = symbols.filter_map(|symbol| self.book(symbol));

@@ -49,9 +49,9 @@ pub struct Market {
     /// By number. An exchange may have further traders, without names.
     names: Vec<Arc<str>>,
     /// The number of each trader, by name.
-    numbers: HashMap<Arc<str>, u32>,
+    traders_by_name: HashMap<Arc<str>, u32>,
     /// By the index of the symbol.
-    symbols: Vec<SymbolHistory>,
+    histories: Vec<SymbolHistory>,
     /// In milliseconds since 1970.
     time: u64,
     orders: ClientOrders,
@@ -105,12 +105,12 @@ impl Market {
     ///
     /// [`Invalid`](ErrorKind::Invalid), with the reason, if the setup is not valid.
     pub fn new(setup: Setup) -> Result<Self> {
-        let symbols = vec![SymbolHistory::default(); setup.symbols.len()];
+        let histories = vec![SymbolHistory::default(); setup.symbols.len()];
         Ok(Self {
             exchange: Exchange::new(setup)?,
             names: Vec::new(),
-            numbers: HashMap::new(),
-            symbols,
+            traders_by_name: HashMap::new(),
+            histories,
             time: 0,
             orders: ClientOrders::default(),
         })
@@ -131,7 +131,7 @@ impl Market {
     /// The number of the trader with this name.
     #[must_use]
     pub fn trader(&self, name: &str) -> Option<u32> {
-        self.numbers.get(name).copied()
+        self.traders_by_name.get(name).copied()
     }
 
     /// The number of traders with a name.
@@ -153,10 +153,9 @@ impl Market {
     /// The index of the symbol with this name.
     #[must_use]
     pub fn symbol(&self, name: &str) -> Option<u32> {
-        (0..)
-            .zip(&self.exchange.setup().symbols)
-            .find(|(_, symbol)| *symbol == name)
-            .map(|(index, _)| index)
+        let names = &self.exchange.setup().symbols;
+        let index = names.iter().position(|symbol| symbol == name)?;
+        Some(index as u32)
     }
 
     /// An order of a trader, unless it was finished before the last 10,000 ones.
@@ -167,15 +166,15 @@ impl Market {
 
     /// The orders of a trader, the oldest first: all open ones, and the last 10,000 finished ones.
     pub fn orders(&self, trader: u32) -> impl DoubleEndedIterator<Item = &ClientOrder> {
-        self.orders.of(trader)
+        self.orders.of_trader(trader)
     }
 
     /// The last 1,000 trades of a symbol, the oldest first.
     pub fn trades(&self, symbol: u32) -> impl DoubleEndedIterator<Item = &PastTrade> + ExactSizeIterator {
-        static NONE: VecDeque<PastTrade> = VecDeque::new();
-        self.symbols
+        static NO_TRADES: VecDeque<PastTrade> = VecDeque::new();
+        self.histories
             .get(symbol as usize)
-            .map_or(&NONE, |symbol| &symbol.trades)
+            .map_or(&NO_TRADES, |history| &history.trades)
             .iter()
     }
 
@@ -183,7 +182,7 @@ impl Market {
     #[must_use]
     pub fn quote(&self, symbol: u32) -> Option<Quote> {
         let book = self.exchange.book(symbol)?;
-        let SymbolHistory { trades, volume, .. } = &self.symbols[symbol as usize];
+        let SymbolHistory { trades, volume, .. } = &self.histories[symbol as usize];
         let last = trades.back().map_or(0, |trade| trade.price);
 
         let mut quote = Quote {
@@ -211,7 +210,7 @@ impl Market {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the exchange supports no more traders.
-    pub(super) fn admit(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<u32> {
+    pub(super) fn find_or_add_trader(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<u32> {
         if let Some(trader) = self.trader(name) {
             return Ok(trader);
         }
@@ -234,7 +233,7 @@ impl Market {
 
         let name: Arc<str> = name.into();
         Entry::Trader(&name).write(journal);
-        self.numbers.insert(Arc::clone(&name), trader);
+        self.traders_by_name.insert(Arc::clone(&name), trader);
         self.names.push(name);
         self.orders.add_trader();
         Ok(trader)
@@ -247,7 +246,7 @@ impl Market {
     /// [`Invalid`](ErrorKind::Invalid) for a name that is taken or malformed.
     pub(super) fn add_symbol(&mut self, name: &str, journal: &mut Vec<u8>) -> Result<()> {
         self.exchange.add_symbol(name)?;
-        self.symbols.push(SymbolHistory::default());
+        self.histories.push(SymbolHistory::default());
         Entry::Symbol(name).write(journal);
         Ok(())
     }
@@ -279,7 +278,7 @@ impl Market {
         };
 
         let is_new = match self.order(trader, id) {
-            Some(known) if (known.symbol, known.original) != (symbol, order) => return Err(Rejection::Taken),
+            Some(known) if known.symbol != symbol || known.original != order => return Err(Rejection::Taken),
             Some(_) => false,
             None => {
                 let command = Command {
@@ -319,16 +318,12 @@ impl Market {
         let known = self.order(trader, id).ok_or(Rejection::Unknown)?;
         let resting = known.resting.ok_or(Rejection::Finished)?;
 
-        self.change(
-            trader,
-            id,
-            Action::Replace {
-                order: resting,
-                price,
-                quantity,
-            },
-            journal,
-        )
+        let action = Action::Replace {
+            order: resting,
+            price,
+            quantity,
+        };
+        self.change_order(trader, id, action, journal)
     }
 
     /// Cancels an order. One that has left the book remains as it is.
@@ -343,7 +338,7 @@ impl Market {
         journal: &mut Vec<u8>,
     ) -> Result<&ClientOrder, Rejection> {
         match self.order(trader, id).ok_or(Rejection::Unknown)?.resting {
-            Some(resting) => self.change(trader, id, Action::Cancel(resting), journal),
+            Some(resting) => self.change_order(trader, id, Action::Cancel(resting), journal),
             None => self.order(trader, id).ok_or(Rejection::Unknown),
         }
     }
@@ -366,13 +361,15 @@ impl Market {
                 return Ok(());
             }
             // The entry is in the journal already, so what these calls write is discarded.
-            Entry::Trader(name) => return self.admit(name, &mut Vec::new()).map(|_| ()),
+            Entry::Trader(name) => return self.find_or_add_trader(name, &mut Vec::new()).map(|_| ()),
             Entry::Symbol(name) => return self.add_symbol(name, &mut Vec::new()),
             Entry::Order(id, command) => (Some(id), command),
             Entry::Command(command) => (None, command),
         };
 
-        if id.is_some() && command.trader as usize >= self.names.len() {
+        // Only a trader with a name can give an order an id.
+        let has_name = (command.trader as usize) < self.names.len();
+        if id.is_some() && !has_name {
             return Err(missing());
         }
 
@@ -392,7 +389,7 @@ impl Market {
     }
 
     /// Executes the replacement or cancellation of an order.
-    fn change(
+    fn change_order(
         &mut self,
         trader: u32,
         id: &str,
@@ -438,7 +435,7 @@ impl Market {
                     price,
                     quantity,
                 };
-                self.symbols[symbol as usize].add(trade, self.time);
+                self.histories[symbol as usize].add(trade, self.time);
                 on_event(Event::Trade(trade));
             }
 

@@ -33,6 +33,7 @@ use crate::{command::Trade, engine::Exchange, order::Side, quote::Quote};
 pub struct Page(Arc<Inner>);
 
 struct Inner {
+    /// Sends the events to the browsers.
     live: Live,
     symbols: Mutex<Vec<History>>,
 }
@@ -52,7 +53,7 @@ type TradeRow = (u32, u32, bool);
 
 /// A symbol as the browser gets it. Prices are in ticks; `bids` and `asks` have a price and its quantity.
 #[derive(Clone, Serialize)]
-struct Symbol<'a> {
+struct SymbolView<'a> {
     name: &'a str,
     volume: u64,
     bids: Vec<(u32, u64)>,
@@ -63,8 +64,8 @@ struct Symbol<'a> {
 
 /// An event of the stream. In a change, the symbols have only their new prices and trades.
 #[derive(Serialize)]
-struct Snapshot<'a> {
-    symbols: Vec<Symbol<'a>>,
+struct PageEvent<'a> {
+    symbols: Vec<SymbolView<'a>>,
     figures: &'a [Figure],
 }
 
@@ -103,11 +104,11 @@ impl Page {
         histories.resize_with(names.len(), History::default);
 
         // `state` is for a browser that connects, and has the whole history. `change` has only what is new.
-        let mut state = Snapshot {
+        let mut state = PageEvent {
             symbols: Vec::new(),
             figures,
         };
-        let mut change = Snapshot {
+        let mut change = PageEvent {
             symbols: Vec::new(),
             figures,
         };
@@ -117,8 +118,8 @@ impl Page {
             };
 
             // A chart begins with the first trade.
-            let price = Some(quote.last).filter(|last| *last > 0);
-            let changed = Symbol {
+            let price = (quote.last > 0).then_some(quote.last);
+            let changed = SymbolView {
                 name: &names[quote.symbol as usize],
                 volume: quote.volume,
                 bids: book.depth(Side::Buy).take(DEPTH).collect(),
@@ -131,7 +132,7 @@ impl Page {
             push_bounded(&mut history.prices, &changed.prices, CHART_LEN);
             push_bounded(&mut history.trades, &changed.trades, MAX_TRADES);
 
-            state.symbols.push(Symbol {
+            state.symbols.push(SymbolView {
                 prices: history.prices.iter().copied().collect(),
                 trades: history.trades.iter().copied().collect(),
                 ..changed.clone()
@@ -183,7 +184,7 @@ fn service_page(access: &Access, headers: &HeaderMap) -> Response {
 
     html(
         access.public_url(),
-        POLICY,
+        CONTENT_SECURITY_POLICY,
         TITLE,
         &format!("{body}<script>\n{script}</script>"),
     )
@@ -230,6 +231,6 @@ const NAME_FORM: &str = "<form><input name=\"trader\" maxlength=\"64\" required 
                          aria-label=\"Your name\"><button class=\"quiet\">Trade</button></form>";
 
 /// No other site may show the page in a frame, where a click on that site could send an order.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       connect-src 'self'; img-src data:; form-action 'self'; base-uri 'self'; \
                       frame-ancestors 'none'";

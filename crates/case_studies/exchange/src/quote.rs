@@ -66,13 +66,13 @@ impl Wire for Quote {
         self.volume.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
-            symbol: u32::read(from)?,
-            bid: u32::read(from)?,
-            ask: u32::read(from)?,
-            last: u32::read(from)?,
-            volume: u64::read(from)?,
+            symbol: u32::read(input)?,
+            bid: u32::read(input)?,
+            ask: u32::read(input)?,
+            last: u32::read(input)?,
+            volume: u64::read(input)?,
         })
     }
 }
@@ -85,8 +85,7 @@ impl Prices {
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) for a name that no exchange can have. Any other kind means
-    /// that
-    /// [`Bus::subscribe`] has failed.
+    /// that [`Bus::subscribe`] has failed.
     pub async fn follow(bus: &impl Bus, exchange: &str) -> Result<Self, Error> {
         let pattern = topics::pattern(exchange, PRICES)?;
         let quotes = bus

@@ -27,8 +27,8 @@ use crate::{
 /// | `NAME-trades.SYMBOL` | every trade |
 /// | `NAME-prices.SYMBOL` | the newest prices |
 ///
-/// Messages may be lost: gateways repeat unanswered commands, and the venue responds to a repeated command again
-/// without executing it twice. A trader that misses a trade sees its effect in the balances of the next
+/// Messages may be lost: gateways repeat unanswered commands, and the venue responds to a repeated command
+/// again without executing it twice. A trader that misses a trade sees its effect in the balances of the next
 /// response.
 ///
 /// ```
@@ -88,8 +88,7 @@ impl<B: Bus> Venue<B> {
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) for a name that is not a valid token of a topic. Any other
-    /// kind means that
-    /// [`Bus::subscribe`] has failed.
+    /// kind means that [`Bus::subscribe`] has failed.
     pub async fn open(bus: B, name: &str, exchange: Exchange) -> Result<Self> {
         let mut feeds = Vec::new();
         for (index, symbol) in (0..).zip(&exchange.setup().symbols) {
@@ -123,6 +122,7 @@ impl<B: Bus> Venue<B> {
         let first = self.orders.next().await?;
         let mut batch = Batch::default();
 
+        // The messages that are already waiting join the batch.
         let mut next = Some(first);
         let mut received = 0;
         while let Some(event) = next.take() {
@@ -152,22 +152,13 @@ impl<B: Bus> Venue<B> {
     /// The error of the first message that the bus did not take. The caller need not publish it again:
     /// gateways repeat unanswered commands.
     pub async fn publish(&mut self, batch: Batch) -> Result<()> {
-        let mut trades = vec![Vec::new(); self.feeds.len()];
-        for event in &batch.events {
-            if let journal::Event::Trade(trade) = event {
-                let trades = &mut trades[trade.symbol as usize];
-                if trades.is_empty() {
-                    trades.push(VERSION);
-                }
-                trade.write(trades);
-            }
-        }
+        let trades_by_symbol = self.encode_trades(&batch.events);
 
         let mut messages = Vec::new();
         for (topic, responses) in batch.responses {
             messages.push(Message::new(&topic, responses));
         }
-        for (feed, trades) in self.feeds.iter().zip(trades) {
+        for (feed, trades) in self.feeds.iter().zip(trades_by_symbol) {
             if !trades.is_empty() {
                 messages.push(Message::new(&feed.trades, trades));
             }
@@ -220,6 +211,23 @@ impl<B: Bus> Venue<B> {
         self.feeds.iter().map(|feed| feed.quote)
     }
 
+    /// The payload of a message with the trades of each symbol; empty for a symbol without trades.
+    #[inline]
+    fn encode_trades(&self, events: &[journal::Event]) -> Vec<Vec<u8>> {
+        let mut payloads = vec![Vec::new(); self.feeds.len()];
+        for event in events {
+            if let journal::Event::Trade(trade) = event {
+                let payload = &mut payloads[trade.symbol as usize];
+                if payload.is_empty() {
+                    payload.push(VERSION);
+                }
+                trade.write(payload);
+            }
+        }
+
+        payloads
+    }
+
     /// Executes the commands in a message, and adds their results to the batch.
     fn execute(&mut self, message: &Message, batch: &mut Batch) {
         let gateway = message.topic().tokens().next_back().unwrap_or_default();
@@ -250,7 +258,10 @@ impl<B: Bus> Venue<B> {
                     batch.events.push(journal::Event::Answer(response));
                 }
                 Reply::Known(response) => {
-                    batch.repeated += u64::from(command.action != Action::Resume);
+                    // `Resume` only requests the last response, and is no repetition.
+                    if command.action != Action::Resume {
+                        batch.repeated += 1;
+                    }
                     response.write(responses);
                 }
                 Reply::Stale => batch.repeated += 1,

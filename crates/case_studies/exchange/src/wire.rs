@@ -19,8 +19,8 @@ pub(super) trait Wire: Sized {
     /// Appends the value to `out`.
     fn write(&self, out: &mut Vec<u8>);
 
-    /// Decodes a value from the start of `from`, and advances `from` past it.
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError>;
+    /// Decodes a value from the start of `input`, and advances `input` past it.
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError>;
 
     /// Decodes consecutive values; `None` unless they fill the bytes exactly.
     fn read_all(mut bytes: &[u8]) -> Option<Vec<Self>> {
@@ -32,32 +32,38 @@ pub(super) trait Wire: Sized {
     }
 }
 
+/// Set in every byte of a variable-length integer but the last.
+const CONTINUATION_BIT: u8 = 0x80;
+/// How many bits of the number each byte has.
+const BITS_PER_BYTE: usize = 7;
+
 impl Wire for u64 {
     #[inline]
     fn write(&self, out: &mut Vec<u8>) {
         let mut rest = *self;
-        while rest >= 0x80 {
-            out.push(rest as u8 | 0x80);
-            rest >>= 7;
+        while rest >= Self::from(CONTINUATION_BIT) {
+            out.push(rest as u8 | CONTINUATION_BIT);
+            rest >>= BITS_PER_BYTE;
         }
         out.push(rest as u8);
     }
 
     #[inline]
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
         let mut number = 0;
-        for shift in (0..Self::BITS).step_by(7) {
-            let (byte, rest) = from.split_first().ok_or(DecodeError::Truncated)?;
-            *from = rest;
+        for shift in (0..Self::BITS).step_by(BITS_PER_BYTE) {
+            let (byte, rest) = input.split_first().ok_or(DecodeError::Truncated)?;
+            *input = rest;
 
-            let bits = Self::from(byte & 0x7f);
+            let bits = Self::from(byte & !CONTINUATION_BIT);
             // The last group may have more bits than fit.
-            if bits << shift >> shift != bits {
+            let overflows = (bits << shift) >> shift != bits;
+            if overflows {
                 return Err(DecodeError::Malformed);
             }
 
             number |= bits << shift;
-            if byte & 0x80 == 0 {
+            if byte & CONTINUATION_BIT == 0 {
                 return Ok(number);
             }
         }
@@ -71,8 +77,8 @@ impl Wire for u32 {
         u64::from(*self).write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        u64::read(from)?.try_into().map_err(|_| DecodeError::Malformed)
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::read(input)?.try_into().map_err(|_| DecodeError::Malformed)
     }
 }
 
@@ -81,9 +87,9 @@ impl Wire for u8 {
         out.push(*self);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let (byte, rest) = from.split_first().ok_or(DecodeError::Truncated)?;
-        *from = rest;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let (byte, rest) = input.split_first().ok_or(DecodeError::Truncated)?;
+        *input = rest;
         Ok(*byte)
     }
 }
@@ -95,9 +101,9 @@ pub(crate) fn write_text(text: &str, out: &mut Vec<u8>) {
 }
 
 /// Decodes what [`write_text`] has written.
-pub(crate) fn read_text<'a>(from: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
-    let len = usize::from(u8::read(from)?);
-    let (text, rest) = from.split_at_checked(len).ok_or(DecodeError::Truncated)?;
-    *from = rest;
+pub(crate) fn read_text<'a>(input: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
+    let len = usize::from(u8::read(input)?);
+    let (text, rest) = input.split_at_checked(len).ok_or(DecodeError::Truncated)?;
+    *input = rest;
     std::str::from_utf8(text).map_err(|_| DecodeError::Malformed)
 }

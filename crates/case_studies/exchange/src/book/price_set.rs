@@ -45,6 +45,7 @@ impl PriceSet {
             let word = &mut layer[(bit / BITS) as usize];
             *word &= !(1 << (bit % BITS));
             if *word != 0 {
+                // A higher layer is reached only if the word of the price has become empty.
                 return depth > 0;
             }
 
@@ -60,20 +61,20 @@ impl PriceSet {
         // Climb until a word has a set bit after the current one, and descend from that bit.
         let mut bit = price;
         for (depth, layer) in self.layers.iter().enumerate() {
-            let word = bit / BITS;
-            // The mask has the bits above `bit`. Two shifts avoid an overflow at bit 63.
-            let higher_bits = layer[word as usize] & (u64::MAX << (bit % BITS) << 1);
+            let word_index = bit / BITS;
+            let higher_bits = layer[word_index as usize] & mask_above(bit);
             if higher_bits != 0 {
-                return Some(self.lowest_under(depth, word * BITS + higher_bits.trailing_zeros()));
+                return Some(self.lowest_under(depth, word_index * BITS + higher_bits.trailing_zeros()));
             }
 
-            bit = word;
+            bit = word_index;
         }
 
         // No layer summarizes the top one, so its remaining words are scanned.
-        let mut words = (bit + 1..).zip(self.layers[TOP].get(bit as usize + 1..)?);
-        let (word, bits) = words.find(|(_, bits)| **bits != 0)?;
-        Some(self.lowest_under(TOP, word * BITS + bits.trailing_zeros()))
+        let first_word = bit + 1;
+        let later_words = self.layers[TOP].get(first_word as usize..)?;
+        let (word_index, bits) = (first_word..).zip(later_words).find(|(_, bits)| **bits != 0)?;
+        Some(self.lowest_under(TOP, word_index * BITS + bits.trailing_zeros()))
     }
 
     /// The highest price in the set below `price`, which is at most the highest price that was inserted.
@@ -83,17 +84,19 @@ impl PriceSet {
         // bit.
         let mut bit = price;
         for (depth, layer) in self.layers.iter().enumerate() {
-            let word = bit / BITS;
-            let lower_bits = layer[word as usize] & !(u64::MAX << (bit % BITS));
+            let word_index = bit / BITS;
+            let lower_bits = layer[word_index as usize] & mask_below(bit);
             if lower_bits != 0 {
-                return Some(self.highest_under(depth, word * BITS + lower_bits.ilog2()));
+                return Some(self.highest_under(depth, word_index * BITS + lower_bits.ilog2()));
             }
 
-            bit = word;
+            bit = word_index;
         }
 
-        let (word, bits) = (0..bit).zip(&self.layers[TOP]).rfind(|(_, bits)| **bits != 0)?;
-        Some(self.highest_under(TOP, word * BITS + bits.ilog2()))
+        // No layer summarizes the top one, so its earlier words are scanned.
+        let mut earlier_words = (0..bit).zip(&self.layers[TOP]);
+        let (word_index, bits) = earlier_words.rfind(|(_, bits)| **bits != 0)?;
+        Some(self.highest_under(TOP, word_index * BITS + bits.ilog2()))
     }
 
     /// Descends from a set bit of the layer `depth` to the lowest price that it covers.
@@ -121,6 +124,19 @@ impl PriceSet {
             layer.resize(last_word as usize + 1, 0);
         }
     }
+}
+
+/// The bits of a word that are above `bit`, which is an index into the whole layer.
+#[inline]
+const fn mask_above(bit: u32) -> u64 {
+    // Two shifts avoid an overflow at bit 63.
+    u64::MAX << (bit % BITS) << 1
+}
+
+/// The bits of a word that are below `bit`, which is an index into the whole layer.
+#[inline]
+const fn mask_below(bit: u32) -> u64 {
+    !(u64::MAX << (bit % BITS))
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! A book in a snapshot, with everything on which later orders depend.
 //!
+//! A book keeps its orders in a table of *slots*. The id of an order is the index of its slot and the
+//! *generation* of that slot, which counts how often it was reused.
+//!
 //! All numbers are variable-length integers. In this order:
 //!
 //! 1. the number of slots in the table of the book;
@@ -9,7 +12,7 @@
 //!
 //! Both lists end with the id 0.
 
-use super::{Book, MAX_ORDERS, NONE, Slot, split_id};
+use super::{Book, MAX_ORDERS, NO_SLOT, Slot, split_id};
 use crate::{
     order::{OrderId, Side},
     wire::{DecodeError, Wire},
@@ -34,8 +37,8 @@ impl Book {
         }
         END.write(out);
 
-        let mut free = self.free;
-        while free != NONE {
+        let mut free = self.first_free;
+        while free != NO_SLOT {
             self.id_of(free).write(out);
             free = self.slots[free as usize].next;
         }
@@ -43,10 +46,10 @@ impl Book {
     }
 
     /// Reads what [`write`](Self::write) has written, for an exchange with that many traders.
-    pub(crate) fn read(max_price: u32, traders: u32, from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let slots = u64::read(from)?;
+    pub(crate) fn read(max_price: u32, traders: u32, input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let slot_count = u64::read(input)?;
         // The table also has the slot 0, which holds no order.
-        if !(1..=MAX_ORDERS as u64 + 1).contains(&slots) {
+        if !(1..=MAX_ORDERS as u64 + 1).contains(&slot_count) {
             return Err(DecodeError::Malformed);
         }
 
@@ -55,19 +58,19 @@ impl Book {
             previous: UNREAD,
             ..Slot::default()
         };
-        book.slots.resize(slots as usize, unread);
+        book.slots.resize(slot_count as usize, unread);
 
-        book.read_orders(traders, from)?;
-        book.read_free_slots(from)?;
+        book.read_orders(traders, input)?;
+        book.read_free_slots(input)?;
         Ok(book)
     }
 
-    fn read_orders(&mut self, traders: u32, from: &mut &[u8]) -> Result<(), DecodeError> {
-        while let Some((index, generation)) = self.read_id(from)? {
-            let slot = Slot::read(from)?;
+    fn read_orders(&mut self, traders: u32, input: &mut &[u8]) -> Result<(), DecodeError> {
+        while let Some((index, generation)) = self.read_id(input)? {
+            let slot = Slot::read(input)?;
             let is_valid = slot.owner < traders
                 && (1..=self.max_price).contains(&slot.price)
-                && (1..=slot.whole).contains(&slot.left);
+                && (1..=slot.total).contains(&slot.remaining);
             if !is_valid {
                 return Err(DecodeError::Malformed);
             }
@@ -81,15 +84,15 @@ impl Book {
     }
 
     /// Reads the free slots, and links them in the order in which they are listed.
-    fn read_free_slots(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
-        let mut previous = NONE;
-        while let Some((index, generation)) = self.read_id(from)? {
+    fn read_free_slots(&mut self, input: &mut &[u8]) -> Result<(), DecodeError> {
+        let mut previous = NO_SLOT;
+        while let Some((index, generation)) = self.read_id(input)? {
             self.slots[index as usize] = Slot {
                 generation,
                 ..Slot::default()
             };
             match previous {
-                NONE => self.free = index,
+                NO_SLOT => self.first_free = index,
                 _ => self.slots[previous as usize].next = index,
             }
             previous = index;
@@ -99,8 +102,8 @@ impl Book {
     }
 
     /// Reads an id, and returns the index and the generation of its slot; `None` at the end of the list.
-    fn read_id(&self, from: &mut &[u8]) -> Result<Option<(u32, u32)>, DecodeError> {
-        let id = OrderId::read(from)?;
+    fn read_id(&self, input: &mut &[u8]) -> Result<Option<(u32, u32)>, DecodeError> {
+        let id = OrderId::read(input)?;
         if id == END {
             return Ok(None);
         }
@@ -116,7 +119,7 @@ impl Book {
 /// The order in a slot. The generation is a part of its id, and the links follow from the sequence.
 impl Wire for Slot {
     fn write(&self, out: &mut Vec<u8>) {
-        for number in [self.owner, self.price, self.left, self.whole] {
+        for number in [self.owner, self.price, self.remaining, self.total] {
             number.write(out);
         }
 
@@ -125,13 +128,13 @@ impl Wire for Slot {
         out.push(buy | post_only);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let owner = u32::read(from)?;
-        let price = u32::read(from)?;
-        let left = u32::read(from)?;
-        let whole = u32::read(from)?;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let owner = u32::read(input)?;
+        let price = u32::read(input)?;
+        let remaining = u32::read(input)?;
+        let total = u32::read(input)?;
 
-        let flags = u8::read(from)?;
+        let flags = u8::read(input)?;
         if flags > FLAG_BUY | FLAG_POST_ONLY {
             return Err(DecodeError::Malformed);
         }
@@ -139,8 +142,8 @@ impl Wire for Slot {
         Ok(Self {
             owner,
             price,
-            left,
-            whole,
+            remaining,
+            total,
             is_buy: flags & FLAG_BUY != 0,
             is_post_only: flags & FLAG_POST_ONLY != 0,
             ..Self::default()

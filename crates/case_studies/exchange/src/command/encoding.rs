@@ -28,8 +28,8 @@ impl Wire for OrderId {
         self.0.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        u64::read(from).map(Self)
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        u64::read(input).map(Self)
     }
 }
 
@@ -38,8 +38,8 @@ impl Wire for Side {
         out.push(*self as u8);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        variant(&SIDES, u8::read(from)?)
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        variant(&SIDES, u8::read(input)?)
     }
 }
 
@@ -69,20 +69,20 @@ impl Wire for Command {
         }
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let trader = u32::read(from)?;
-        let number = u64::read(from)?;
-        let symbol = u32::read(from)?;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let trader = u32::read(input)?;
+        let number = u64::read(input)?;
+        let symbol = u32::read(input)?;
 
-        let action = match u8::read(from)? {
+        let action = match u8::read(input)? {
             REPLACE => Action::Replace {
-                order: OrderId::read(from)?,
-                price: u32::read(from)?,
-                quantity: u32::read(from)?,
+                order: OrderId::read(input)?,
+                price: u32::read(input)?,
+                quantity: u32::read(input)?,
             },
-            CANCEL => Action::Cancel(OrderId::read(from)?),
+            CANCEL => Action::Cancel(OrderId::read(input)?),
             RESUME => Action::Resume,
-            tag => Action::Place(read_order(tag, from)?),
+            tag => Action::Place(read_order(tag, input)?),
         };
 
         Ok(Self {
@@ -101,21 +101,21 @@ impl Wire for Order {
         self.quantity.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        read_order(u8::read(from)?, from)
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        read_order(u8::read(input)?, input)
     }
 }
 
 /// Reads what follows the tag of an order.
-fn read_order(tag: u8, from: &mut &[u8]) -> Result<Order, DecodeError> {
+fn read_order(tag: u8, input: &mut &[u8]) -> Result<Order, DecodeError> {
     let side = variant(&SIDES, tag / KINDS)?;
     let kind = variant(Kind::ALL, tag % KINDS)?;
 
     Ok(Order {
         side,
         kind,
-        price: u32::read(from)?,
-        quantity: u32::read(from)?,
+        price: u32::read(input)?,
+        quantity: u32::read(input)?,
     })
 }
 
@@ -155,18 +155,18 @@ impl Wire for Response {
         self.shares.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let trader = u32::read(from)?;
-        let number = u64::read(from)?;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let trader = u32::read(input)?;
+        let number = u64::read(input)?;
 
-        let outcome = match u8::read(from)? {
-            CANCELLED => Outcome::Cancelled(u32::read(from)?),
+        let outcome = match u8::read(input)? {
+            CANCELLED => Outcome::Cancelled(u32::read(input)?),
             tag @ (PLACED | RESTING) => {
-                let filled = u32::read(from)?;
-                let value = u64::read(from)?;
+                let filled = u32::read(input)?;
+                let value = u64::read(input)?;
 
                 let resting = if tag == RESTING {
-                    Some(OrderId::read(from)?)
+                    Some(OrderId::read(input)?)
                 } else {
                     None
                 };
@@ -184,8 +184,8 @@ impl Wire for Response {
             trader,
             number,
             outcome,
-            cash: Balance::read(from)?,
-            shares: Balance::read(from)?,
+            cash: Balance::read(input)?,
+            shares: Balance::read(input)?,
         })
     }
 }
@@ -199,13 +199,13 @@ impl Wire for Trade {
         self.quantity.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
-            symbol: u32::read(from)?,
-            side: Side::read(from)?,
-            order: OrderId::read(from)?,
-            price: u32::read(from)?,
-            quantity: u32::read(from)?,
+            symbol: u32::read(input)?,
+            side: Side::read(input)?,
+            order: OrderId::read(input)?,
+            price: u32::read(input)?,
+            quantity: u32::read(input)?,
         })
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! No handler touches the market itself. It hands a request, or a function that reads, to the *sequencer*:
 //! the one thread that owns the market.
+//!
+//! Handlers use three extractors: `App` for their shared state, `Trader` for the name of the sender, and
+//! `Names` for the parameters in the path.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +19,7 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use service::{
     Problem,
-    request::{Names, number, parameter},
+    request::{Names, number as query_number, parameter},
     response::{json, with_header},
 };
 
@@ -138,8 +141,8 @@ async fn list_orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Resul
         next: Option<u64>,
     }
 
-    let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
-    let before = number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
+    let limit = query_number(&uri, "limit", 100, 1..=1_000)? as usize;
+    let before = query_number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
     let only_open = match parameter(&uri, "status").as_deref() {
         None | Some("open") => true,
         Some("all") => false,
@@ -177,7 +180,8 @@ fn newest_orders(
     market
         .orders(trader)
         .rev()
-        .filter(|order| order.number < before && (!only_open || order.status == Status::Open))
+        .filter(|order| order.number < before)
+        .filter(|order| !only_open || order.status == Status::Open)
         .take(limit)
         .cloned()
         .collect()
@@ -210,15 +214,8 @@ fn balances(market: &Market, trader: &str) -> (Balance, Vec<Balance>) {
 
     // An account is opened by its first order. Until then, the trader sees what it will begin with.
     let Some(trader) = market.trader(trader) else {
-        let cash = Balance {
-            free: setup.cash,
-            held: 0,
-        };
-        let shares = Balance {
-            free: setup.shares,
-            held: 0,
-        };
-        return (cash, vec![shares; symbols]);
+        let shares = vec![Balance::all_free(setup.shares); symbols];
+        return (Balance::all_free(setup.cash), shares);
     };
 
     let accounts = market.exchange().accounts();
@@ -270,7 +267,7 @@ fn known_price(price: u32) -> Option<u32> {
 
 async fn get_book(State(app): App, Names(name): Names<String>, uri: Uri) -> Result<Response, Problem> {
     let symbol = app.known_symbol(&name)?;
-    let depth = number(&uri, "depth", 10, 1..=1_000)? as usize;
+    let depth = query_number(&uri, "depth", 10, 1..=1_000)? as usize;
 
     let read = move |market: &Market| json(StatusCode::OK, &BookView::new(market, symbol, depth));
     Ok(app.sequencer.read(read).await?)
@@ -284,7 +281,7 @@ async fn list_trades(State(app): App, Names(name): Names<String>, uri: Uri) -> R
     }
 
     let symbol = app.known_symbol(&name)?;
-    let limit = number(&uri, "limit", 100, 1..=1_000)? as usize;
+    let limit = query_number(&uri, "limit", 100, 1..=1_000)? as usize;
 
     let read = move |market: &Market| {
         market

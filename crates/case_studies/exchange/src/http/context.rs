@@ -57,10 +57,10 @@ impl FromRequestParts<Arc<Context>> for Trader {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<Context>) -> Result<Self, Problem> {
-        let named = parameter(&parts.uri, "trader");
+        let name_in_query = parameter(&parts.uri, "trader");
 
         if app.access.is_open() {
-            let name = named.as_deref().unwrap_or(ANYONE);
+            let name = name_in_query.as_deref().unwrap_or(ANYONE);
             if !is_trader_name(name) {
                 let detail = "the name of a trader has 1 to 64 characters, at most 255 bytes, and no control character";
                 return Err(Problem::bad_request(detail));
@@ -68,15 +68,17 @@ impl FromRequestParts<Arc<Context>> for Trader {
             return Ok(Self(name.into()));
         }
 
-        match parts.extensions.get::<Permit>() {
-            Some(Permit { owner, .. }) if named.is_none_or(|name| *name == **owner) => {
-                Ok(Self(Arc::clone(owner)))
+        if let Some(Permit { owner, .. }) = parts.extensions.get::<Permit>() {
+            let names_another_trader = name_in_query.is_some_and(|name| *name != **owner);
+            if !names_another_trader {
+                return Ok(Self(Arc::clone(owner)));
             }
-            _ => Err(Problem::new(
-                StatusCode::FORBIDDEN,
-                "the token belongs to another trader",
-            )),
         }
+
+        Err(Problem::new(
+            StatusCode::FORBIDDEN,
+            "the token belongs to another trader",
+        ))
     }
 }
 

@@ -13,7 +13,7 @@ use axum::{
     routing::get,
 };
 use serde::{Deserialize, Serialize};
-use service::{Problem, Role, request::number, response::json};
+use service::{Problem, Role, request::number as query_number, response::json};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
@@ -50,8 +50,8 @@ struct Account {
 
 async fn list_accounts(State(app): App, request: Request) -> Result<Response, Problem> {
     app.access.permit(&request, Role::Operate)?;
-    let offset = number(request.uri(), "offset", 0, 0..=u32::MAX.into())? as usize;
-    let limit = number(request.uri(), "limit", 100, 1..=1_000)? as usize;
+    let offset = query_number(request.uri(), "offset", 0, 0..=u32::MAX.into())? as usize;
+    let limit = query_number(request.uri(), "limit", 100, 1..=1_000)? as usize;
 
     let accounts = app
         .sequencer
@@ -110,8 +110,8 @@ struct Trading {
 async fn get_trading(State(app): App, request: Request) -> Result<Response, Problem> {
     // Both operators and traders may read this, and neither role includes the other.
     let is_operator = app.access.may(request.headers(), Role::Operate);
-    app.access
-        .permit(&request, if is_operator { Role::Operate } else { Role::Read })?;
+    let role = if is_operator { Role::Operate } else { Role::Read };
+    app.access.permit(&request, role)?;
 
     let paused = app.sequencer.inspect(|state| state.is_paused).await?;
     Ok(json(StatusCode::OK, &Trading { paused }))

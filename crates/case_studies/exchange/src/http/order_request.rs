@@ -62,7 +62,8 @@ impl OrderRequest {
         }
 
         let id = self.id.clone().ok_or_else(|| missing("id"))?;
-        if self.symbol.is_some() || self.side.is_some() || self.kind.is_some() {
+        let has_immutable_member = self.symbol.is_some() || self.side.is_some() || self.kind.is_some();
+        if has_immutable_member {
             return Err(invalid(
                 "the symbol, the side and the type of an order cannot be changed: leave them out",
             ));
@@ -159,7 +160,8 @@ pub(super) async fn json_body<T: DeserializeOwned>(request: HttpRequest) -> Resu
 
     let bytes = body(request, MAX_BODY_LEN).await?;
     // Serde would take the elements of an array as the members, in the order of their declaration.
-    if bytes.iter().find(|byte| b"[{".contains(byte)) == Some(&b'[') {
+    let first_bracket = bytes.iter().find(|byte| matches!(byte, b'[' | b'{'));
+    if first_bracket == Some(&b'[') {
         return Err(Problem::bad_request("send one JSON object, not an array"));
     }
     json(&bytes)

@@ -55,6 +55,17 @@ impl Request {
     }
 }
 
+impl Accepted {
+    /// The result of a request that has changed an existing order.
+    #[inline]
+    pub(super) fn existing(order: &ClientOrder) -> Self {
+        Self {
+            order: order.clone(),
+            is_new: false,
+        }
+    }
+}
+
 impl From<Refused> for Problem {
     fn from(refused: Refused) -> Self {
         refused.problem

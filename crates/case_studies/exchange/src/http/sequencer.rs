@@ -33,6 +33,7 @@ use crate::{journal::JournalFile, market::Market, page::Page};
 #[derive(Debug)]
 pub(super) struct Sequencer {
     jobs: mpsc::Sender<Job>,
+    /// The order books as JSON, which the worker publishes for all WebSockets.
     books: Followed<Books, Books>,
     /// The error that has ended the worker.
     failure: watch::Receiver<Option<Error>>,
@@ -52,7 +53,7 @@ impl Sequencer {
         max_open_orders: usize,
     ) -> Result<Self> {
         let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let (failed, failure) = watch::channel(None);
+        let (failure_sender, failure) = watch::channel(None);
         let books = Followed::new();
         let max_open_orders = Arc::new(AtomicUsize::new(max_open_orders));
 
@@ -60,7 +61,7 @@ impl Sequencer {
         let worker = Worker::new(market, journal, publisher, Arc::clone(&max_open_orders));
         let spawned = thread::Builder::new().name("exchange".to_owned()).spawn(move || {
             if let Err(error) = worker.run(queue) {
-                failed.send_replace(Some(error));
+                failure_sender.send_replace(Some(error));
             }
         });
         if let Err(error) = spawned {
@@ -92,8 +93,9 @@ impl Sequencer {
             reply,
         })
         .await?;
-        // The first `?` is for a worker that has ended, the second for a refusal.
-        Ok(outcome.await.map_err(|_| closed())??)
+
+        let outcome = outcome.await.map_err(|_| closed())?;
+        outcome.map_err(Problem::from)
     }
 
     /// Queues the requests of a WebSocket. Their outcomes go to its outbox.

@@ -113,30 +113,32 @@ impl Socket {
         // Skip the first tick, which would come at once.
         ping.reset();
 
-        if !self.subscribe().await {
+        if self.subscribe().await.is_err() {
             return;
         }
         // The first message has the open orders. Books and requests wait until it is sent.
-        let mut is_started = false;
+        let mut has_sent_open_orders = false;
 
         loop {
+            let may_read = has_sent_open_orders && self.in_flight < MAX_IN_FLIGHT;
             let messages = tokio::select! {
-                received = stream.next(), if is_started && self.in_flight < MAX_IN_FLIGHT => {
+                received = stream.next(), if may_read => {
                     let Some(Ok(message)) = received else { return };
-                    if !self.receive(message, &mut stream).await {
+                    let stays_open = self.receive(message, &mut stream).await;
+                    if !stays_open {
                         return;
                     }
                     continue;
                 }
                 (items, is_behind) = self.outbox.take() => {
                     // The outbox has dropped changes, so ask for all open orders again.
-                    if is_behind && !self.subscribe().await {
+                    if is_behind && self.subscribe().await.is_err() {
                         return;
                     }
-                    is_started = true;
+                    has_sent_open_orders = true;
                     self.order_messages(&items)
                 }
-                Some(update) = books.next(), if is_started && wants_books => {
+                Some(update) = books.next(), if has_sent_open_orders && wants_books => {
                     let (Update::State(books) | Update::Change(books)) = update;
                     self.books_message(&books).into_iter().collect()
                 }
@@ -144,7 +146,8 @@ impl Socket {
                 () = closing.wait_for(|closing| *closing).map(drop) => break,
             };
 
-            if !send(&mut sink, messages).await {
+            let is_sent = send(&mut sink, messages).await;
+            if !is_sent {
                 return;
             }
         }
@@ -152,14 +155,13 @@ impl Socket {
         send(&mut sink, self.last_messages()).await;
     }
 
-    /// Requests all open orders, and for every change from then on. Returns whether the service still runs.
-    async fn subscribe(&self) -> bool {
+    /// Requests all open orders, and every change from then on. Fails if the service has ended.
+    async fn subscribe(&self) -> backends::Result<()> {
         let trader = Arc::clone(&self.trader);
         self.app
             .sequencer
             .subscribe(trader, Arc::clone(&self.outbox))
             .await
-            .is_ok()
     }
 
     /// Submits the requests in a message, together with those in the messages that have arrived behind it.
@@ -251,8 +253,8 @@ impl Socket {
                 Item::Outcome(Err(refused)) => update.errors.push(ErrorView::new(refused)),
                 Item::Change(order) => update.orders.push(OrderView::new(symbols, order)),
                 Item::OpenOrders(orders) => {
-                    // They get a message of their own, so that the client sees what is older and what is
-                    // newer.
+                    // The open orders get a message of their own, so that the client can tell the changes
+                    // before them from those after them.
                     update.flush(&mut messages);
                     update.open = Some(
                         orders
@@ -273,7 +275,7 @@ impl Socket {
     fn books_message(&self, books: &Books) -> Option<Message> {
         let wanted: Vec<_> = books
             .iter()
-            .filter(|(symbol, _)| self.symbols.as_ref().is_none_or(|wanted| wanted.contains(symbol)))
+            .filter(|(symbol, _)| self.wants_book(*symbol))
             .map(|(_, book)| book.as_str())
             .collect();
         if wanted.is_empty() {
@@ -282,6 +284,12 @@ impl Socket {
 
         // The books are JSON already, so they are only joined.
         Some(Message::text(format!(r#"{{"books":[{}]}}"#, wanted.join(","))))
+    }
+
+    fn wants_book(&self, symbol: u32) -> bool {
+        self.symbols
+            .as_ref()
+            .is_none_or(|symbols| symbols.contains(&symbol))
     }
 
     /// What is still in the outbox when the service ends, and the frame that closes the connection.

@@ -118,7 +118,7 @@ impl<'a> OrderView<'a> {
             symbol: symbols.get(order.symbol as usize).map_or("", String::as_str),
             side: side.into(),
             kind: kind.into(),
-            price: Some(price).filter(|_| kind != Kind::Market),
+            price: (kind != Kind::Market).then_some(price),
             quantity,
             filled: order.filled,
             value: order.value,
@@ -156,7 +156,7 @@ impl<'a> BookView<'a> {
                 .map_or("", String::as_str),
             bids: best_levels(book, Side::Buy, depth),
             asks: best_levels(book, Side::Sell, depth),
-            last: Some(quote.last).filter(|last| *last > 0),
+            last: (quote.last > 0).then_some(quote.last),
             volume: quote.volume,
             trades: None,
         }

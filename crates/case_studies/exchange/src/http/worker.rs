@@ -3,6 +3,8 @@
 //! It works in batches (group commit). It executes all jobs that are waiting, writes their entries to the
 //! journal as one record, and waits for the disk. Only then does it notify clients and run reads, so nobody
 //! sees an order that a crash could take back.
+//!
+//! An [`Outbox`] is the queue of what one WebSocket has to send to its client.
 
 use std::sync::{
     Arc,
@@ -24,7 +26,7 @@ use super::{
 };
 use crate::{
     journal::JournalFile,
-    market::{Change, Market, Rejection, Status},
+    market::{Change, ClientOrder, Market, Rejection, Status},
     order::{Kind, Order, Refusal},
 };
 
@@ -234,11 +236,11 @@ impl Worker {
             }
 
             // Whether this is the order that the request was about, not one that it has matched.
-            let is_outcome = **owner == *name
-                && outcome
-                    .as_ref()
-                    .is_ok_and(|accepted| accepted.order.number == change.order.number);
-            let except = origin.filter(|_| is_outcome).cloned();
+            let is_requested_order = match &outcome {
+                Ok(accepted) => **owner == *name && accepted.order.number == change.order.number,
+                Err(_) => false,
+            };
+            let except = if is_requested_order { origin.cloned() } else { None };
             self.notifications.push(Notification::Change { change, except });
         }
 
@@ -253,42 +255,43 @@ impl Worker {
             self.market.set_time(millis, &mut self.entries);
         }
 
-        let known = self.market.trader(name);
-        let (order, is_new) = match request {
+        let known_trader = self.market.trader(name);
+        match request {
             Request::Place { id, symbol, order } => {
-                self.check_new_order(known, id.as_deref(), order)?;
-                let trader = match known {
+                self.check_new_order(known_trader, id.as_deref(), order)?;
+                let trader = match known_trader {
                     Some(trader) => trader,
                     None => self.open_account(name)?,
                 };
-                self.market
-                    .place(trader, id.as_deref(), *symbol, *order, &mut self.entries)?
+
+                let (order, is_new) =
+                    self.market
+                        .place(trader, id.as_deref(), *symbol, *order, &mut self.entries)?;
+                Ok(Accepted {
+                    order: order.clone(),
+                    is_new,
+                })
             }
             Request::Replace { id, price, quantity } => {
                 self.check_not_paused()?;
-                let trader = known.ok_or(Rejection::Unknown)?;
-                (
-                    self.market
-                        .replace(trader, id, *price, *quantity, &mut self.entries)?,
-                    false,
-                )
+                let trader = known_trader.ok_or(Rejection::Unknown)?;
+                let order = self
+                    .market
+                    .replace(trader, id, *price, *quantity, &mut self.entries)?;
+                Ok(Accepted::existing(order))
             }
             // A trader can always withdraw, also during a pause.
             Request::Cancel { id } => {
-                let trader = known.ok_or(Rejection::Unknown)?;
-                (self.market.cancel(trader, id, &mut self.entries)?, false)
+                let trader = known_trader.ok_or(Rejection::Unknown)?;
+                let order = self.market.cancel(trader, id, &mut self.entries)?;
+                Ok(Accepted::existing(order))
             }
-        };
-
-        Ok(Accepted {
-            order: order.clone(),
-            is_new,
-        })
+        }
     }
 
     fn open_account(&mut self, name: &str) -> Result<u32, Rejection> {
         self.market
-            .admit(name, &mut self.entries)
+            .find_or_add_trader(name, &mut self.entries)
             .map_err(|_| Rejection::Refused(Refusal::Trader))
     }
 
@@ -303,9 +306,8 @@ impl Worker {
         }
 
         // Let the repetition of a known order pass, so that its client learns that it was placed.
-        if trader
-            .zip(id)
-            .is_some_and(|(trader, id)| self.market.order(trader, id).is_some())
+        if let (Some(trader), Some(id)) = (trader, id)
+            && self.market.order(trader, id).is_some()
         {
             return Ok(());
         }
@@ -358,23 +360,14 @@ impl Worker {
                 Notification::Change { change, except } => {
                     let owner = &self.market.names()[change.trader as usize];
                     for outbox in self.subscribers.get(owner).into_iter().flatten() {
-                        if !except.as_ref().is_some_and(|except| Arc::ptr_eq(except, outbox)) {
+                        let is_excepted = except.as_ref().is_some_and(|except| Arc::ptr_eq(except, outbox));
+                        if !is_excepted {
                             outbox.push_change(&change.order);
                         }
                     }
                 }
                 Notification::Subscribed { trader, outbox } => {
-                    let orders = self
-                        .market
-                        .trader(&trader)
-                        .into_iter()
-                        .flat_map(|trader| self.market.orders(trader));
-                    outbox.push_open_orders(
-                        orders
-                            .filter(|order| order.status == Status::Open)
-                            .cloned()
-                            .collect(),
-                    );
+                    outbox.push_open_orders(open_orders(&self.market, &trader));
 
                     // A socket that has fallen behind subscribes a second time.
                     let outboxes = self.subscribers.entry(trader).or_default();
@@ -398,6 +391,18 @@ impl Worker {
             journal.compact(&self.market);
         }
     }
+}
+
+/// The open orders of the trader with this name, who may have no account yet.
+fn open_orders(market: &Market, name: &str) -> Vec<ClientOrder> {
+    let Some(trader) = market.trader(name) else {
+        return Vec::new();
+    };
+    market
+        .orders(trader)
+        .filter(|order| order.status == Status::Open)
+        .cloned()
+        .collect()
 }
 
 /// Adds the outcomes among the notifications to the metric of requests.

@@ -76,13 +76,13 @@ impl<'a> Entry<'a> {
         }
     }
 
-    pub(super) fn read(from: &mut &'a [u8]) -> Result<Self, DecodeError> {
-        Ok(match u8::read(from)? {
-            TIME => Self::Time(u64::read(from)?),
-            TRADER => Self::Trader(read_text(from)?),
-            SYMBOL => Self::Symbol(read_text(from)?),
-            ORDER => Self::Order(read_text(from)?, Command::read(from)?),
-            COMMAND => Self::Command(Command::read(from)?),
+    pub(super) fn read(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
+        Ok(match u8::read(input)? {
+            TIME => Self::Time(u64::read(input)?),
+            TRADER => Self::Trader(read_text(input)?),
+            SYMBOL => Self::Symbol(read_text(input)?),
+            ORDER => Self::Order(read_text(input)?, Command::read(input)?),
+            COMMAND => Self::Command(Command::read(input)?),
             _ => return Err(DecodeError::Malformed),
         })
     }

@@ -1,7 +1,8 @@
 //! A journal in a file: locking, recovery after a crash, and appending.
 //!
-//! Each write is one *record*: a frame with a length and a checksum. Opening the file replays all complete
-//! records, and cuts off an incomplete one at the end.
+//! The file has a header with the setup, optionally a snapshot or plain commands, a marker, and then the
+//! records. Each write is one *record*: a frame with a length and a checksum. Opening the file replays all
+//! complete records, and cuts off an incomplete one at the end.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -15,7 +16,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::{
     Event, Part, Replay,
-    frame::{Content, FRAMES, corrupt, write_frame},
+    frame::{Content, FRAMES_MARKER, corrupt, write_frame},
     header,
 };
 use crate::{engine::Setup, market::Market};
@@ -62,11 +63,11 @@ pub struct JournalFile {
     snapshot_len: u64,
     /// The length of the file at the start of the last compaction, until that succeeds; otherwise 0. After a
     /// failure, the growth until the next attempt counts from here.
-    len_at_attempt: u64,
+    len_at_compaction_attempt: u64,
     /// By how many bytes the file grows before it is compacted.
     compaction_threshold: u64,
     /// Whether a compaction has renamed this file into place, and the directory has not been synced since.
-    is_renamed: bool,
+    needs_directory_sync: bool,
 }
 
 /// The number of bytes that are read at once.
@@ -103,9 +104,9 @@ impl JournalFile {
             truncated_bytes: 0,
             frame: Vec::new(),
             snapshot_len: 0,
-            len_at_attempt: 0,
+            len_at_compaction_attempt: 0,
             compaction_threshold: DEFAULT_COMPACTION_THRESHOLD,
-            is_renamed: false,
+            needs_directory_sync: false,
         };
 
         let market = if journal.is_unfinished().map_err(open_error)? {
@@ -121,7 +122,7 @@ impl JournalFile {
         let market = Market::new(setup.clone())?;
 
         self.truncate(0)?;
-        self.append(&[&header(setup), FRAMES].concat())?;
+        self.append(&[&header(setup), FRAMES_MARKER].concat())?;
         self.sync()?;
 
         // A deleted journal of the same name may have left the marker file of a pause. Removing it also syncs
@@ -132,18 +133,18 @@ impl JournalFile {
 
     /// Replays the file, and prepares it for further records.
     fn recover(&mut self, on_event: impl FnMut(Event)) -> Result<Market> {
-        let (replay, incomplete) = self.read(on_event)?;
+        let (replay, incomplete_len) = self.replay_from_start(on_event)?;
         let has_frames = matches!(replay.part, Part::Frames);
         let Some(market) = replay.into_market() else {
             return Err(corrupt("the journal ends within its setup or its snapshot"));
         };
 
-        self.truncated_bytes = incomplete;
-        // `read` has set `len` to the end of the last complete record.
+        self.truncated_bytes = incomplete_len;
+        // The replay has set `len` to the end of the last complete record.
         self.truncate(self.len)?;
         // A journal that so far has only plain commands gets the marker after which frames follow.
         if !has_frames {
-            self.append(FRAMES)?;
+            self.append(FRAMES_MARKER)?;
         }
         self.sync()?;
 
@@ -208,12 +209,15 @@ impl JournalFile {
     /// [`Corrupt`](ErrorKind::Corrupt) if the journal cannot be read; [`Unavailable`](ErrorKind::Unavailable)
     /// if the disk fails.
     pub fn replay(&mut self, on_event: impl FnMut(Event)) -> Result<Market> {
-        let (replay, rest) = self.read(on_event)?;
+        let (replay, incomplete_len) = self.replay_from_start(on_event)?;
         self.file
             .seek(SeekFrom::End(0))
             .map_err(|error| io_error("replay", ErrorKind::Unavailable, &self.path, error))?;
-        let market = replay.into_market().filter(|_| rest == 0);
-        market.ok_or_else(|| corrupt("the journal ends within a record"))
+
+        match replay.into_market() {
+            Some(market) if incomplete_len == 0 => Ok(market),
+            _ => Err(corrupt("the journal ends within a record")),
+        }
     }
 
     /// The length in bytes.
@@ -244,15 +248,10 @@ impl JournalFile {
         self.file.seek(SeekFrom::Start(0))?;
         (&self.file).take(MAX_HEADER_LEN).read_to_end(&mut bytes)?;
 
-        // `end` is the length without trailing zeros.
-        let end = bytes
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
-        let written = &bytes[..end];
+        let written = without_trailing_zeros(&bytes);
 
         let mut replay = Replay::default();
-        let Ok(rest) = replay.read(written, |_| {}) else {
+        let Ok(unparsed) = replay.read(written, |_| {}) else {
             return Ok(false);
         };
 
@@ -261,16 +260,18 @@ impl JournalFile {
             return Ok(bytes.len() < MAX_HEADER_LEN as usize);
         };
 
-        // The header is complete. The file is unfinished if nothing follows it but a part of the `FRAMES`
+        // The header is complete. The file is unfinished if nothing follows it but a part of the
         // marker, or zeros. A bare header is a valid journal without commands.
-        let has_no_commands = header(market.exchange().setup()).len() + rest.len() == end;
-        let is_cut = !rest.is_empty() || end < bytes.len();
-        Ok(has_no_commands && is_cut && matches!(replay.part, Part::Commands) && FRAMES.starts_with(rest))
+        let header_len = header(market.exchange().setup()).len();
+        let has_only_header =
+            matches!(replay.part, Part::Commands) && header_len + unparsed.len() == written.len();
+        let is_cut_off = !unparsed.is_empty() || written.len() < bytes.len();
+        Ok(has_only_header && is_cut_off && FRAMES_MARKER.starts_with(unparsed))
     }
 
     /// Replays the file. Returns the length of what follows its last complete record, and sets `len` to the
     /// end of that record.
-    fn read(&mut self, mut on_event: impl FnMut(Event)) -> Result<(Replay, u64)> {
+    fn replay_from_start(&mut self, mut on_event: impl FnMut(Event)) -> Result<(Replay, u64)> {
         let read_error = |error| io_error("read", ErrorKind::Unavailable, &self.path, error);
         self.file.seek(SeekFrom::Start(0)).map_err(read_error)?;
         let mut replay = Replay::default();
@@ -278,33 +279,33 @@ impl JournalFile {
 
         let mut total = 0;
         loop {
-            let read = (&self.file)
+            let chunk_len = (&self.file)
                 .take(CHUNK_LEN)
                 .read_to_end(&mut bytes)
                 .map_err(read_error)?;
-            total += read as u64;
+            total += chunk_len as u64;
             // Keep the bytes of an incomplete record, which the next chunk continues.
-            let rest = replay.read(&bytes, &mut on_event)?.len();
-            bytes.drain(..bytes.len() - rest);
+            let incomplete_len = replay.read(&bytes, &mut on_event)?.len();
+            bytes.drain(..bytes.len() - incomplete_len);
 
-            if read == 0 {
+            if chunk_len == 0 {
                 break;
             }
         }
 
-        let rest = bytes.len() as u64;
-        self.len = total - rest;
+        let incomplete_len = bytes.len() as u64;
+        self.len = total - incomplete_len;
         self.snapshot_len = replay.snapshot_len;
-        Ok((replay, rest))
+        Ok((replay, incomplete_len))
     }
 
     fn write_frame(&mut self, content: Content, bytes: &[u8]) -> Result<()> {
         // After a compaction, the rename must be durable before the new file gets a record that the old one
         // lacks.
-        if self.is_renamed {
+        if self.needs_directory_sync {
             let synced = sync_directory(&self.path);
             synced.map_err(|error| io_error("write", ErrorKind::Unavailable, &self.path, error))?;
-            self.is_renamed = false;
+            self.needs_directory_sync = false;
         }
 
         let mut frame = std::mem::take(&mut self.frame);
@@ -343,9 +344,20 @@ fn open_locked(path: &Path) -> Result<File> {
 
         // Its former owner may have replaced the file by a snapshot between the two steps above.
         let locked = file.metadata().map_err(open_error)?;
-        if fs::metadata(path).is_ok_and(|named| (named.dev(), named.ino()) == (locked.dev(), locked.ino())) {
+        if fs::metadata(path).is_ok_and(|current| is_same_file(&current, &locked)) {
             return Ok(file);
         }
+    }
+}
+
+fn is_same_file(first: &fs::Metadata, second: &fs::Metadata) -> bool {
+    first.dev() == second.dev() && first.ino() == second.ino()
+}
+
+fn without_trailing_zeros(bytes: &[u8]) -> &[u8] {
+    match bytes.iter().rposition(|byte| *byte != 0) {
+        Some(last) => &bytes[..=last],
+        None => &[],
     }
 }
 

@@ -19,9 +19,9 @@ use crate::{
 
 /// The marker that ends the plain commands of a journal, after which frames follow. Its first bytes are a
 /// number too large for a trader, so it is no valid command, and releases without frames refuse the file.
-pub(super) const FRAMES: &[u8] = b"\xff\xff\xff\xff\xff\x7fexchange journal 2\n";
+pub(super) const FRAMES_MARKER: &[u8] = b"\xff\xff\xff\xff\xff\x7fexchange journal 2\n";
 /// The marker that begins a snapshot. It is no valid command either.
-pub(super) const SNAPSHOT: &[u8] = b"\xfe\xff\xff\xff\xff\x7fexchange snapshot 1\n";
+pub(super) const SNAPSHOT_MARKER: &[u8] = b"\xfe\xff\xff\xff\xff\x7fexchange snapshot 1\n";
 
 /// The content of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +59,8 @@ pub(super) fn write_frame(content: Content, bytes: &[u8], out: &mut Vec<u8>) {
     let payload = &out[start + HEADER_LEN..];
     let len = payload.len() as u32;
 
-    for (field, number) in [len, !len, checksum(payload)].into_iter().enumerate() {
-        out[start + 4 * field..][..4].copy_from_slice(&number.to_le_bytes());
-    }
+    let fields = [len, !len, checksum(payload)].map(u32::to_le_bytes);
+    out[start..start + HEADER_LEN].copy_from_slice(fields.as_flattened());
 }
 
 /// A frame that was read.
@@ -78,8 +77,7 @@ pub(super) fn read_frame(bytes: &[u8]) -> Result<Option<Frame<'_>>> {
         return Ok(None);
     };
 
-    let len = header_field(header, 0);
-    let complement = header_field(header, 1);
+    let [len, complement, expected_checksum] = header_fields(header);
     if len == 0 || complement != !len {
         return incomplete_or_corrupt(body);
     }
@@ -87,7 +85,7 @@ pub(super) fn read_frame(bytes: &[u8]) -> Result<Option<Frame<'_>>> {
     let Some((payload, rest)) = body.split_at_checked(len as usize) else {
         return Ok(None);
     };
-    if checksum(payload) != header_field(header, 2) {
+    if checksum(payload) != expected_checksum {
         return incomplete_or_corrupt(rest);
     }
 
@@ -101,10 +99,10 @@ pub(super) fn read_frame(bytes: &[u8]) -> Result<Option<Frame<'_>>> {
     }))
 }
 
-/// One of the three numbers in the header of a frame.
-fn header_field(header: &[u8; HEADER_LEN], index: usize) -> u32 {
+/// The three numbers in the header of a frame.
+fn header_fields(header: &[u8; HEADER_LEN]) -> [u32; 3] {
     let (fields, _) = header.as_chunks::<4>();
-    u32::from_le_bytes(fields[index])
+    std::array::from_fn(|index| u32::from_le_bytes(fields[index]))
 }
 
 /// Judges an invalid frame by what follows it. After a power cut, the file may be longer than what was

@@ -25,19 +25,19 @@ pub fn header(setup: &Setup) -> Vec<u8> {
 }
 
 /// Reads what [`header`] has written.
-pub(super) fn read_header(from: &mut &[u8]) -> Result<Setup, DecodeError> {
+pub(super) fn read_header(input: &mut &[u8]) -> Result<Setup, DecodeError> {
     // A part of the first line is a journal that was cut off; anything else is another file.
-    let common = from.len().min(MAGIC.len());
-    if from[..common] != MAGIC[..common] {
+    let common = input.len().min(MAGIC.len());
+    if input[..common] != MAGIC[..common] {
         return Err(DecodeError::Malformed);
     }
 
-    *from = from.get(MAGIC.len()..).ok_or(DecodeError::Truncated)?;
-    let traders = u32::read(from)?;
-    let highest = u32::read(from)?;
-    let cash = u64::read(from)?;
-    let shares = u64::read(from)?;
-    let symbols = (0..u64::read(from)?).map(|_| read_text(from).map(str::to_owned));
+    *input = input.get(MAGIC.len()..).ok_or(DecodeError::Truncated)?;
+    let traders = u32::read(input)?;
+    let highest = u32::read(input)?;
+    let cash = u64::read(input)?;
+    let shares = u64::read(input)?;
+    let symbols = (0..u64::read(input)?).map(|_| read_text(input).map(str::to_owned));
 
     Ok(Setup {
         symbols: symbols.collect::<Result<_, _>>()?,

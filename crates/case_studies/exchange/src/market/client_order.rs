@@ -135,8 +135,8 @@ impl Wire for CancelReason {
         out.push(*self as u8);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let tag = u8::read(from)?;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let tag = u8::read(input)?;
         let all = [Self::Requested, Self::SelfTrade, Self::NoLiquidity];
         all.get(usize::from(tag)).copied().ok_or(DecodeError::Malformed)
     }
@@ -177,18 +177,18 @@ impl Wire for ClientOrder {
         });
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let id = read_text(from)?.into();
-        let order = Order::read(from)?;
-        let original = Order::read(from)?;
-        let number = u64::read(from)?;
-        let symbol = u32::read(from)?;
-        let filled = u32::read(from)?;
-        let value = u64::read(from)?;
-        let time = u64::read(from)?;
-        let resting = u64::read(from)?.checked_sub(1).map(OrderId);
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let id = read_text(input)?.into();
+        let order = Order::read(input)?;
+        let original = Order::read(input)?;
+        let number = u64::read(input)?;
+        let symbol = u32::read(input)?;
+        let filled = u32::read(input)?;
+        let value = u64::read(input)?;
+        let time = u64::read(input)?;
+        let resting = u64::read(input)?.checked_sub(1).map(OrderId);
 
-        let status = match u8::read(from)? {
+        let status = match u8::read(input)? {
             OPEN => Status::Open,
             FILLED => Status::Filled,
             CANCELLED => Status::Cancelled,

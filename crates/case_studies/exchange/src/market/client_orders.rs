@@ -30,9 +30,16 @@ pub(super) struct ClientOrders {
     /// By trader.
     traders: Vec<TraderOrders>,
     /// The trader and the number of each resting order, by its symbol and the engine's id.
-    resting: HashMap<(u32, OrderId), (u32, u64)>,
+    resting: HashMap<(u32, OrderId), OrderKey>,
     /// The orders that changed since they were taken from here.
     pub(super) changes: Vec<Change>,
+}
+
+/// Finds an order among those of all traders.
+#[derive(Clone, Copy, Debug)]
+struct OrderKey {
+    trader: u32,
+    number: u64,
 }
 
 /// The orders of a trader.
@@ -40,7 +47,7 @@ pub(super) struct ClientOrders {
 struct TraderOrders {
     by_number: BTreeMap<u64, ClientOrder>,
     /// The number of each order, by the id that the trader chose.
-    ids: HashMap<Arc<str>, u64>,
+    numbers_by_id: HashMap<Arc<str>, u64>,
     /// The numbers of the orders that cannot trade any more, in the order in which they ended.
     finished: VecDeque<u64>,
 }
@@ -54,46 +61,53 @@ impl ClientOrders {
         self.traders.push(TraderOrders::default());
     }
 
-    pub(super) fn of(&self, trader: u32) -> impl DoubleEndedIterator<Item = &ClientOrder> {
+    pub(super) fn of_trader(&self, trader: u32) -> impl DoubleEndedIterator<Item = &ClientOrder> {
         self.traders
             .get(trader as usize)
             .into_iter()
-            .flat_map(|own| own.by_number.values())
+            .flat_map(|trader_orders| trader_orders.by_number.values())
     }
 
     pub(super) fn find(&self, trader: u32, id: &str) -> Option<&ClientOrder> {
-        let own = self.traders.get(trader as usize)?;
-        own.by_number.get(own.ids.get(id)?)
+        let trader_orders = self.traders.get(trader as usize)?;
+        trader_orders.by_number.get(trader_orders.numbers_by_id.get(id)?)
     }
 
     /// How many orders of a trader are open.
     pub(super) fn open_count(&self, trader: u32) -> usize {
-        self.traders
-            .get(trader as usize)
-            .map_or(0, |own| own.by_number.len() - own.finished.len())
+        self.traders.get(trader as usize).map_or(0, |trader_orders| {
+            trader_orders.by_number.len() - trader_orders.finished.len()
+        })
     }
 
     /// Adds an order that has just been placed.
     pub(super) fn insert(&mut self, trader: u32, order: ClientOrder) {
-        let Some(own) = self.traders.get_mut(trader as usize) else {
+        let Some(trader_orders) = self.traders.get_mut(trader as usize) else {
             return;
         };
 
-        own.ids.insert(Arc::clone(&order.id), order.number);
+        trader_orders
+            .numbers_by_id
+            .insert(Arc::clone(&order.id), order.number);
         if let Some(resting) = order.resting {
-            self.resting
-                .insert((order.symbol, resting), (trader, order.number));
+            self.resting.insert(
+                (order.symbol, resting),
+                OrderKey {
+                    trader,
+                    number: order.number,
+                },
+            );
         }
 
         let number = order.number;
-        own.by_number.insert(number, order);
+        trader_orders.by_number.insert(number, order);
         self.record_change(trader, number);
     }
 
     /// Updates a resting order that an incoming one has matched.
     pub(super) fn on_match(&mut self, symbol: u32, event: MatchEvent) {
-        let (MatchEvent::Trade { order, .. } | MatchEvent::Own { order, .. }) = event;
-        self.update(symbol, order, |order| match event {
+        let (MatchEvent::Trade { order: resting, .. } | MatchEvent::Own { order: resting, .. }) = event;
+        self.update(symbol, resting, |order| match event {
             MatchEvent::Trade { price, quantity, .. } => {
                 order.filled += quantity;
                 order.value += u64::from(price) * u64::from(quantity);
@@ -129,12 +143,13 @@ impl ClientOrders {
     /// Updates a resting order. Does nothing for one that was placed by a plain command, without a trader's
     /// id.
     fn update(&mut self, symbol: u32, resting: OrderId, update: impl FnOnce(&mut ClientOrder)) {
-        let Some((trader, number)) = self.resting.get(&(symbol, resting)).copied() else {
+        let Some(OrderKey { trader, number }) = self.resting.get(&(symbol, resting)).copied() else {
             return;
         };
 
-        let own = self.traders.get_mut(trader as usize);
-        let Some(order) = own.and_then(|own| own.by_number.get_mut(&number)) else {
+        let trader_orders = self.traders.get_mut(trader as usize);
+        let Some(order) = trader_orders.and_then(|trader_orders| trader_orders.by_number.get_mut(&number))
+        else {
             return;
         };
 
@@ -149,11 +164,11 @@ impl ClientOrders {
 
     /// Records that an order has changed. If it has finished, the oldest finished one may be forgotten.
     fn record_change(&mut self, trader: u32, number: u64) {
-        let Some(own) = self.traders.get_mut(trader as usize) else {
+        let Some(trader_orders) = self.traders.get_mut(trader as usize) else {
             return;
         };
 
-        let Some(order) = own.by_number.get(&number) else {
+        let Some(order) = trader_orders.by_number.get(&number) else {
             return;
         };
 
@@ -162,41 +177,30 @@ impl ClientOrders {
             order: order.clone(),
         });
 
-        if order.status == Status::Open {
-            return;
-        }
-
-        own.finished.push_back(number);
-
-        if own.finished.len() > MAX_FINISHED
-            && let Some(oldest) = own
-                .finished
-                .pop_front()
-                .and_then(|oldest| own.by_number.remove(&oldest))
-        {
-            own.ids.remove(&oldest.id);
+        if order.status != Status::Open {
+            trader_orders.mark_finished(number);
         }
     }
 
     /// Writes the orders of a trader, and then the numbers of the finished ones in the order in which they
     /// ended.
     pub(super) fn write(&self, trader: u32, out: &mut Vec<u8>) {
-        let Some(own) = self.traders.get(trader as usize) else {
+        let Some(trader_orders) = self.traders.get(trader as usize) else {
             return;
         };
-        (own.by_number.len() as u64).write(out);
-        for order in own.by_number.values() {
+        (trader_orders.by_number.len() as u64).write(out);
+        for order in trader_orders.by_number.values() {
             order.write(out);
         }
-        for number in &own.finished {
+        for number in &trader_orders.finished {
             number.write(out);
         }
     }
 
     /// Writes the trader, the number and the reason of each order that was cancelled for a known reason.
     pub(super) fn write_cancel_reasons(&self, out: &mut Vec<u8>) {
-        for (trader, own) in (0_u32..).zip(&self.traders) {
-            for order in own.by_number.values() {
+        for (trader, trader_orders) in (0_u32..).zip(&self.traders) {
+            for order in trader_orders.by_number.values() {
                 let Some(reason) = order.cancel_reason else {
                     continue;
                 };
@@ -214,11 +218,14 @@ impl ClientOrders {
             let number = u64::read(&mut bytes)?;
             let reason = CancelReason::read(&mut bytes)?;
 
-            let own = self
+            let trader_orders = self
                 .traders
                 .get_mut(trader as usize)
                 .ok_or(DecodeError::Malformed)?;
-            let order = own.by_number.get_mut(&number).ok_or(DecodeError::Malformed)?;
+            let order = trader_orders
+                .by_number
+                .get_mut(&number)
+                .ok_or(DecodeError::Malformed)?;
             order.cancel_reason = Some(reason);
         }
 
@@ -226,18 +233,25 @@ impl ClientOrders {
     }
 
     /// Adds a trader with the orders that [`write`](Self::write) has written.
-    pub(super) fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn read(&mut self, input: &mut &[u8]) -> Result<(), DecodeError> {
         let trader = self.traders.len() as u32;
-        let mut own = TraderOrders::default();
+        let mut trader_orders = TraderOrders::default();
 
         let mut orders = Vec::new();
-        for _ in 0..u64::read(from)? {
-            let order = ClientOrder::read(from)?;
-            own.ids.insert(Arc::clone(&order.id), order.number);
+        for _ in 0..u64::read(input)? {
+            let order = ClientOrder::read(input)?;
+            trader_orders
+                .numbers_by_id
+                .insert(Arc::clone(&order.id), order.number);
 
             if let Some(resting) = order.resting {
-                self.resting
-                    .insert((order.symbol, resting), (trader, order.number));
+                self.resting.insert(
+                    (order.symbol, resting),
+                    OrderKey {
+                        trader,
+                        number: order.number,
+                    },
+                );
             }
             orders.push((order.number, order));
         }
@@ -247,9 +261,26 @@ impl ClientOrders {
             .iter()
             .filter(|(_, order)| order.status != Status::Open)
             .count();
-        own.by_number = orders.into_iter().collect();
-        own.finished = (0..finished).map(|_| u64::read(from)).collect::<Result<_, _>>()?;
-        self.traders.push(own);
+        trader_orders.by_number = orders.into_iter().collect();
+        trader_orders.finished = (0..finished)
+            .map(|_| u64::read(input))
+            .collect::<Result<_, _>>()?;
+        self.traders.push(trader_orders);
         Ok(())
+    }
+}
+
+impl TraderOrders {
+    /// Appends an order to the finished ones, and forgets the oldest of them if there are too many.
+    #[inline]
+    fn mark_finished(&mut self, number: u64) {
+        self.finished.push_back(number);
+
+        if self.finished.len() > MAX_FINISHED
+            && let Some(oldest_number) = self.finished.pop_front()
+            && let Some(oldest) = self.by_number.remove(&oldest_number)
+        {
+            self.numbers_by_id.remove(&oldest.id);
+        }
     }
 }

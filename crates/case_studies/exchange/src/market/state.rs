@@ -33,8 +33,8 @@ impl Market {
             self.orders.write(trader, &mut out);
         }
 
-        for symbol in &self.symbols {
-            symbol.write(&mut out);
+        for history in &self.histories {
+            history.write(&mut out);
         }
 
         out
@@ -71,24 +71,24 @@ impl Market {
     }
 
     /// Reads the state into a new market.
-    fn read(&mut self, from: &mut &[u8]) -> Result<(), DecodeError> {
-        self.exchange.read(from)?;
-        self.time = u64::read(from)?;
+    fn read(&mut self, input: &mut &[u8]) -> Result<(), DecodeError> {
+        self.exchange.read(input)?;
+        self.time = u64::read(input)?;
 
-        let names = u32::read(from)?;
-        if names > self.exchange.setup().traders {
+        let named_traders = u32::read(input)?;
+        if named_traders > self.exchange.setup().traders {
             return Err(DecodeError::Malformed);
         }
 
-        for trader in 0..names {
-            let name = read_text(from)?.into();
+        for trader in 0..named_traders {
+            let name = read_text(input)?.into();
             self.names.push(Arc::clone(&name));
-            self.numbers.insert(name, trader);
-            self.orders.read(from)?;
+            self.traders_by_name.insert(name, trader);
+            self.orders.read(input)?;
         }
 
-        for symbol in &mut self.symbols {
-            *symbol = SymbolHistory::read(from)?;
+        for history in &mut self.histories {
+            *history = SymbolHistory::read(input)?;
         }
 
         Ok(())
@@ -110,13 +110,13 @@ impl Wire for SymbolHistory {
         }
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
-        let count = u64::read(from)?;
-        let volume = u64::read(from)?;
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
+        let count = u64::read(input)?;
+        let volume = u64::read(input)?;
 
-        let kept = u64::read(from)?;
-        let trades = (0..kept)
-            .map(|_| PastTrade::read(from))
+        let recent_trades = u64::read(input)?;
+        let trades = (0..recent_trades)
+            .map(|_| PastTrade::read(input))
             .collect::<Result<_, _>>()?;
         Ok(Self {
             trades,
@@ -135,13 +135,13 @@ impl Wire for PastTrade {
         self.quantity.write(out);
     }
 
-    fn read(from: &mut &[u8]) -> Result<Self, DecodeError> {
+    fn read(input: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
-            number: u64::read(from)?,
-            time: u64::read(from)?,
-            side: Side::read(from)?,
-            price: u32::read(from)?,
-            quantity: u32::read(from)?,
+            number: u64::read(input)?,
+            time: u64::read(input)?,
+            side: Side::read(input)?,
+            price: u32::read(input)?,
+            quantity: u32::read(input)?,
         })
     }
 }
@@ -161,7 +161,7 @@ mod tests {
             let time = random.below(1 << 40);
             market.set_time(time, &mut journal);
             let name = format!("trader-{}", random.below(3));
-            let trader = market.admit(&name, &mut journal).unwrap();
+            let trader = market.find_or_add_trader(&name, &mut journal).unwrap();
             let price = 95 + random.below(11) as u32;
             let quantity = random.below(9) as u32;
             let newest = market.orders(trader).next_back().map_or(0, |order| order.number);

@@ -15,7 +15,7 @@ use backends::{ErrorKind, Result};
 use super::{CHUNK_LEN, JournalFile, io_error, lock, remove_if_exists, sibling};
 use crate::{
     journal::{
-        frame::{Content, SNAPSHOT, write_frame},
+        frame::{Content, SNAPSHOT_MARKER, write_frame},
         header,
     },
     market::Market,
@@ -53,17 +53,18 @@ impl JournalFile {
     /// [`Unavailable`](ErrorKind::Unavailable) if the new file cannot be written. The journal is unchanged
     /// then, and can still be used.
     pub fn compact(&mut self, market: &Market) -> Result<()> {
-        // `snapshot` returns the function that writes the file, which is called at once.
-        let snapshot = self.snapshot(market)()?;
+        let write_snapshot = self.snapshot(market);
+        let snapshot = write_snapshot()?;
         self.replace(snapshot)
     }
 
     /// Whether it is time for a snapshot.
     #[cfg(feature = "http")]
     pub(crate) fn needs_compaction(&self) -> bool {
-        let growth = self
-            .len
-            .saturating_sub(self.snapshot_len.max(self.len_at_attempt));
+        // After a failed compaction, the growth counts from that attempt.
+        let baseline = self.snapshot_len.max(self.len_at_compaction_attempt);
+        let growth = self.len.saturating_sub(baseline);
+
         // A large state is not written again for a small gain.
         growth > self.compaction_threshold.max(self.snapshot_len)
     }
@@ -76,13 +77,13 @@ impl JournalFile {
         let header_len = header(market.exchange().setup()).len();
         let path = sibling(&self.path, SUFFIX);
         let old_len = self.len;
-        self.len_at_attempt = old_len;
+        self.len_at_compaction_attempt = old_len;
 
         move || {
             let write_error = |error| io_error("compact", ErrorKind::Unavailable, &path, error);
             // The state begins with the header of the journal, which is written outside of the frames.
             let (header, body) = state.split_at(header_len);
-            let file = write(&path, header, body, &cancel_reasons).map_err(write_error)?;
+            let file = write_file(&path, header, body, &cancel_reasons).map_err(write_error)?;
             let len = file.metadata().map_err(write_error)?.len();
 
             Ok(Snapshot {
@@ -120,10 +121,10 @@ impl JournalFile {
 
         // `write_frame` syncs the directory before the next record. If a crash undoes the rename before that,
         // the old file still has everything.
-        self.is_renamed = true;
+        self.needs_directory_sync = true;
         self.len = new.len + self.len - new.old_len;
         self.snapshot_len = new.state_len;
-        self.len_at_attempt = 0;
+        self.len_at_compaction_attempt = 0;
         self.file = new.file;
         Ok(())
     }
@@ -135,7 +136,7 @@ pub(super) fn remove_temporary(journal: &Path) -> io::Result<()> {
 }
 
 /// Writes a locked file that is a whole journal, and waits until it is on disk.
-fn write(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -> io::Result<File> {
+fn write_file(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -> io::Result<File> {
     let mut file = File::options()
         .read(true)
         .write(true)
@@ -144,7 +145,7 @@ fn write(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -> io:
         .open(path)?;
 
     lock(&file)?;
-    file.write_all(&[header, SNAPSHOT].concat())?;
+    file.write_all(&[header, SNAPSHOT_MARKER].concat())?;
 
     let mut frame = Vec::new();
     for chunk in state.chunks(CHUNK_LEN as usize) {
