@@ -3,8 +3,8 @@
 //! That run has four parts on one message bus: the exchange in a task of its own, a gateway through which the
 //! simulated traders send orders, and a fast and a slow subscriber of the prices.
 //!
-//! It ends in two steps. `is_over` is set when all traders have their responses, and `is_delivered` when both
-//! subscribers have the final prices.
+//! It ends in two steps. `traders_done` is set when all traders have their responses, and `prices_delivered`
+//! when both subscribers have the final prices.
 
 use std::{
     net::SocketAddr,
@@ -13,23 +13,20 @@ use std::{
 };
 
 use backends::Redis;
-use bench::{Ceiling, ExitStatus, Fact, Report, Rng, Usage, format::grouped};
+use bench::{Ceiling, ExitStatus, Fact, Report, Usage, format::grouped};
 use binkit::{Backend, Runtime, servers};
-use clock::{Clock, PreciseClock};
-use exchange::{
-    Action, Command as ExchangeCommand, Exchange, Gateway, Kind, Order, Prices, Setup, Side, Venue,
-    page::Page,
-};
+use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
 use servicekit::http;
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     args::{Args, Command},
-    exchange_task::{Counts, ExchangeTask, NAME},
+    ceilings,
+    exchange_task::{Counts, EXCHANGE_NAME, ExchangeTask},
     journal::Journal,
-    prices::{FinalQuotes, Values, follow},
+    prices::{FinalQuotes, Pace, ReadCounts, Values, follow},
     serving, socket_load,
     workload::{RunState, TradeWorkload, executed_commands},
 };
@@ -55,30 +52,35 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
 
     match args.backend {
-        Backend::Memory => run_on_bus(args, &runtime, &Memory::new(), Vec::new),
-        Backend::Redis | Backend::RedisCluster => {
-            let config = servers::config("--url", url)?;
-            let connect = async {
-                RedisBus::with_prefix(
-                    Redis::connect(&config).await?,
-                    &format!("{}:", servers::run_name("exchange")),
-                )
-            };
-
-            let bus = runtime.block_on(connect)?;
-            run_on_bus(args, &runtime, &bus, || {
-                runtime.block_on(servers::memory(&config))
-            })
-        }
+        Backend::Memory => run_on_bus(args, &runtime, &Memory::new(), None, Vec::new),
+        Backend::Redis | Backend::RedisCluster => run_on_redis(args, &runtime, url),
         #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => {
-            let bus = runtime.block_on(binkit::kafka::bus(url, "exchange"))?;
-            let status = run_on_bus(args, &runtime, &bus, Vec::new);
-            let removed = runtime.block_on(bus.remove_topics());
-            status.and_then(|status| Ok(removed.map(|()| status)?))
-        }
+        Backend::Kafka | Backend::KafkaCluster => run_on_kafka(args, &runtime, url),
         _ => unreachable!("checked before"),
     }
+}
+
+fn run_on_redis(args: &Args, runtime: &Runtime, url: &str) -> anyhow::Result<ExitStatus> {
+    let config = servers::config("--url", url)?;
+    let prefix = format!("{}:", servers::run_name("exchange"));
+    let bus = runtime.block_on(async { RedisBus::with_prefix(Redis::connect(&config).await?, &prefix) })?;
+
+    let ceiling = ceilings::redis(&config, args.traders);
+    let memory_of_server = || runtime.block_on(servers::memory(&config));
+    run_on_bus(args, runtime, &bus, ceiling, memory_of_server)
+}
+
+#[cfg(feature = "kafka")]
+fn run_on_kafka(args: &Args, runtime: &Runtime, url: &str) -> anyhow::Result<ExitStatus> {
+    let bus = runtime.block_on(binkit::kafka::bus(url, "exchange"))?;
+    let status = ceilings::kafka(args, runtime, &bus)
+        .and_then(|ceiling| run_on_bus(args, runtime, &bus, Some(ceiling), Vec::new));
+
+    // The topics are removed after a failed run, too. The error of the run is the one to report.
+    let removed = runtime.block_on(bus.remove_topics());
+    let status = status?;
+    removed?;
+    Ok(status)
 }
 
 /// Opens the exchange on `bus`, and runs the traders. `backend_facts` is called at the end, for the report.
@@ -86,6 +88,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     args: &Args,
     runtime: &Runtime,
     bus: &B,
+    server_ceiling: Option<Ceiling>,
     backend_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
     let setup = args.setup();
@@ -94,15 +97,15 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     // An invalid setup is an error in the flags.
     Exchange::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
 
-    let ceiling = measure_engine(setup.clone())?;
+    let engine_ceiling = ceilings::engine(&setup)?;
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
     let executed_before = executed_commands(&exchange);
     let page = Page::new();
-    let is_over = watch::Sender::new(false);
-    let is_delivered = watch::Sender::new(false);
+    let traders_done = watch::Sender::new(false);
+    let prices_delivered = watch::Sender::new(false);
 
     if let Some(address) = args.serve {
-        serve_page(runtime, address, &page, is_delivered.subscribe())?;
+        serve_page(runtime, address, &page, prices_delivered.subscribe())?;
     }
 
     let symbols = setup.symbols.len();
@@ -114,20 +117,10 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     let values = Arc::new(Values::new(symbols));
 
     let open = async {
-        let venue = Venue::open(bus.clone(), NAME, exchange).await?;
-        let mut subscribers = Vec::new();
-        for is_slow in [false, true] {
-            let prices = Prices::follow(bus, NAME).await?;
-            subscribers.push(binkit::spawn(follow(
-                prices,
-                symbols,
-                is_slow,
-                Arc::clone(&final_quotes),
-            )));
-        }
-
+        let venue = Venue::open(bus.clone(), EXCHANGE_NAME, exchange).await?;
+        let subscribers = spawn_subscribers(bus, symbols, &final_quotes).await?;
         binkit::spawn(Arc::clone(&values).drift(run.seed));
-        let gateway = Gateway::open(bus.clone(), NAME, "traders", RETRY_TIMEOUT).await?;
+        let gateway = Gateway::open(bus.clone(), EXCHANGE_NAME, "traders", RETRY_TIMEOUT).await?;
         Ok::<_, backends::Error>((venue, subscribers, gateway))
     };
 
@@ -137,10 +130,10 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         venue,
         journal,
         page,
-        restart: args.restart,
-        is_over: is_over.subscribe(),
+        restart_after: args.restart,
+        traders_done: traders_done.subscribe(),
         final_quotes,
-        is_delivered: is_delivered.subscribe(),
+        prices_delivered: prices_delivered.subscribe(),
         counts: Arc::clone(&counts),
     };
 
@@ -152,16 +145,17 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         answered: AtomicU64::new(0),
         mismatched: AtomicU64::new(0),
         counts,
-        is_over,
-        is_delivered,
+        traders_done,
+        prices_delivered,
         exchange_task: Mutex::new(Some(runtime.spawn(exchange_task.run()))),
         subscribers: Mutex::new(subscribers),
         read_counts: Mutex::default(),
     });
 
-    let complete = |report: &mut Report| {
+    let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.push(ceiling);
+        report.ceilings.push(engine_ceiling);
+        report.ceilings.extend(server_ceiling);
         add_facts(&state, report);
         report.facts.extend(backend_facts());
     };
@@ -171,8 +165,24 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         &run,
         &config,
         TradeWorkload(Arc::clone(&state)),
-        complete,
+        complete_report,
     )
+}
+
+/// Starts the two subscribers of the prices: the fast one, and then the slow one.
+async fn spawn_subscribers(
+    bus: &impl Bus,
+    symbols: usize,
+    final_quotes: &Arc<FinalQuotes>,
+) -> backends::Result<Vec<JoinHandle<ReadCounts>>> {
+    let mut subscribers = Vec::new();
+    for pace in [Pace::Fast, Pace::Slow] {
+        let prices = Prices::follow(bus, EXCHANGE_NAME).await?;
+        let subscriber = follow(prices, symbols, pace, Arc::clone(final_quotes));
+        subscribers.push(binkit::spawn(subscriber));
+    }
+
+    Ok(subscribers)
 }
 
 /// Serves the page until the final prices are delivered.
@@ -180,12 +190,12 @@ fn serve_page(
     runtime: &Runtime,
     address: SocketAddr,
     page: &Page,
-    mut is_delivered: watch::Receiver<bool>,
+    mut prices_delivered: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let listener = runtime.block_on(http::listen("--serve", address))?;
     bench::print_error(&format!("the page is at http://{}", listener.local_addr()?));
 
-    let ended = async move { drop(is_delivered.wait_for(|is_delivered| *is_delivered).await) };
+    let ended = async move { drop(prices_delivered.wait_for(|delivered| *delivered).await) };
     runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
     Ok(())
 }
@@ -216,54 +226,4 @@ fn add_facts(state: &RunState, report: &mut Report) {
         );
         report.add_fact(name, value);
     }
-}
-
-/// Measures the upper limit of the engine: 0.3 s of orders in one thread, without a bus.
-fn measure_engine(setup: Setup) -> anyhow::Result<Ceiling> {
-    const DURATION: Duration = Duration::from_millis(300);
-
-    let traders = u64::from(setup.traders);
-    let symbols = setup.symbols.len() as u64;
-    let mut exchange = Exchange::new(setup)?;
-    let clock = PreciseClock::new();
-    let began = clock.now();
-
-    let mut orders = 0_u64;
-    while clock.now().since(began) < DURATION {
-        for _ in 0..1_000 {
-            let mut rng = Rng::new(1, orders);
-            let trader = (orders % traders) as u32;
-            let side = if rng.below(2) == 0 { Side::Buy } else { Side::Sell };
-            let price = 10_000 + rng.below(60) as u32;
-
-            let order = Order {
-                side,
-                kind: Kind::Limit,
-                price,
-                quantity: 1 + rng.below(100) as u32,
-            };
-
-            // The traders take turns, and each numbers its commands from 1.
-            let number = orders / traders + 1;
-            let symbol = rng.below(symbols) as u32;
-
-            exchange.apply(
-                &ExchangeCommand {
-                    trader,
-                    number,
-                    symbol,
-                    action: Action::Place(order),
-                },
-                |_| {},
-            );
-
-            orders += 1;
-        }
-    }
-
-    let ops_per_s = orders as f64 / clock.now().since(began).as_secs_f64();
-    Ok(Ceiling {
-        name: "the engine alone, in one thread".to_owned(),
-        ops_per_s,
-    })
 }

@@ -19,16 +19,17 @@ use crate::{journal::Journal, prices::FinalQuotes};
 /// The engine, and everything that belongs to it.
 pub(crate) struct ExchangeTask<B: Bus> {
     pub(crate) bus: B,
+    /// The matching engine, connected to the bus.
     pub(crate) venue: Venue<B>,
     pub(crate) journal: Journal,
     pub(crate) page: Page,
     /// After this time, the engine is dropped and restored from its journal, once.
-    pub(crate) restart: Option<Duration>,
+    pub(crate) restart_after: Option<Duration>,
     /// Whether all traders have their responses.
-    pub(crate) is_over: watch::Receiver<bool>,
+    pub(crate) traders_done: watch::Receiver<bool>,
     pub(crate) final_quotes: Arc<FinalQuotes>,
     /// Whether all subscribers have the last prices.
-    pub(crate) is_delivered: watch::Receiver<bool>,
+    pub(crate) prices_delivered: watch::Receiver<bool>,
     pub(crate) counts: Arc<Mutex<Counts>>,
 }
 
@@ -48,7 +49,7 @@ pub(crate) struct Counts {
 }
 
 /// The name of the exchange on its bus.
-pub(crate) const NAME: &str = "market";
+pub(crate) const EXCHANGE_NAME: &str = "market";
 /// How often prices are sent, if they have changed.
 const QUOTE_INTERVAL: Duration = Duration::from_millis(10);
 /// One time in this many, all prices are sent, changed or not.
@@ -61,14 +62,14 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     /// Runs until the run is over, and returns what is left.
     pub(crate) async fn run(mut self) -> FinalExchange {
         let clock = PreciseClock::new();
-        let began = clock.now();
-        let mut quotes = every(QUOTE_INTERVAL);
-        let mut page_updates = every(PAGE_INTERVAL);
+        let start = clock.now();
+        let mut quote_timer = every(QUOTE_INTERVAL);
+        let mut page_timer = every(PAGE_INTERVAL);
         let mut quote_rounds = 0_u64;
         let mut trades = Vec::new();
-        let mut rates = Rates::new(began);
+        let mut rates = Rates::new(start);
 
-        let mut is_over = self.is_over.clone();
+        let mut traders_done = self.traders_done.clone();
         loop {
             tokio::select! {
                 batch = self.venue.receive() => {
@@ -76,7 +77,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     self.journal.write(&batch.journal)?;
                     self.journal.events.add(&batch.events);
                     self.count(&batch.events, batch.repeated, &mut trades);
-                    if self.restart.is_some_and(|after| clock.now().since(began) >= after) {
+                    if self.restart_after.is_some_and(|after| clock.now().since(start) >= after) {
                         // Simulates a crash after the journal was written: the responses to this batch are
                         // never sent, so the traders send these orders again.
                         self.restart().await?;
@@ -85,36 +86,45 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     // A trader without a response sends the order again.
                     let _ = self.venue.publish(batch).await;
                 }
-                _ = quotes.tick() => {
+                _ = quote_timer.tick() => {
+                    let include_unchanged = quote_rounds.is_multiple_of(FULL_QUOTE_EVERY);
                     // If this fails, a newer price follows.
-                    let _ = self.venue.publish_quotes(quote_rounds.is_multiple_of(FULL_QUOTE_EVERY)).await;
+                    let _ = self.venue.publish_quotes(include_unchanged).await;
                     quote_rounds += 1;
                 }
-                _ = page_updates.tick() => self.show(&mut trades, &mut rates, clock.now()),
-                () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => break,
+                _ = page_timer.tick() => self.update_page(&mut trades, &mut rates, clock.now()),
+                () = async { drop(traders_done.wait_for(|done| *done).await) } => break,
             }
         }
 
-        // No more orders come, so these prices are final. `true` sends all, changed or not.
-        let _ = self.venue.publish_quotes(true).await;
-        let last: Arc<[Quote]> = self.venue.quotes().collect();
-        self.final_quotes.send_replace(Some(last));
-
-        // The bus may lose them, so they are repeated until every subscriber has them.
-        while !*self.is_delivered.borrow() {
-            let _ = self.venue.publish_quotes(true).await;
-            quotes.tick().await;
-        }
-
-        self.show(&mut trades, &mut rates, clock.now());
+        self.deliver_final_quotes(&mut quote_timer).await;
+        self.update_page(&mut trades, &mut rates, clock.now());
         Ok((self.venue.into_exchange(), self.journal))
+    }
+
+    /// Announces the prices after the last order, and repeats them until every subscriber has them: the bus
+    /// may lose messages.
+    async fn deliver_final_quotes(&mut self, timer: &mut Interval) {
+        self.publish_all_quotes().await;
+        let quotes: Arc<[Quote]> = self.venue.quotes().collect();
+        self.final_quotes.send_replace(Some(quotes));
+
+        while !*self.prices_delivered.borrow() {
+            self.publish_all_quotes().await;
+            timer.tick().await;
+        }
+    }
+
+    async fn publish_all_quotes(&mut self) {
+        let include_unchanged = true;
+        let _ = self.venue.publish_quotes(include_unchanged).await;
     }
 
     /// Restores the engine from its journal.
     async fn restart(&mut self) -> anyhow::Result<()> {
-        self.restart = None;
+        self.restart_after = None;
         let (exchange, _) = self.journal.replay()?;
-        self.venue = Venue::open(self.bus.clone(), NAME, exchange).await?;
+        self.venue = Venue::open(self.bus.clone(), EXCHANGE_NAME, exchange).await?;
         self.counts.lock().starts += 1;
         Ok(())
     }
@@ -141,7 +151,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     }
 
     /// Updates the page, and clears the trades that it has got.
-    fn show(&self, trades: &mut Vec<Trade>, rates: &mut Rates, now: Time) {
+    fn update_page(&self, trades: &mut Vec<Trade>, rates: &mut Rates, now: Time) {
         let counts = *self.counts.lock();
         rates.update(counts, now);
 
@@ -164,8 +174,8 @@ impl<B: Bus + Clone> ExchangeTask<B> {
 /// The rates that the page shows, measured over about a second.
 struct Rates {
     /// When the current measurement began, and the counts at that time.
-    since: Time,
-    counts: Counts,
+    start: Time,
+    start_counts: Counts,
     orders_per_s: f64,
     trades_per_s: f64,
 }
@@ -173,23 +183,23 @@ struct Rates {
 impl Rates {
     fn new(now: Time) -> Self {
         Self {
-            since: now,
-            counts: Counts::default(),
+            start: now,
+            start_counts: Counts::default(),
             orders_per_s: 0.0,
             trades_per_s: 0.0,
         }
     }
 
     fn update(&mut self, counts: Counts, now: Time) {
-        let seconds = now.since(self.since).as_secs_f64();
+        let seconds = now.since(self.start).as_secs_f64();
         if seconds < 1.0 {
             return;
         }
 
-        self.orders_per_s = ((counts.orders - self.counts.orders) as f64 / seconds).floor();
-        self.trades_per_s = ((counts.trades - self.counts.trades) as f64 / seconds).floor();
-        self.since = now;
-        self.counts = counts;
+        self.orders_per_s = ((counts.orders - self.start_counts.orders) as f64 / seconds).floor();
+        self.trades_per_s = ((counts.trades - self.start_counts.trades) as f64 / seconds).floor();
+        self.start = now;
+        self.start_counts = counts;
     }
 }
 

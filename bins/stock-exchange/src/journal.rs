@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::Xxh3;
 pub(crate) struct Journal {
     file: JournalFile,
     /// Whether the file remains after the run, so that its content has to survive a crash.
-    is_kept: bool,
+    is_durable: bool,
     /// The digest of all events so far.
     pub(crate) events: Digest,
 }
@@ -54,13 +54,13 @@ impl Journal {
     /// Opens the journal at `path` and restores its exchange, or creates it. Without a path, the journal is a
     /// temporary file that disappears with this process.
     pub(crate) fn open(path: Option<&Path>, setup: &Setup) -> anyhow::Result<(Self, Exchange)> {
-        let is_kept = path.is_some();
+        let is_durable = path.is_some();
         let path = path.map_or_else(temporary_path, Path::to_owned);
         let mut events = Digest::default();
         let (file, market) =
             JournalFile::open(&path, setup, |event| events.add(&[event])).context("--journal")?;
 
-        if !is_kept {
+        if !is_durable {
             // The file exists as long as it is open.
             remove_file(&path)?;
         }
@@ -80,7 +80,7 @@ impl Journal {
         Ok((
             Self {
                 file,
-                is_kept,
+                is_durable,
                 events,
             },
             exchange,
@@ -90,7 +90,7 @@ impl Journal {
     pub(crate) fn write(&mut self, commands: &[u8]) -> anyhow::Result<()> {
         if !commands.is_empty() {
             self.file.write(commands)?;
-            if self.is_kept {
+            if self.is_durable {
                 self.file.sync()?;
             }
         }

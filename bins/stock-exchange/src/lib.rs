@@ -6,6 +6,7 @@
 //! and the journal is replayed. `--serve` shows the market in a browser.
 
 mod args;
+mod ceilings;
 mod drive;
 mod exchange_task;
 mod journal;

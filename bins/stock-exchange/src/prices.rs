@@ -48,7 +48,7 @@ impl Values {
     }
 
     /// The value of a symbol in ticks. Counts the call as a decision of a trader.
-    pub(crate) fn get(&self, symbol: u32) -> u32 {
+    pub(crate) fn consult(&self, symbol: u32) -> u32 {
         let value = &self.0[symbol as usize];
         value.decisions.fetch_add(1, Ordering::Relaxed);
         value.ticks.load(Ordering::Relaxed)
@@ -56,12 +56,12 @@ impl Values {
 
     /// Changes the values now and then.
     pub(crate) async fn drift(self: Arc<Self>, seed: u64) {
-        let mut ticks = interval(DRIFT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut timer = interval(DRIFT_INTERVAL);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         let mut rng = Rng::new(seed, u64::MAX);
         loop {
-            ticks.tick().await;
+            timer.tick().await;
             self.change(&mut rng);
         }
     }
@@ -91,28 +91,36 @@ pub(crate) struct ReadCounts {
     pub(crate) skipped: u64,
 }
 
+/// How quickly a subscriber reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Fast,
+    /// Pauses after each price.
+    Slow,
+}
+
 /// Reads prices until it has the final ones.
 pub(crate) async fn follow(
     mut prices: Prices,
     symbols: usize,
-    is_slow: bool,
+    pace: Pace,
     final_quotes: Arc<FinalQuotes>,
 ) -> ReadCounts {
-    let mut last = vec![Quote::default(); symbols];
+    let mut newest_quotes = vec![Quote::default(); symbols];
     let mut read = 0;
     let final_quotes = final_quotes.subscribe();
 
     while let Some(quote) = prices.next().await {
         read += 1;
-        if let Some(last) = last.get_mut(quote.symbol as usize) {
-            *last = quote;
+        if let Some(newest) = newest_quotes.get_mut(quote.symbol as usize) {
+            *newest = quote;
         }
 
-        if final_quotes.borrow().as_deref() == Some(&last[..]) {
+        if final_quotes.borrow().as_deref() == Some(&newest_quotes[..]) {
             break;
         }
 
-        if is_slow {
+        if pace == Pace::Slow {
             sleep(SLOW_READ_DELAY).await;
         }
     }
@@ -133,7 +141,7 @@ mod tests {
         let mut rng = Rng::new(1, 0);
         let ticks = |symbol: usize| values.0[symbol].ticks.load(Ordering::Relaxed);
         for _ in 0..MIN_DECISIONS {
-            values.get(1);
+            values.consult(1);
         }
         values.change(&mut rng);
 

@@ -6,7 +6,7 @@ use anyhow::Context;
 use bench::{ExitStatus, Usage, format::parse_count};
 use binkit::{Runtime, count_in};
 use clap::ValueEnum;
-use exchange::{Market, Setup, http::Service as Exchange, journal::JournalFile};
+use exchange::{Market, Setup, http::Service as ExchangeService, journal::JournalFile};
 use servicekit::{Server, Service, ServiceArgs};
 use tokio::task::spawn_blocking;
 
@@ -40,6 +40,8 @@ pub(crate) struct Args {
     service: ServiceArgs,
 }
 
+/// What the flags and the server that all services share need to know about this one. `folder` is the default
+/// data directory, and `open` says what anyone may do if there are no tokens.
 const SERVICE: Service = Service {
     title: "Stock exchange",
     name: "exchange",
@@ -58,7 +60,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let setup = args.setup();
     // Check the flags before anything is created.
     Market::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
-    let path = args.journal()?;
+    let path = args.journal_path()?;
     let server = Server::start(&args.service, &SERVICE).await?;
 
     let (market, journal) = match path {
@@ -69,7 +71,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
             let open = async || {
                 let args = args.clone();
                 let path = path.clone();
-                spawn_blocking(move || args.open(path)).await?
+                spawn_blocking(move || args.open_journal(path)).await?
             };
 
             // While another process has the journal, this one stands by, until it is asked to end.
@@ -81,7 +83,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         }
     };
 
-    let exchange = Exchange::start(market, journal, server.access().clone())?;
+    let exchange = ExchangeService::start(market, journal, server.access().clone())?;
     exchange.set_max_open_orders(args.max_open_orders);
 
     let health = exchange.clone();
@@ -113,17 +115,17 @@ impl Args {
     }
 
     /// The file of the journal; `None` if the exchange is in memory alone.
-    fn journal(&self) -> anyhow::Result<Option<PathBuf>> {
+    fn journal_path(&self) -> anyhow::Result<Option<PathBuf>> {
         let service = &self.service;
         let directory = match service.backend.as_deref() {
             Some("memory:" | "memory") => return Ok(None),
-            Some(url) if url.contains("://") || binkit::Backend::from_str(url, true).is_ok() => {
+            Some(backend) if names_server(backend) => {
                 // The message leaves out the URL, which may have a password.
                 let text =
                     "the journal of an exchange is a file; name its directory with --data, or use memory:";
                 return Err(Usage(format!("--backend: {text}")).into());
             }
-            Some(directory) if directory.contains(':') && !directory.starts_with(['.', '/']) => {
+            Some(backend) if has_scheme(backend) => {
                 return Err(
                     Usage("--backend: name a directory with --data, or use memory:".to_owned()).into(),
                 );
@@ -138,7 +140,7 @@ impl Args {
     }
 
     /// Continues or creates the journal.
-    fn open(&self, path: PathBuf) -> anyhow::Result<(Market, JournalFile)> {
+    fn open_journal(&self, path: PathBuf) -> anyhow::Result<(Market, JournalFile)> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory).with_context(|| format!("--data {}", directory.display()))?;
         }
@@ -153,7 +155,7 @@ impl Args {
             );
         }
 
-        self.check(market.exchange().setup())?;
+        self.check_against_journal(market.exchange().setup())?;
 
         for symbol in self.symbols.iter().flat_map(|symbols| &symbols.0) {
             if market.symbol(symbol).is_none() {
@@ -165,7 +167,7 @@ impl Args {
     }
 
     /// Checks that the flags do not contradict an existing journal.
-    fn check(&self, setup: &Setup) -> anyhow::Result<()> {
+    fn check_against_journal(&self, setup: &Setup) -> anyhow::Result<()> {
         for (flag, given, stored) in [
             ("--cash", self.cash, setup.cash),
             ("--shares", self.shares, setup.shares),
@@ -185,4 +187,15 @@ impl Args {
 
         Ok(())
     }
+}
+
+/// Whether the value of `--backend` is a URL, or a name such as `redis`.
+fn names_server(backend: &str) -> bool {
+    let ignore_case = true;
+    backend.contains("://") || binkit::Backend::from_str(backend, ignore_case).is_ok()
+}
+
+/// Whether the value of `--backend` is like `sqlite:data`, and so no path.
+fn has_scheme(backend: &str) -> bool {
+    backend.contains(':') && !backend.starts_with(['.', '/'])
 }

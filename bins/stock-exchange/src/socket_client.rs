@@ -30,11 +30,11 @@ type Socket = WebSocketStream<TcpStream>;
 #[derive(Clone, Debug)]
 pub(crate) struct SocketClient {
     orders: mpsc::Sender<NewOrder>,
-    waiting: Arc<Mutex<Waiting>>,
+    pending: Arc<Mutex<PendingOrders>>,
 }
 
 /// The callers by the ids of their orders; `None` once the connection has ended.
-type Waiting = Option<HashMap<Box<str>, oneshot::Sender<Response>>>;
+type PendingOrders = Option<HashMap<Box<str>, oneshot::Sender<Response>>>;
 
 /// An order as the service takes it.
 #[derive(Clone, Debug, Serialize)]
@@ -47,8 +47,8 @@ pub(crate) struct NewOrder {
     pub(crate) quantity: u32,
 }
 
-fn as_text<S: Serializer>(symbol: &str, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(symbol)
+fn as_text<S: Serializer>(symbol: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(symbol)
 }
 
 /// The response to an order.
@@ -101,17 +101,17 @@ impl SocketClient {
         // An empty list of symbols: this connection needs no order books.
         let (sink, stream) = open(service, name, token, Some("")).await?.split();
         let (orders, queue) = mpsc::channel(MAX_BATCH);
-        let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
-        binkit::spawn(send(queue, sink));
-        binkit::spawn(receive(stream, Arc::clone(&waiting)));
-        Ok(Self { orders, waiting })
+        let pending = Arc::new(Mutex::new(Some(HashMap::new())));
+        binkit::spawn(send_orders(queue, sink));
+        binkit::spawn(dispatch_responses(stream, Arc::clone(&pending)));
+        Ok(Self { orders, pending })
     }
 
     /// Sends an order, and waits for the response.
     pub(crate) async fn place(&self, order: NewOrder) -> anyhow::Result<Response> {
         let (sender, response) = oneshot::channel();
-        match &mut *self.waiting.lock() {
-            Some(waiting) => waiting.insert(order.id.clone(), sender),
+        match &mut *self.pending.lock() {
+            Some(pending) => pending.insert(order.id.clone(), sender),
             None => bail!("the service has closed the connection"),
         };
 
@@ -126,7 +126,7 @@ impl SocketClient {
 /// The symbols of a service.
 pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> anyhow::Result<Vec<Arc<str>>> {
     let mut socket = open(service, name, token, None).await?;
-    let find = async {
+    let first_books = async {
         while let Some(message) = socket.next().await {
             let Message::Text(text) = message? else { continue };
             let update: Update<'_> = serde_json::from_str(&text).context("the server is not an exchange")?;
@@ -138,7 +138,7 @@ pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> a
         bail!("the service has closed the connection")
     };
 
-    timeout(CONNECT_TIMEOUT, find)
+    timeout(CONNECT_TIMEOUT, first_books)
         .await
         .context("the service sends no books")?
 }
@@ -182,20 +182,21 @@ async fn open(
         );
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        anyhow::Ok(client_async(request, stream).await?.0)
+        let (socket, _response) = client_async(request, stream).await?;
+        anyhow::Ok(socket)
     };
 
-    timeout(CONNECT_TIMEOUT, connect)
-        .await
-        .map_err(Into::into)
-        .and_then(|connected| connected)
-        .with_context(|| {
-            format!("--url: no exchange answers at {service}; `stock-exchange serve` starts one")
-        })
+    let connected = match timeout(CONNECT_TIMEOUT, connect).await {
+        Ok(connected) => connected,
+        Err(elapsed) => Err(elapsed.into()),
+    };
+    connected.with_context(|| {
+        format!("--url: no exchange answers at {service}; `stock-exchange serve` starts one")
+    })
 }
 
 /// Sends the queued orders, as many in a message as are waiting.
-async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, Message>) {
+async fn send_orders(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, Message>) {
     let mut orders = Vec::new();
     while queue.recv_many(&mut orders, MAX_BATCH).await > 0 {
         // Numbers and names can always be written as JSON.
@@ -210,7 +211,7 @@ async fn send(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<Socket, M
 }
 
 /// Passes each response to the caller that waits for it.
-async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) {
+async fn dispatch_responses(mut stream: SplitStream<Socket>, pending: Arc<Mutex<PendingOrders>>) {
     while let Some(Ok(message)) = stream.next().await {
         let Message::Text(text) = message else { continue };
         let Ok(update) = serde_json::from_str::<Update<'_>>(&text) else {
@@ -226,17 +227,17 @@ async fn receive(mut stream: SplitStream<Socket>, waiting: Arc<Mutex<Waiting>>) 
             .iter()
             .filter_map(|error| Some((error.id?, Response::Refused((*error.detail).into()))));
 
-        let mut waiting = waiting.lock();
-        let Some(waiting) = &mut *waiting else { break };
+        let mut pending = pending.lock();
+        let Some(pending) = &mut *pending else { break };
 
         for (id, response) in placed.chain(refused) {
             // An order that changes later has its response already.
-            if let Some(sender) = waiting.remove(id) {
+            if let Some(sender) = pending.remove(id) {
                 let _ = sender.send(response);
             }
         }
     }
 
-    // Ends all waits.
-    *waiting.lock() = None;
+    // Dropping the senders makes all callers that still wait fail.
+    *pending.lock() = None;
 }

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     run: RunArgs,
 }
 
-/// The traders who have no tokens.
+/// The number of traders without `--tokens`.
 const TRADERS: usize = 8;
 /// The default number of orders in flight.
 const IN_FLIGHT: usize = 1_024;
@@ -52,30 +52,15 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     // The connections outlive the run.
     let runtime = Runtime::new()?;
 
-    let connect = async {
-        let (name, token) = &traders[0];
-        let symbols = symbols(&args.url, name, token.as_deref()).await?;
+    let (symbols, accounts) = runtime.block_on(connect(&args.url, &traders))?;
 
-        let mut accounts = Vec::new();
-        for (name, token) in &traders {
-            let client = SocketClient::connect(&args.url, name, token.as_deref()).await?;
-            accounts.push(Account {
-                client,
-                numbers: Mutex::default(),
-            });
-        }
-
-        anyhow::Ok((symbols, accounts))
-    };
-
-    let (symbols, accounts) = runtime.block_on(connect)?;
     #[expect(clippy::disallowed_methods, reason = "the time makes the ids unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
 
     let workload = OrderWorkload {
         accounts,
         symbols,
-        run: format!("{:x}", now.as_micros()),
+        id_prefix: format!("{:x}", now.as_micros()),
     };
 
     let run = RunArgs {
@@ -83,7 +68,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         ..args.run.clone()
     };
 
-    let complete = |report: &mut bench::Report| {
+    let complete_report = |report: &mut bench::Report| {
         report.add_flag("traders", traders.len());
     };
 
@@ -92,35 +77,63 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         &run,
         &run.config(None),
         workload,
-        complete,
+        complete_report,
     )
 }
 
+/// Requests the symbols of the service, and opens a connection for each trader.
+async fn connect(url: &Url, traders: &[Login]) -> anyhow::Result<(Vec<Arc<str>>, Vec<Account>)> {
+    let first = &traders[0];
+    let symbols = symbols(url, &first.name, first.token.as_deref()).await?;
+
+    let mut accounts = Vec::new();
+    for Login { name, token } in traders {
+        accounts.push(Account {
+            client: SocketClient::connect(url, name, token.as_deref()).await?,
+            numbers: Mutex::default(),
+        });
+    }
+
+    Ok((symbols, accounts))
+}
+
+/// How a trader identifies itself to the service.
+struct Login {
+    name: String,
+    token: Option<String>,
+}
+
+impl Login {
+    /// Parses a line of the file of tokens: `NAME TOKEN [ROLE].. # comment`. `None` unless it has a token
+    /// that may trade.
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let name = words.next()?;
+        let token = words.next()?;
+        let roles: Vec<Role> = words.filter_map(|role| role.parse().ok()).collect();
+
+        // A token without roles has all of them.
+        let may_trade = roles.is_empty() || (roles.contains(&Role::Read) && roles.contains(&Role::Write));
+        may_trade.then(|| Self {
+            name: name.to_owned(),
+            token: Some(token.to_owned()),
+        })
+    }
+}
+
 impl Args {
-    /// The names and the tokens of the traders.
-    fn traders(&self) -> anyhow::Result<Vec<(String, Option<String>)>> {
+    /// The traders of the run; at least one.
+    fn traders(&self) -> anyhow::Result<Vec<Login>> {
         let Some(path) = &self.tokens else {
-            return Ok((0..TRADERS)
-                .map(|trader| (format!("bench-{trader}"), None))
-                .collect());
+            let without_token = |index| Login {
+                name: format!("bench-{index}"),
+                token: None,
+            };
+            return Ok((0..TRADERS).map(without_token).collect());
         };
 
         let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
-        let mut traders = Vec::new();
-        for line in text.lines() {
-            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-            let name = words.next();
-            let token = words.next();
-            let roles: Vec<Role> = words.filter_map(|role| role.parse().ok()).collect();
-
-            // A token without roles has all of them.
-            let may_trade =
-                roles.is_empty() || [Role::Read, Role::Write].iter().all(|role| roles.contains(role));
-            if let (Some(name), Some(token), true) = (name, token, may_trade) {
-                traders.push((name.to_owned(), Some(token.to_owned())));
-            }
-        }
-
+        let traders: Vec<_> = text.lines().filter_map(Login::parse).collect();
         if traders.is_empty() {
             return Err(Usage(format!(
                 "--tokens: {} has no trader who may read and write",
@@ -136,27 +149,38 @@ impl Args {
 struct OrderWorkload {
     accounts: Vec<Account>,
     symbols: Vec<Arc<str>>,
-    /// Begins the ids of this run.
-    run: String,
+    /// Makes the ids of the orders differ from those of other runs.
+    id_prefix: String,
 }
 
 /// A trader's connection, and the numbers of its orders.
 struct Account {
     client: SocketClient,
-    numbers: Mutex<Numbers>,
+    numbers: Mutex<OrderNumbers>,
 }
 
 /// The numbers that the service has given the orders of a trader.
 #[derive(Clone, Debug, Default)]
-struct Numbers {
+struct OrderNumbers {
     lowest: u64,
     highest: u64,
     /// The number of placed orders. `lowest` and `highest` mean nothing while it is 0.
-    orders: u64,
+    placed: u64,
     /// The orders that were refused. They may have used up numbers, too.
     refused: u64,
     /// The last order, with its number.
     last: Option<(NewOrder, u64)>,
+}
+
+impl OrderNumbers {
+    /// Counts a placed order with this number.
+    fn record(&mut self, number: u64) {
+        if self.placed == 0 || number < self.lowest {
+            self.lowest = number;
+        }
+        self.highest = self.highest.max(number);
+        self.placed += 1;
+    }
 }
 
 /// An order without its id. `symbol` is an index.
@@ -186,13 +210,16 @@ impl OrderWorkload {
     }
 
     /// Sends the last order of each trader again, and returns how many got the number that they had.
-    async fn repeat(&self) -> anyhow::Result<usize> {
+    async fn repeat_last_orders(&self) -> anyhow::Result<usize> {
         let mut unchanged = 0;
         for account in &self.accounts {
             let last = account.numbers.lock().last.clone();
             let Some((order, number)) = last else { continue };
-            let repeated = account.client.place(order).await?;
-            unchanged += usize::from(matches!(repeated, Response::Placed(repeated) if repeated == number));
+
+            let response = account.client.place(order).await?;
+            if matches!(response, Response::Placed(new_number) if new_number == number) {
+                unchanged += 1;
+            }
         }
 
         Ok(unchanged)
@@ -261,7 +288,7 @@ impl Workload for OrderWorkload {
         worker.orders += 1;
 
         let order = NewOrder {
-            id: format!("{}-{}-{}", self.run, worker.id, worker.orders).into(),
+            id: format!("{}-{}-{}", self.id_prefix, worker.id, worker.orders).into(),
             symbol: Arc::clone(&self.symbols[symbol]),
             side: if is_buy { "buy" } else { "sell" },
             price,
@@ -276,15 +303,7 @@ impl Workload for OrderWorkload {
         match response {
             Ok(Response::Placed(number)) => {
                 let mut numbers = self.account(worker.id).numbers.lock();
-                numbers.lowest = if numbers.orders == 0 {
-                    number
-                } else {
-                    numbers.lowest.min(number)
-                };
-
-                numbers.highest = numbers.highest.max(number);
-                numbers.orders += 1;
-
+                numbers.record(number);
                 if numbers.highest == number {
                     numbers.last = worker.last.take().map(|order| (order, number));
                 }
@@ -299,28 +318,34 @@ impl Workload for OrderWorkload {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let all: Vec<_> = self
+        let all_numbers: Vec<_> = self
             .accounts
             .iter()
             .map(|account| account.numbers.lock().clone())
             .collect();
 
-        let answered: u64 = all.iter().map(|numbers| numbers.orders).sum();
-        let executed: u64 = all
+        let answered: u64 = all_numbers.iter().map(|numbers| numbers.placed).sum();
+        let executed: u64 = all_numbers
             .iter()
-            .filter(|numbers| numbers.orders > 0)
+            .filter(|numbers| numbers.placed > 0)
             .map(|numbers| numbers.highest - numbers.lowest + 1)
             .sum();
 
-        let refused: u64 = all.iter().map(|numbers| numbers.refused).sum();
-        let repeated = binkit::wait(self.repeat());
-        let traders = all.iter().filter(|numbers| numbers.last.is_some()).count();
+        let refused: u64 = all_numbers.iter().map(|numbers| numbers.refused).sum();
+        let repeated = binkit::wait(self.repeat_last_orders());
+        let traders = all_numbers
+            .iter()
+            .filter(|numbers| numbers.last.is_some())
+            .count();
+
+        let none_lost = executed >= answered;
+        // After an interruption, some executed orders lack their response.
+        let none_doubled = run.interrupted || executed <= answered + refused;
 
         vec![
             Invariant::new(
                 "each order was carried out once",
-                // After an interruption, some orders lack their response.
-                executed >= answered && (run.interrupted || executed <= answered + refused),
+                none_lost && none_doubled,
                 format!(
                     "{} answered, {} carried out",
                     grouped(answered),

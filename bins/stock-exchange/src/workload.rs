@@ -29,7 +29,9 @@ pub(crate) struct TradeWorkload(pub(crate) Arc<RunState>);
 
 /// What traders share, also with the report.
 pub(crate) struct RunState {
+    /// Sends the commands of all traders over the bus.
     pub(crate) gateway: Gateway,
+    /// What traders think that each symbol is worth.
     pub(crate) values: Arc<Values>,
     pub(crate) symbols: u32,
     /// The commands in the journal when the run began.
@@ -40,9 +42,9 @@ pub(crate) struct RunState {
     pub(crate) mismatched: AtomicU64,
     pub(crate) counts: Arc<Mutex<Counts>>,
     /// Set when all traders have their responses.
-    pub(crate) is_over: watch::Sender<bool>,
+    pub(crate) traders_done: watch::Sender<bool>,
     /// Set when all subscribers have the final prices.
-    pub(crate) is_delivered: watch::Sender<bool>,
+    pub(crate) prices_delivered: watch::Sender<bool>,
     pub(crate) exchange_task: Mutex<Option<JoinHandle<FinalExchange>>>,
     /// The subscribers of the prices, and what they have returned.
     pub(crate) subscribers: Mutex<Vec<JoinHandle<ReadCounts>>>,
@@ -53,7 +55,7 @@ pub(crate) struct RunState {
 pub(crate) struct TraderState {
     trader: Trader,
     /// The number of the last command.
-    number: Option<u64>,
+    last_number: Option<u64>,
     /// The symbol and the id of each order that may still be in the book, the oldest first.
     resting: Vec<(u32, OrderId)>,
 }
@@ -73,30 +75,29 @@ impl RunState {
     /// Chooses the next command of a trader: the index of a symbol, and the action.
     fn decide(&self, trader_state: &mut TraderState, rng: &mut Rng) -> (u32, Action) {
         let symbol = rng.below(self.symbols.into()) as u32;
-        let choice = rng.below(100);
-        let value = self.values.get(symbol);
+        // Decides the kind of command: 25 % cancel the oldest order, 5 % replace the newest, and the others
+        // place one.
+        let percentile = rng.below(100);
+        let value = self.values.consult(symbol);
         let side = if rng.below(2) == 0 { Side::Buy } else { Side::Sell };
 
-        // `choice` is a percentile: 25 % cancel the oldest order, 5 % replace the newest, and the rest place
-        // one.
-        if !trader_state.resting.is_empty() && (choice < 25 || trader_state.resting.len() > MAX_RESTING) {
+        let wants_to_cancel = percentile < 25 || trader_state.resting.len() > MAX_RESTING;
+        if wants_to_cancel && !trader_state.resting.is_empty() {
             let (symbol, order) = trader_state.resting.remove(0);
             return (symbol, Action::Cancel(order));
         }
 
-        if let Some(&(symbol, order)) = trader_state.resting.last().filter(|_| choice < 30) {
-            let price = price_near(rng, self.values.get(symbol), side);
-            return (
-                symbol,
-                Action::Replace {
-                    order,
-                    price,
-                    quantity: 1 + rng.below(100) as u32,
-                },
-            );
+        let wants_to_replace = percentile < 30;
+        if wants_to_replace && let Some(&(symbol, order)) = trader_state.resting.last() {
+            let replace = Action::Replace {
+                order,
+                price: price_near(rng, self.values.consult(symbol), side),
+                quantity: 1 + rng.below(100) as u32,
+            };
+            return (symbol, replace);
         }
 
-        let kind = match choice {
+        let kind = match percentile {
             30..37 => Kind::Market,
             37..42 => Kind::ImmediateOrCancel,
             42..45 => Kind::FillOrKill,
@@ -104,41 +105,29 @@ impl RunState {
             _ => Kind::Limit,
         };
 
-        let price = price_near(rng, value, side);
-        let quantity = 1 + rng.below(100) as u32;
-
-        (
-            symbol,
-            Action::Place(Order {
-                side,
-                kind,
-                price,
-                quantity,
-            }),
-        )
+        let order = Order {
+            side,
+            kind,
+            price: price_near(rng, value, side),
+            quantity: 1 + rng.below(100) as u32,
+        };
+        (symbol, Action::Place(order))
     }
 
     /// Ends the subscribers and the exchange, and checks what the run has left.
     async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
-        self.is_over.send_replace(true);
-        let subscribers = std::mem::take(&mut *self.subscribers.lock());
-        let subscriber_count = subscribers.len();
+        self.traders_done.send_replace(true);
+        let subscriber_count = self.subscribers.lock().len();
+        let up_to_date = self.join_subscribers().await;
+        self.prices_delivered.send_replace(true);
 
-        let mut up_to_date = 0;
-        for subscriber in subscribers {
-            if let Ok(Ok(read)) = timeout(FINAL_QUOTES_TIMEOUT, subscriber).await {
-                up_to_date += 1;
-                self.read_counts.lock().push(read);
-            }
-        }
-
-        self.is_delivered.send_replace(true);
         let exchange_task = self.exchange_task.lock().take();
         let Some(exchange_task) = exchange_task else {
             return Ok(Vec::new());
         };
         let (exchange, mut journal) = exchange_task.await??;
-        let (replayed, events) = journal.replay()?;
+        let (replayed, replayed_events) = journal.replay()?;
+
         let answered = self.answered.load(Ordering::Relaxed);
         let mismatched = self.mismatched.load(Ordering::Relaxed);
         let executed = executed_commands(&exchange) - self.executed_before;
@@ -170,11 +159,11 @@ impl RunState {
             ),
             Invariant::new(
                 "the journal gives the same bytes again",
-                events.value() == journal.events.value() && replayed.state() == exchange.state(),
+                replayed_events.value() == journal.events.value() && replayed.state() == exchange.state(),
                 format!(
                     "{} bytes, {} trades",
                     grouped(journal.len()),
-                    grouped(events.trades)
+                    grouped(replayed_events.trades)
                 ),
             ),
             Invariant::new(
@@ -183,6 +172,21 @@ impl RunState {
                 format!("{up_to_date} of {subscriber_count}"),
             ),
         ])
+    }
+
+    /// Waits for the subscribers, and keeps their counts. Returns how many got the final prices in time.
+    async fn join_subscribers(&self) -> usize {
+        let subscribers = std::mem::take(&mut *self.subscribers.lock());
+
+        let mut up_to_date = 0;
+        for subscriber in subscribers {
+            if let Ok(Ok(counts)) = timeout(FINAL_QUOTES_TIMEOUT, subscriber).await {
+                up_to_date += 1;
+                self.read_counts.lock().push(counts);
+            }
+        }
+
+        up_to_date
     }
 }
 
@@ -242,7 +246,7 @@ impl Workload for TradeWorkload {
     async fn worker(&self, id: usize) -> Result<TraderState, BoxError> {
         Ok(TraderState {
             trader: self.0.gateway.trader(id as u32)?,
-            number: None,
+            last_number: None,
             resting: Vec::new(),
         })
     }
@@ -266,12 +270,14 @@ impl Workload for TradeWorkload {
     fn settle(&self, trader_state: &mut TraderState, _: u64, response: Result<Response>) -> Outcome {
         match response {
             Ok(response) => {
-                let is_next = trader_state.number.is_none_or(|last| response.number == last + 1);
-                trader_state.number = Some(response.number);
+                let is_next = trader_state
+                    .last_number
+                    .is_none_or(|last| response.number == last + 1);
+                trader_state.last_number = Some(response.number);
                 self.0.answered.fetch_add(1, Ordering::Relaxed);
-                self.0
-                    .mismatched
-                    .fetch_add(u64::from(!is_next), Ordering::Relaxed);
+                if !is_next {
+                    self.0.mismatched.fetch_add(1, Ordering::Relaxed);
+                }
 
                 Outcome::Class(match response.outcome {
                     CommandOutcome::Placed(_) => PLACED,

@@ -22,6 +22,13 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
     assert_eq!(report.count("failed"), 0, "{flags}: {report:#}");
+
+    let ceilings = report["ceilings"]
+        .as_array()
+        .expect("a report lists its ceilings");
+    let server = ceilings.iter().find(|ceiling| ceiling["id"] == "server");
+    let ops_per_s = server.and_then(|server| server["ops_per_s"].as_f64());
+    assert!(ops_per_s > Some(0.0), "{flags}: {report:#}");
     Ok(())
 }
 

@@ -293,6 +293,7 @@ const STOCK_EXCHANGE: &[Label] = &[
     Label::new("fast_subscriber", "prices read by a fast subscriber"),
     Label::new("slow_subscriber", "prices read by a slow subscriber"),
     Label::new("engine", "the engine alone, in one thread"),
+    Label::new("server", "messages to Kafka, without subscribers*"),
 ];
 
 #[rustfmt::skip]
