@@ -76,8 +76,8 @@ impl crate::Args {
             return Err(text.to_owned());
         }
 
-        let has = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
-        self.backend.check(self.url.as_deref(), "pubsub", has)?;
+        let has_feature = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
+        self.backend.check(self.url.as_deref(), "pubsub", has_feature)?;
         self.run.check()?;
         self.run.require_real_time("subscribers read on a real clock")?;
 

@@ -7,12 +7,11 @@
 //! *ledger* counts what was published. It gives a lower and an upper bound, since a failed call may have
 //! published its message.
 
-use clock::Time;
 use pubsub::{Event, Message, Overflow};
 
 use crate::{
     ledger::{Bounds, Ledger},
-    payload::{Payloads, Stamp},
+    payload::{Payloads, SendTimes, Stamp},
     seen_numbers::SeenNumbers,
     topics::Topics,
 };
@@ -33,9 +32,9 @@ pub(crate) struct DeliveryCheck {
     seen: Seen,
     pub(crate) tally: Tally,
     /// The number of reported losses. It shows whether a loss was reported between two messages.
-    losses: u64,
+    loss_reports: u64,
     /// Whether the subscription ends when its queue is full.
-    disconnects: bool,
+    disconnects_when_full: bool,
     /// The number of messages that were certainly published before the last loss was read. If the
     /// subscription ends with that loss, at least these are expected.
     published_before_loss: u64,
@@ -43,7 +42,7 @@ pub(crate) struct DeliveryCheck {
     /// the next one was read.
     published_before_event: u64,
     /// The messages to expect if the subscription ended before the run.
-    end: Option<Bounds>,
+    expected_at_disconnect: Option<Bounds>,
 }
 
 /// The figures of a check, and the errors in them.
@@ -69,13 +68,13 @@ pub(crate) struct Tally {
     pub(crate) was_disconnected: bool,
 }
 
-/// The messages that were seen of each stream, at the index `publisher * topics + topic`.
+/// The messages that were seen of each stream, by [`Published::stream_index`].
 #[derive(Debug)]
 enum Seen {
     /// Messages of one publisher on one topic come in order.
     InOrder(Box<[LastMessage]>),
     /// Each member of a group gets some of the messages.
-    Shared(Box<[SeenNumbers]>),
+    AnyOrder(Box<[SeenNumbers]>),
 }
 
 /// The last message of a publisher on a topic.
@@ -83,61 +82,69 @@ enum Seen {
 struct LastMessage {
     number: u64,
     /// The number of losses that were reported before it.
-    losses: u64,
+    loss_reports: u64,
+}
+
+impl Published {
+    fn stream_index(&self, publisher: usize, topic: usize) -> usize {
+        publisher * self.topics.names.len() + topic
+    }
 }
 
 impl DeliveryCheck {
-    pub(crate) fn new(pattern: usize, is_shared: bool, overflow: Overflow, published: &Published) -> Self {
+    pub(crate) fn new(pattern: usize, is_group: bool, overflow: Overflow, published: &Published) -> Self {
         let streams = published.ledger.publishers() * published.topics.names.len();
-        let seen = if is_shared {
-            Seen::Shared((0..streams).map(|_| SeenNumbers::default()).collect())
+        let seen = if is_group {
+            Seen::AnyOrder((0..streams).map(|_| SeenNumbers::default()).collect())
         } else {
             Seen::InOrder(vec![LastMessage::default(); streams].into())
         };
 
-        let disconnects = overflow == Overflow::Disconnect;
+        let disconnects_when_full = overflow == Overflow::Disconnect;
         Self {
             pattern,
             seen,
             tally: Tally::default(),
-            losses: 0,
-            disconnects,
+            loss_reports: 0,
+            disconnects_when_full,
             published_before_loss: 0,
             published_before_event: 0,
-            end: None,
+            expected_at_disconnect: None,
         }
     }
 
-    /// Records an event. For a timed message, returns when publishing was due and when it began. `is_over`
+    /// Records an event. For a timed message, returns when it was sent. `is_over`
     /// tells that the publishers have stopped, so that the end of the subscription is expected.
     pub(crate) fn record(
         &mut self,
         event: &Event,
         published: &Published,
         is_over: bool,
-    ) -> Option<(Time, Time)> {
-        let stamps = self.apply(event, published, is_over);
-        if self.disconnects {
+    ) -> Option<SendTimes> {
+        let times = self.apply(event, published, is_over);
+
+        // Adding up the ledger is slow, and only a disconnection needs the result.
+        if self.disconnects_when_full {
             self.published_before_event = self.bounds(published).min;
         }
-        stamps
+        times
     }
 
-    fn apply(&mut self, event: &Event, published: &Published, is_over: bool) -> Option<(Time, Time)> {
+    fn apply(&mut self, event: &Event, published: &Published, is_over: bool) -> Option<SendTimes> {
         match event {
-            Event::Message(message) => return self.message(message, published),
+            Event::Message(message) => return self.record_message(message, published),
             Event::Lagged(lost) => {
                 self.tally.lost += lost;
-                self.losses += 1;
+                self.loss_reports += 1;
                 self.published_before_loss = self.published_before_event;
             }
             Event::Gap(_) => {
                 self.tally.gaps += 1;
-                self.losses += 1;
+                self.loss_reports += 1;
             }
             Event::Closed if is_over => {}
             Event::Closed => {
-                self.end = Some(Bounds {
+                self.expected_at_disconnect = Some(Bounds {
                     min: self.published_before_loss,
                     max: self.bounds(published).max,
                 });
@@ -147,43 +154,28 @@ impl DeliveryCheck {
         None
     }
 
-    fn message(&mut self, message: &Message, published: &Published) -> Option<(Time, Time)> {
-        let topics = &published.topics;
-        let stamp = published.payloads.read(message.payload()).filter(|stamp| {
-            topics
-                .names
-                .get(stamp.topic)
-                .is_some_and(|topic| topic == message.topic())
-                && stamp.publisher < published.ledger.publishers()
-                && topics.is_match(self.pattern, stamp.topic)
-        });
-
-        let Some(Stamp {
-            publisher,
-            topic,
-            number,
-            times,
-        }) = stamp
-        else {
+    fn record_message(&mut self, message: &Message, published: &Published) -> Option<SendTimes> {
+        let Some(stamp) = self.read_valid_stamp(message, published) else {
             self.tally.wrong += 1;
             return None;
         };
 
-        let stream = publisher * topics.names.len() + topic;
+        let number = stamp.number;
+        let stream = published.stream_index(stamp.publisher, stamp.topic);
         let is_new = match &mut self.seen {
-            Seen::Shared(windows) => windows[stream].insert(number),
+            Seen::AnyOrder(numbers) => numbers[stream].insert(number),
             Seen::InOrder(last_messages) => {
                 let previous = &mut last_messages[stream];
                 let is_new = number > previous.number;
                 if is_new {
                     // No loss was reported since the previous message, so any skipped numbers are silent.
-                    if self.losses == previous.losses {
+                    if self.loss_reports == previous.loss_reports {
                         self.tally.silent += number - previous.number - 1;
                     }
 
                     *previous = LastMessage {
                         number,
-                        losses: self.losses,
+                        loss_reports: self.loss_reports,
                     };
                 }
 
@@ -197,41 +189,54 @@ impl DeliveryCheck {
             self.tally.duplicates += 1;
         }
 
-        times
+        stamp.times
     }
 
-    /// The publishers and topics whose last message has not come.
+    /// The header of a message; `None` if the message is damaged, or not meant for this subscription.
+    fn read_valid_stamp(&self, message: &Message, published: &Published) -> Option<Stamp> {
+        let stamp = published.payloads.read(message.payload())?;
+        let stamped_topic = published.topics.names.get(stamp.topic)?;
+
+        let is_intact = stamped_topic == message.topic() && stamp.publisher < published.ledger.publishers();
+        (is_intact && published.topics.is_match(self.pattern, stamp.topic)).then_some(stamp)
+    }
+
+    /// The publishers and topics whose last message has not come. A disconnected subscription expects none.
     pub(crate) fn incomplete_streams(&self, published: &Published) -> Vec<(usize, usize)> {
-        let is_incomplete = |(publisher, topic): &(usize, usize)| {
-            let last = published.ledger.bounds(*publisher, *topic).max;
-            let stream = publisher * published.topics.names.len() + topic;
+        if self.expected_at_disconnect.is_some() {
+            return Vec::new();
+        }
 
-            last > 0
-                && match &self.seen {
-                    Seen::InOrder(last_messages) => last_messages[stream].number < last,
-                    Seen::Shared(windows) => !windows[stream].has(last),
-                }
-        };
+        self.streams(published)
+            .filter(|&(publisher, topic)| self.lacks_last_message(publisher, topic, published))
+            .collect()
+    }
 
-        if self.end.is_some() {
-            Vec::new()
-        } else {
-            self.streams(published).filter(is_incomplete).collect()
+    fn lacks_last_message(&self, publisher: usize, topic: usize, published: &Published) -> bool {
+        let last_number = published.ledger.bounds(publisher, topic).max;
+        if last_number == 0 {
+            return false;
+        }
+
+        let stream = published.stream_index(publisher, topic);
+        match &self.seen {
+            Seen::InOrder(last_messages) => last_messages[stream].number < last_number,
+            Seen::AnyOrder(numbers) => !numbers[stream].has(last_number),
         }
     }
 
     /// The final figures. `acks` says whether messages are acknowledged.
     pub(crate) fn close(&self, published: &Published, acks: bool) -> Tally {
         let mut tally = self.tally;
-        tally.may_repeat = acks && matches!(self.seen, Seen::Shared(_));
-        tally.was_disconnected = self.end.is_some();
-        tally.expected = self.end.unwrap_or_else(|| self.bounds(published));
+        tally.may_repeat = acks && matches!(self.seen, Seen::AnyOrder(_));
+        tally.was_disconnected = self.expected_at_disconnect.is_some();
+        tally.expected = self.expected_at_disconnect.unwrap_or_else(|| self.bounds(published));
 
         // Messages that are missing at the end of a stream are silent too, unless a loss was reported.
         if let Seen::InOrder(last_messages) = &self.seen {
             for (publisher, topic) in self.incomplete_streams(published) {
-                let previous = last_messages[publisher * published.topics.names.len() + topic];
-                if self.losses == previous.losses {
+                let previous = last_messages[published.stream_index(publisher, topic)];
+                if self.loss_reports == previous.loss_reports {
                     tally.silent += published.ledger.bounds(publisher, topic).max - previous.number;
                 }
             }
@@ -275,7 +280,8 @@ impl Tally {
     /// Whether a loss was reported wherever messages are missing, except for those that may not have been
     /// published.
     pub(crate) fn are_losses_reported(&self) -> bool {
-        self.silent <= self.expected.max - self.expected.min
+        let uncertain = self.expected.max - self.expected.min;
+        self.silent <= uncertain
     }
 }
 

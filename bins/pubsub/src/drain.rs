@@ -1,16 +1,18 @@
 //! The end of a run: subscribers read the remaining messages, and the bus is closed.
+//!
+//! A *stream* is the messages of one publisher on one topic. A message is *accounted for* once a subscriber has
+//! received it, or the bus has reported it as lost.
 
-use std::{collections::BTreeSet, panic::resume_unwind, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, panic::resume_unwind, time::Duration};
 
 use clock::{Clock, PreciseClock};
-use parking_lot::Mutex;
 use pubsub::Bus;
 use tokio::time::{sleep, timeout};
 
-use crate::{delivery_check::DeliveryCheck, final_state::FinalState, state::RunState};
+use crate::{final_state::FinalState, state::RunState};
 
 /// If nothing arrives for this long, nothing is in flight.
-const IDLE: Duration = Duration::from_millis(200);
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// A last message that has not arrived by then is lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// If nothing is read for this long, the wait for the subscribers is given up.
@@ -18,35 +20,36 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<B: Bus> RunState<B> {
     /// Ends the run, once all publishers have stopped after `publishing_time`.
-    pub(crate) async fn end(&self, publishing_time: Duration) -> FinalState {
+    pub(crate) async fn finish(&self, publishing_time: Duration) -> FinalState {
         let clock = PreciseClock::new();
-        let began = clock.now();
+        let start = clock.now();
         let capability = self.buses[0].capability();
         self.reading.is_over.send_replace(true);
 
-        // On a server, messages may still be in flight, and closing would lose them.
-        let took = if capability.shared {
+        // A shared bus is on a server. There, messages may still be in flight, and closing would lose them.
+        let drain_time = if capability.shared {
             let _ = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages()).await;
             // Closing connections takes a while, in which nothing is read.
-            let took = clock.now().since(began);
+            let drain_time = clock.now().since(start);
             self.close().await;
-            took
+            drain_time
         } else {
             self.close().await;
-            clock.now().since(began)
+            clock.now().since(start)
         };
 
         let published = self.published();
-        let tally = |check: &Arc<Mutex<DeliveryCheck>>| {
+        let mut tallies = Vec::new();
+        for check in &self.checks {
             let check = check.lock();
             let pattern = published.topics.patterns[check.pattern].to_string();
-            (pattern, check.close(published, capability.acks))
-        };
+            tallies.push((pattern, check.close(published, capability.acks)));
+        }
 
         FinalState {
-            took,
-            run_time: publishing_time + took,
-            tallies: self.checks.iter().map(tally).collect(),
+            drain_time,
+            run_time: publishing_time + drain_time,
+            tallies,
         }
     }
 
@@ -58,15 +61,15 @@ impl<B: Bus> RunState<B> {
         }
 
         let mut readers = std::mem::take(&mut *self.readers.lock());
-        let mut accounted = self.accounted();
+        let mut previous_count = self.accounted();
         loop {
             match timeout(CLOSE_TIMEOUT, readers.join_next()).await {
                 Ok(None) => return,
                 Ok(Some(Err(error))) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(Some(_)) => {}
                 // After a timeout, wait again only if the subscribers have made progress.
-                Err(_) if self.accounted() == accounted => return,
-                Err(_) => accounted = self.accounted(),
+                Err(_) if self.accounted() == previous_count => return,
+                Err(_) => previous_count = self.accounted(),
             }
         }
     }
@@ -74,23 +77,23 @@ impl<B: Bus> RunState<B> {
     /// Waits until all subscribers have the last message of each publisher on each topic. If nothing arrives
     /// any more, this publishes one more message there: a subscriber notices a loss only by a later message.
     async fn wait_for_last_messages(&self) {
-        // No count has this value, so the first round only waits.
-        let mut accounted = u64::MAX;
+        let mut previous_count = None;
         loop {
             let incomplete_streams = self.incomplete_streams();
             if incomplete_streams.is_empty() {
                 return;
             }
 
-            if self.accounted() == accounted {
+            let has_stalled = previous_count == Some(self.accounted());
+            if has_stalled {
                 for (publisher, topic) in incomplete_streams {
                     // A failure is tried again in the next round.
                     let _ = self.publish(publisher, topic, None).await;
                 }
             }
 
-            accounted = self.accounted();
-            sleep(IDLE).await;
+            previous_count = Some(self.accounted());
+            sleep(IDLE_INTERVAL).await;
         }
     }
 

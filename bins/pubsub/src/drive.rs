@@ -1,6 +1,8 @@
-//! A run: a bus, its publishers and its subscribers.
+//! Sets up a run: the bus on its backend, the publishers, and the subscribers with their checks.
+//!
+//! The report compares the run with a *ceiling*: the throughput of a simpler way to send the same messages.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bench::{Ceiling, Config, ExitStatus, Fact, Report, Stage, Usage};
 use binkit::{Backend, Runtime};
@@ -8,8 +10,6 @@ use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory};
 use tokio::sync::watch;
 
-#[cfg(feature = "kafka")]
-use crate::kafka::Brokers;
 use crate::{
     Args, ceilings,
     delivery_check::{DeliveryCheck, Published},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// In memory, one message in this many is timed, since reading the clock costs as much as a delivery.
-const EVERY_IN_MEMORY: u64 = 16;
+const TIMING_INTERVAL_IN_MEMORY: u64 = 16;
 
 /// The maximum number of combinations of publisher, topic and subscription. The check needs 16 bytes for
 /// each.
@@ -33,12 +33,12 @@ const MAX_COUNTERS: usize = 1 << 27;
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None).in_batches(args.batch());
     let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, args.run.seed);
-    let counts = config
+    let counters = config
         .concurrency
         .saturating_mul(topics.names.len())
         .saturating_mul(args.subscribers(&topics));
 
-    if counts > MAX_COUNTERS {
+    if counters > MAX_COUNTERS {
         let text = "publishers x topics x subscribers is too large";
         return Err(Usage(format!("{text}: use fewer")).into());
     }
@@ -52,41 +52,10 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     };
 
     match args.backend {
-        Backend::Redis | Backend::RedisCluster => {
-            let server = settings.runtime.block_on(servers::redis(args))?;
-            let ceilings = server.ceilings(args, settings.config.concurrency);
-            settings.measure(topics, &server.bus, ceilings, || {
-                settings.runtime.block_on(server.memory())
-            })
-        }
+        Backend::Redis | Backend::RedisCluster => settings.run_on_redis(topics),
         #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => {
-            let brokers = settings.runtime.block_on(Brokers::connect(args))?;
-            let ceiling = settings
-                .runtime
-                .block_on(brokers.ceiling(args, settings.config.concurrency));
-            let status =
-                ceiling.and_then(|ceiling| settings.measure(topics, &brokers.bus, vec![ceiling], Vec::new));
-            let removed = settings.runtime.block_on(brokers.remove_topics());
-
-            status.and_then(|status| removed.map(|()| status))
-        }
-        _ => {
-            let subscriptions = args.subscriptions(&topics);
-            // The broadcast for comparison gets as many receivers as a message has matching subscriptions.
-            let receivers = (topics.matches(subscriptions).round() as usize).max(1);
-
-            let ceiling = ceilings::measure(
-                &settings.config,
-                receivers,
-                args.bus.capacity,
-                args.bus.payload as usize,
-                args.batch(),
-            );
-
-            let ceilings = vec![ceiling.map_err(anyhow::Error::from_boxed)?];
-            settings.measure(topics, &Memory::new(), ceilings, Vec::new)
-        }
+        Backend::Kafka | Backend::KafkaCluster => settings.run_on_kafka(topics),
+        _ => settings.run_in_memory(topics),
     }
 }
 
@@ -98,7 +67,51 @@ struct RunSettings<'a> {
 }
 
 impl RunSettings<'_> {
-    /// Runs on `bus`, of which each publisher has a clone.
+    fn run_in_memory(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
+        let args = self.args;
+
+        // The broadcast for comparison gets as many receivers as a message has matching subscriptions.
+        let mean_matches = topics.mean_matches(args.subscriptions(&topics));
+        let receivers = (mean_matches.round() as usize).max(1);
+        let payload_bytes = args.bus.payload as usize;
+        let ceiling = ceilings::measure(&self.config, receivers, args.bus.capacity, payload_bytes, args.batch())
+            .map_err(anyhow::Error::from_boxed)?;
+
+        self.measure(topics, &Memory::new(), vec![ceiling], Vec::new)
+    }
+
+    fn run_on_redis(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
+        let server = self.runtime.block_on(servers::redis(self.args))?;
+        let ceilings = server.ceilings(self.args, self.config.concurrency);
+        let server_memory = || self.runtime.block_on(server.memory());
+
+        self.measure(topics, &server.bus, ceilings, server_memory)
+    }
+
+    #[cfg(feature = "kafka")]
+    fn run_on_kafka(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
+        use binkit::kafka::{Brokers, Traffic};
+
+        let args = self.args;
+        let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
+        let brokers = self.runtime.block_on(Brokers::connect(url, "pubsub-bench"))?;
+
+        let traffic = Traffic {
+            workers: self.config.concurrency,
+            messages_per_op: args.batch(),
+            payload_bytes: args.bus.payload as usize,
+        };
+        let ceiling = self.runtime.block_on(brokers.ceiling(traffic));
+        let result = ceiling.and_then(|ceiling| self.measure(topics, brokers.bus(), vec![ceiling], Vec::new));
+
+        // The topics are removed after a failed run too, whose error then comes first.
+        let removal = self.runtime.block_on(brokers.remove_topics());
+        let status = result?;
+        removal?;
+        Ok(status)
+    }
+
+    /// Runs on `bus`, of which each publisher has a clone. `server_facts` is called after the run.
     fn measure<B: Bus + Clone + 'static>(
         &self,
         topics: Topics,
@@ -108,23 +121,23 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
-        let shared = Arc::new(self.runtime.block_on(open(args, topics, buses))?);
-        let subscribers = shared.subscribers.lock().len();
+        let state = Arc::new(self.runtime.block_on(subscribe_all(args, topics, buses))?);
+        let subscribers = state.subscribers.lock().len();
 
         let complete = |report: &mut Report| {
-            args.describe(subscribers, shared.published().topics.names.len(), report);
+            args.describe(subscribers, state.published().topics.names.len(), report);
             report.ceilings.extend(ceilings);
-            report::add(&shared, report);
+            report::add(&state, report);
             report.facts.extend(server_facts());
         };
 
-        let workload = PublishWorkload(Arc::clone(&shared));
+        let workload = PublishWorkload { state: Arc::clone(&state) };
         binkit::drive("pubsub", &args.run, &self.config, workload, complete)
     }
 }
 
 /// Subscribes before the run, so that every message has to arrive.
-async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::Result<RunState<B>> {
+async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::Result<RunState<B>> {
     let count = args.subscribers(&topics);
     let ledger = Ledger::new(buses.len(), topics.names.len());
 
@@ -136,7 +149,6 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
 
     let mut subscribers = Vec::new();
     let mut checks = Vec::new();
-    let mut groups = BTreeMap::new();
 
     for index in 0..count {
         let pattern = index % published.topics.patterns.len();
@@ -148,33 +160,32 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
             _ => anyhow::Error::from(error),
         })?;
 
-        let new = || {
+        // The members of a queue group share one check. Every other subscriber has its own.
+        let check_index = if args.bus.queue_group { pattern } else { index };
+        if check_index == checks.len() {
             let check = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
-            let check = Arc::new(Mutex::new(check));
-            checks.push(Arc::clone(&check));
-            check
-        };
+            checks.push(Arc::new(Mutex::new(check)));
+        }
+        let check = Arc::clone(&checks[check_index]);
 
-        // The members of a queue group share one check.
-        let group = if args.bus.queue_group { pattern } else { index };
-        let check = Arc::clone(groups.entry(group).or_insert_with(new));
+        // Only the first subscriber has faults.
         let is_first = index == 0;
 
         subscribers.push(Subscriber {
             subscription,
             check,
             stall: args.faults.stall_subscriber.filter(|_| is_first),
-            lose: args.faults.lose_message.filter(|_| is_first),
+            messages_until_loss: args.faults.lose_message.filter(|_| is_first),
         });
     }
 
-    let stage = || Stage::new(1).map_err(anyhow::Error::from_boxed);
+    let new_histogram = || Stage::new(1).map_err(anyhow::Error::from_boxed);
     let is_over = watch::Sender::new(false);
 
     let reading = ReaderState {
         published,
-        delivery: stage()?,
-        end_to_end: stage()?,
+        delivery: new_histogram()?,
+        end_to_end: new_histogram()?,
         is_over,
     };
 
@@ -185,11 +196,11 @@ async fn open<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::R
         subscribers: Mutex::new(subscribers),
         readers: Mutex::default(),
         batch: args.batch(),
-        every: if args.backend == Backend::Memory {
-            EVERY_IN_MEMORY
+        timing_interval: if args.backend == Backend::Memory {
+            TIMING_INTERVAL_IN_MEMORY
         } else {
             1
         },
-        end: Mutex::default(),
+        final_state: Mutex::default(),
     })
 }

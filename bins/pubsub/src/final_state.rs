@@ -10,20 +10,20 @@ use crate::{delivery_check::Tally, ledger::Bounds};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalState {
     /// The time from the last publishing until all subscribers had read everything.
-    pub(crate) took: Duration,
+    pub(crate) drain_time: Duration,
     /// The time from the first publishing, including the warm-up, until all subscribers had read everything.
     pub(crate) run_time: Duration,
-    /// The pattern of each subscription or group, and its figures.
+    /// The pattern of each subscription or group, and its counts of delivered, lost and wrong messages.
     pub(crate) tallies: Vec<(String, Tally)>,
 }
 
 impl FinalState {
-    pub(crate) fn sum(&self, figure: impl Fn(&Tally) -> u64) -> u64 {
-        self.tallies.iter().map(|(_, tally)| figure(tally)).sum()
+    pub(crate) fn sum(&self, count: impl Fn(&Tally) -> u64) -> u64 {
+        self.tallies.iter().map(|(_, tally)| count(tally)).sum()
     }
 
     pub(crate) fn invariants(&self) -> Vec<Invariant> {
-        let total = |figure: fn(&Tally) -> u64| grouped(self.sum(figure));
+        let total = |count: fn(&Tally) -> u64| grouped(self.sum(count));
 
         let mut balance = format!(
             "{} + {} of {}",

@@ -6,9 +6,11 @@ use pubsub::{Result, Retry};
 
 /// One row for each publisher, with a count for each topic.
 #[derive(Debug)]
-pub(crate) struct Ledger(Box<[Row]>);
+pub(crate) struct Ledger {
+    rows: Box<[Row]>,
+}
 
-/// The topics of one publisher, which alone writes here.
+/// The topics of one publisher, which alone writes here. So a load and a store can replace an atomic addition.
 type Row = Box<[Count]>;
 
 #[derive(Debug, Default)]
@@ -29,16 +31,13 @@ pub(crate) struct Bounds {
 
 impl Ledger {
     pub(crate) fn new(publishers: usize, topics: usize) -> Self {
-        Self(
-            (0..publishers)
-                .map(|_| (0..topics).map(|_| Count::default()).collect())
-                .collect(),
-        )
+        let new_row = |_| (0..topics).map(|_| Count::default()).collect();
+        Self { rows: (0..publishers).map(new_row).collect() }
     }
 
     /// Counts a message that is about to be published, and returns its number.
     pub(crate) fn begin(&self, publisher: usize, topic: usize) -> u64 {
-        let begun = &self.0[publisher][topic].begun;
+        let begun = &self.rows[publisher][topic].begun;
         let number = begun.load(Ordering::Relaxed) + 1;
         begun.store(number, Ordering::Release);
         number
@@ -46,9 +45,9 @@ impl Ledger {
 
     /// Records whether a message was published. A message with an unknown outcome stays begun and
     /// unconfirmed. The number of one that was surely not published is used again, if it is the last.
-    pub(crate) fn end(&self, publisher: usize, topic: usize, number: u64, published: &Result<()>) {
-        let Count { begun, confirmed } = &self.0[publisher][topic];
-        match published {
+    pub(crate) fn end(&self, publisher: usize, topic: usize, number: u64, result: &Result<()>) {
+        let Count { begun, confirmed } = &self.rows[publisher][topic];
+        match result {
             Ok(()) => confirmed.store(confirmed.load(Ordering::Relaxed) + 1, Ordering::Release),
             Err(error) if error.retry() == Retry::Ambiguous => {}
             Err(_) if begun.load(Ordering::Relaxed) == number => begun.store(number - 1, Ordering::Release),
@@ -58,27 +57,25 @@ impl Ledger {
 
     /// The messages of one publisher on one topic.
     pub(crate) fn bounds(&self, publisher: usize, topic: usize) -> Bounds {
-        let count = &self.0[publisher][topic];
-        // In this order, so that `min` is not above `max`.
-        let min = count.confirmed.load(Ordering::Acquire);
-        Bounds {
-            min,
-            max: count.begun.load(Ordering::Acquire),
-        }
+        self.rows[publisher][topic].bounds()
     }
 
     /// All messages.
     pub(crate) fn sum(&self) -> Bounds {
-        let topics = self.0.first().map_or(0, |row| row.len());
-        let streams =
-            (0..self.0.len()).flat_map(|publisher| (0..topics).map(move |topic| (publisher, topic)));
-        streams
-            .map(|(publisher, topic)| self.bounds(publisher, topic))
-            .sum()
+        self.rows.iter().flatten().map(Count::bounds).sum()
     }
 
     pub(crate) fn publishers(&self) -> usize {
-        self.0.len()
+        self.rows.len()
+    }
+}
+
+impl Count {
+    fn bounds(&self) -> Bounds {
+        // In this order, so that `min` is not above `max`.
+        let min = self.confirmed.load(Ordering::Acquire);
+        let max = self.begun.load(Ordering::Acquire);
+        Bounds { min, max }
     }
 }
 

@@ -10,8 +10,6 @@ mod delivery_check;
 mod drain;
 mod drive;
 mod final_state;
-#[cfg(feature = "kafka")]
-mod kafka;
 mod ledger;
 mod payload;
 mod report;

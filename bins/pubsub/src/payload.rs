@@ -1,10 +1,10 @@
 //! The payload of a message. It has a number, which shows a subscriber what is missing before it.
 //!
-//! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the due time
+//! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the scheduled time
 //! and the start of the call (8 bytes each). The times are nanoseconds, or 0 if the message is not timed. A
 //! fixed pattern of bytes follows, which shows damage.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use clock::Time;
 
 /// The header of a payload.
@@ -14,47 +14,63 @@ pub(crate) struct Stamp {
     pub(crate) topic: usize,
     /// The number of the message among those of its publisher and topic, from 1.
     pub(crate) number: u64,
-    /// When publishing was due, and when the call began; only some messages are timed.
-    pub(crate) times: Option<(Time, Time)>,
+    /// Only some messages are timed.
+    pub(crate) times: Option<SendTimes>,
 }
 
-/// Writes and reads payloads of one length. It holds the bytes that follow the header.
+/// When a message was sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SendTimes {
+    /// When `--rate` had scheduled it; zero in a run without that flag.
+    pub(crate) scheduled: Time,
+    /// When the call that publishes it began.
+    pub(crate) started: Time,
+}
+
+/// Writes and reads payloads of one length.
 #[derive(Debug)]
-pub(crate) struct Payloads(Box<[u8]>);
+pub(crate) struct Payloads {
+    /// The bytes that follow the header.
+    filler: Box<[u8]>,
+}
 
 /// The length of the header.
 pub(crate) const HEADER_LENGTH: usize = 32;
 
 impl Payloads {
     pub(crate) fn new(length: usize) -> Self {
-        Self((HEADER_LENGTH..length).map(|index| index as u8).collect())
+        let filler = (HEADER_LENGTH..length).map(|index| index as u8).collect();
+        Self { filler }
     }
 
     pub(crate) fn write(&self, stamp: Stamp) -> Bytes {
-        let (due, began) = stamp.times.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(HEADER_LENGTH + self.0.len());
+        let times = stamp.times.unwrap_or_default();
+        let mut bytes = Vec::with_capacity(HEADER_LENGTH + self.filler.len());
         bytes.extend_from_slice(&(stamp.publisher as u32).to_be_bytes());
         bytes.extend_from_slice(&(stamp.topic as u32).to_be_bytes());
         bytes.extend_from_slice(&stamp.number.to_be_bytes());
-        bytes.extend_from_slice(&due.as_nanos().to_be_bytes());
-        bytes.extend_from_slice(&began.as_nanos().to_be_bytes());
-        bytes.extend_from_slice(&self.0);
+        bytes.extend_from_slice(&times.scheduled.as_nanos().to_be_bytes());
+        bytes.extend_from_slice(&times.started.as_nanos().to_be_bytes());
+        bytes.extend_from_slice(&self.filler);
         bytes.into()
     }
 
     /// `None` if the payload is damaged.
     pub(crate) fn read(&self, bytes: &[u8]) -> Option<Stamp> {
-        let (head, rest) = bytes.split_first_chunk::<HEADER_LENGTH>()?;
-        let word = |at: usize| head[at..at + 8].try_into().map_or(0, u64::from_be_bytes);
-        let publisher_and_topic = word(0);
-        let times = (Time::from_nanos(word(16)), Time::from_nanos(word(24)));
+        let (header, filler) = bytes.split_first_chunk::<HEADER_LENGTH>()?;
+        if *filler != *self.filler {
+            return None;
+        }
 
-        (rest == &*self.0).then_some(Stamp {
-            publisher: (publisher_and_topic >> 32) as usize,
-            topic: (publisher_and_topic & u64::from(u32::MAX)) as usize,
-            number: word(8),
-            times: (times.1 > Time::ZERO).then_some(times),
-        })
+        let mut header = &header[..];
+        let publisher = header.get_u32() as usize;
+        let topic = header.get_u32() as usize;
+        let number = header.get_u64();
+        let scheduled = Time::from_nanos(header.get_u64());
+        let started = Time::from_nanos(header.get_u64());
+
+        let times = (started > Time::ZERO).then_some(SendTimes { scheduled, started });
+        Some(Stamp { publisher, topic, number, times })
     }
 }
 
@@ -65,7 +81,7 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_what_is_damaged_is_not() {
         let payloads = Payloads::new(100);
-        let times = Some((Time::from_nanos(5), Time::from_nanos(6)));
+        let times = Some(SendTimes { scheduled: Time::from_nanos(5), started: Time::from_nanos(6) });
         for times in [None, times] {
             let stamp = Stamp {
                 publisher: 3,

@@ -13,23 +13,23 @@ const MAX_LISTED: usize = 8;
 /// Adds the figures of subscribers, once the run has ended.
 pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     let subscribers = &state.reading;
-    let end = state.end.lock();
+    let final_state = state.final_state.lock();
     let confirmed = subscribers.published.ledger.sum().min;
 
-    add_totals(confirmed, &end, report);
-    add_subscriptions(&end, report);
+    add_totals(confirmed, &final_state, report);
+    add_subscriptions(&final_state, report);
 
     report.stages.extend(subscribers.delivery.report("delivery"));
     report.stages.extend(subscribers.end_to_end.report("end to end"));
 }
 
-fn add_totals(published: u64, end: &FinalState, report: &mut Report) {
-    let delivered = end.sum(|tally| tally.delivered);
-    let lost = end.sum(|tally| tally.lost);
+fn add_totals(published: u64, final_state: &FinalState, report: &mut Report) {
+    let delivered = final_state.sum(|tally| tally.delivered);
+    let lost = final_state.sum(|tally| tally.lost);
 
     // Subscribers go on reading after the last message is published.
     let publishing_seconds = report.summary.elapsed_s;
-    let drain_seconds = end.took.as_secs_f64();
+    let drain_seconds = final_state.drain_time.as_secs_f64();
     report.add_fact("published", count_and_rate(published, publishing_seconds));
     report.add_fact(
         "delivered",
@@ -41,9 +41,9 @@ fn add_totals(published: u64, end: &FinalState, report: &mut Report) {
         "reported as lost",
         format!("{} ({lost_percent:.2} %)", grouped(lost)),
     );
-    report.add_fact("gaps of unknown size", grouped(end.sum(|tally| tally.gaps)));
+    report.add_fact("gaps of unknown size", grouped(final_state.sum(|tally| tally.gaps)));
 
-    let matches = end.sum(|tally| tally.expected.max) as f64 / published.max(1) as f64;
+    let matches = final_state.sum(|tally| tally.expected.max) as f64 / published.max(1) as f64;
     report.add_fact("matches per message", format!("{matches:.2}"));
     report.add_fact(
         "time to read the rest",
@@ -51,15 +51,15 @@ fn add_totals(published: u64, end: &FinalState, report: &mut Report) {
     );
 }
 
-fn add_subscriptions(end: &FinalState, report: &mut Report) {
-    for (index, (pattern, tally)) in end.tallies.iter().enumerate().take(MAX_LISTED) {
-        let ended = if tally.was_disconnected {
+fn add_subscriptions(final_state: &FinalState, report: &mut Report) {
+    for (index, (pattern, tally)) in final_state.tallies.iter().enumerate().take(MAX_LISTED) {
+        let suffix = if tally.was_disconnected {
             ", disconnected"
         } else {
             ""
         };
         let value = format!(
-            "{} delivered, {} lost{ended}",
+            "{} delivered, {} lost{suffix}",
             grouped(tally.delivered),
             grouped(tally.lost)
         );

@@ -10,15 +10,15 @@ const MAX_WORDS: usize = 1 << 14;
 #[derive(Debug, Default)]
 pub(crate) struct SeenNumbers {
     /// Numbers up to this one count as seen. Numbers begin at 1.
-    low: u64,
-    /// A bit for each number after `low`: the lowest bit of the first word stands for `low + 1`.
+    seen_up_to: u64,
+    /// A bit for each number after `seen_up_to`: the lowest bit of the first word stands for `seen_up_to + 1`.
     words: VecDeque<u64>,
 }
 
 impl SeenNumbers {
     /// Adds a number; returns whether it is new.
     pub(crate) fn insert(&mut self, number: u64) -> bool {
-        let Some(offset) = number.checked_sub(self.low + 1) else {
+        let Some(offset) = number.checked_sub(self.seen_up_to + 1) else {
             return false;
         };
 
@@ -32,21 +32,22 @@ impl SeenNumbers {
         let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
 
+        // Slide past the words that are full, or too old.
         while self.words.front() == Some(&u64::MAX) || self.words.len() > MAX_WORDS {
             self.words.pop_front();
-            self.low += 64;
+            self.seen_up_to += 64;
         }
         is_new
     }
 
     /// Whether a number was seen, or is too old to come.
     pub(crate) fn has(&self, number: u64) -> bool {
-        let Some(offset) = number.checked_sub(self.low + 1) else {
+        let Some(offset) = number.checked_sub(self.seen_up_to + 1) else {
             return true;
         };
-        self.words
-            .get((offset / 64) as usize)
-            .is_some_and(|word| word & (1 << (offset % 64)) != 0)
+
+        let bit = 1 << (offset % 64);
+        self.words.get((offset / 64) as usize).is_some_and(|word| word & bit != 0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Buses on Redis: their connections, and the memory of the servers.
 
 use backends::{Config, Redis};
-use bench::{Ceiling, Fact, Usage, resp};
+use bench::{Ceiling, Fact, resp};
 use binkit::servers;
 use pubsub::RedisBus;
 
@@ -15,12 +15,15 @@ pub(crate) struct RedisServer {
 
 /// Connects to the server that the flags name.
 pub(crate) async fn redis(args: &Args) -> anyhow::Result<RedisServer> {
-    let config = config(args)?;
-    let bus = RedisBus::with_prefix(Redis::connect(&config).await?, &format!("{}:", run_name()))?;
+    let config = args.backend.config(args.url.as_deref())?;
+    let redis = Redis::connect(&config).await?;
+    let prefix = format!("{}:", servers::run_name("pubsub-bench"));
+    let bus = RedisBus::with_prefix(redis, &prefix)?;
     Ok(RedisServer { bus, config })
 }
 
 impl RedisServer {
+    /// Measures bare `PUBLISH` commands, for comparison with the run. Empty if the measurement fails.
     pub(crate) fn ceilings(&self, args: &Args, publishers: usize) -> Vec<Ceiling> {
         let url = self.config.to_string();
         let batch = args.batch();
@@ -34,12 +37,4 @@ impl RedisServer {
         // The bus has closed its connection.
         servers::memory(&self.config).await
     }
-}
-
-pub(crate) fn config(args: &Args) -> Result<Config, Usage> {
-    args.backend.config(args.url.as_deref())
-}
-
-pub(crate) fn run_name() -> String {
-    servers::run_name("pubsub-bench")
 }

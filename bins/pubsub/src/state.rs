@@ -1,8 +1,10 @@
 //! The state that the publishers, the end of the run and the report share, and how a message is published.
+//!
+//! Publishers and topics are named by their indexes. The *ledger* counts and numbers the messages of each
+//! publisher on each topic, so that a [`DeliveryCheck`] can tell which ones a subscriber lacks.
 
 use std::sync::Arc;
 
-use clock::Time;
 use parking_lot::Mutex;
 use pubsub::{Bus, Message, Result};
 use tokio::task::JoinSet;
@@ -10,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::{
     delivery_check::{DeliveryCheck, Published},
     final_state::FinalState,
-    payload::Stamp,
+    payload::{SendTimes, Stamp},
     subscriber::{ReaderState, Subscriber},
 };
 
@@ -18,6 +20,7 @@ use crate::{
 pub(crate) struct RunState<B> {
     /// One handle of the bus for each publisher.
     pub(crate) buses: Box<[B]>,
+    /// What all subscribers share.
     pub(crate) reading: Arc<ReaderState>,
     pub(crate) checks: Vec<Arc<Mutex<DeliveryCheck>>>,
     /// The subscribers until they start; then `readers` has their tasks.
@@ -26,8 +29,9 @@ pub(crate) struct RunState<B> {
     /// Messages in an operation.
     pub(crate) batch: usize,
     /// One message in this many is timed.
-    pub(crate) every: u64,
-    pub(crate) end: Mutex<FinalState>,
+    pub(crate) timing_interval: u64,
+    /// Empty until the run has ended.
+    pub(crate) final_state: Mutex<FinalState>,
 }
 
 impl<B: Bus> RunState<B> {
@@ -36,8 +40,8 @@ impl<B: Bus> RunState<B> {
     }
 
     /// Creates the next message of a publisher on a topic, counts it in the ledger as begun, and returns it
-    /// with its number. `times` are when it was due and when the call began, if it is timed.
-    fn next(&self, publisher: usize, topic: usize, times: Option<(Time, Time)>) -> (u64, Message) {
+    /// with its number.
+    fn begin_message(&self, publisher: usize, topic: usize, times: Option<SendTimes>) -> (u64, Message) {
         let published = self.published();
         let number = published.ledger.begin(publisher, topic);
 
@@ -54,30 +58,32 @@ impl<B: Bus> RunState<B> {
         &self,
         publisher: usize,
         topic: usize,
-        times: Option<(Time, Time)>,
+        times: Option<SendTimes>,
     ) -> Result<()> {
-        let (number, message) = self.next(publisher, topic, times);
-        let published = self.buses[publisher].publish(message).await;
-        self.published().ledger.end(publisher, topic, number, &published);
-        published
+        let (number, message) = self.begin_message(publisher, topic, times);
+        let result = self.buses[publisher].publish(message).await;
+        self.published().ledger.end(publisher, topic, number, &result);
+        result
     }
 
     pub(crate) async fn publish_batch(
         &self,
         publisher: usize,
         topics: &[usize],
-        times: Option<(Time, Time)>,
+        times: Option<SendTimes>,
     ) -> Result<()> {
         let (numbers, messages): (Vec<_>, _) = topics
             .iter()
-            .map(|topic| self.next(publisher, *topic, times))
+            .map(|topic| self.begin_message(publisher, *topic, times))
             .unzip();
         let results = self.buses[publisher].publish_batch(messages).await;
 
-        // In reverse, since only the last number can be used again.
-        for ((topic, number), published) in topics.iter().zip(numbers).zip(&results).rev() {
-            self.published().ledger.end(publisher, *topic, number, published);
+        // The ledger takes back the number of a failed message only if it is the last, so go backwards.
+        let ledger = &self.published().ledger;
+        for ((topic, number), result) in topics.iter().zip(numbers).zip(&results).rev() {
+            ledger.end(publisher, *topic, number, result);
         }
+
         results.into_iter().collect()
     }
 }

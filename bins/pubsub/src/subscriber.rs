@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pubsub::{Event, Subscription};
 use tokio::sync::watch;
 
-use crate::delivery_check::{DeliveryCheck, Published};
+use crate::{delivery_check::{DeliveryCheck, Published}, payload::SendTimes};
 
 /// A subscription that is read.
 pub(crate) struct Subscriber {
@@ -17,7 +17,7 @@ pub(crate) struct Subscriber {
     /// How long nothing is read after the first message.
     pub(crate) stall: Option<Duration>,
     /// For `--lose-message`: counts down to the message that is discarded without being recorded.
-    pub(crate) lose: Option<usize>,
+    pub(crate) messages_until_loss: Option<usize>,
 }
 
 /// The state that all subscribers share.
@@ -37,7 +37,8 @@ const MAX_EVENTS_PER_TURN: usize = 128;
 impl Subscriber {
     pub(crate) async fn run(mut self, reading: Arc<ReaderState>) {
         while let Some(event) = self.subscription.next().await {
-            if self.record(event, &reading) {
+            let may_have_more = self.record_ready(event, &reading);
+            if may_have_more {
                 // A subscription that always has another event never suspends this task, so yield here.
                 tokio::task::yield_now().await;
             }
@@ -52,16 +53,14 @@ impl Subscriber {
 
     /// Records an event, and those that are ready after it. Returns `false` if no more are ready, and `true`
     /// if it stopped for the end of its turn or for the stall.
-    fn record(&mut self, mut event: Event, reading: &ReaderState) -> bool {
+    fn record_ready(&mut self, mut event: Event, reading: &ReaderState) -> bool {
         let check = Arc::clone(&self.check);
         let mut check = check.lock();
         for remaining in (0..MAX_EVENTS_PER_TURN).rev() {
-            if !self.loses(&event) {
-                let is_over = matches!(event, Event::Closed) && *reading.is_over.borrow();
-                if let Some((due, began)) = check.record(&event, &reading.published, is_over) {
-                    reading.delivery.end(Some(began));
-                    // A due time of zero means that the run has no schedule.
-                    reading.end_to_end.end((due > Time::ZERO).then_some(due));
+            if !self.count_down_to_loss(&event) {
+                let is_expected_end = matches!(event, Event::Closed) && *reading.is_over.borrow();
+                if let Some(times) = check.record(&event, &reading.published, is_expected_end) {
+                    reading.record_latency(times);
                 }
             }
 
@@ -78,18 +77,28 @@ impl Subscriber {
         true
     }
 
-    /// Counts down `lose` for a message, and returns whether this is the one to discard.
-    fn loses(&mut self, event: &Event) -> bool {
-        let Some(remaining) = self.lose.as_mut().filter(|_| matches!(event, Event::Message(_))) else {
+    /// Counts a message for `--lose-message`, and returns whether this is the one to discard.
+    fn count_down_to_loss(&mut self, event: &Event) -> bool {
+        let (Event::Message(_), Some(remaining)) = (event, &mut self.messages_until_loss) else {
             return false;
         };
 
         *remaining -= 1;
-        let loses = *remaining == 0;
-        if loses {
-            self.lose = None;
+        if *remaining > 0 {
+            return false;
         }
 
-        loses
+        self.messages_until_loss = None;
+        true
+    }
+}
+
+impl ReaderState {
+    /// Records the times from the sending of a message until now.
+    fn record_latency(&self, SendTimes { scheduled, started }: SendTimes) {
+        self.delivery.end(Some(started));
+
+        let has_schedule = scheduled > Time::ZERO;
+        self.end_to_end.end(has_schedule.then_some(scheduled));
     }
 }

@@ -24,12 +24,10 @@ impl FromStr for Patterns {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Ok(count) = bench::format::parse_count(text) {
-            let valid = usize::try_from(count)
-                .ok()
-                .filter(|_| (1..=MAX_PATTERNS).contains(&count));
-            return valid
-                .map(Self::Count)
-                .ok_or_else(|| format!("{count} patterns: use 1 to {MAX_PATTERNS}"));
+            if !(1..=MAX_PATTERNS).contains(&count) {
+                return Err(format!("{count} patterns: use 1 to {MAX_PATTERNS}"));
+            }
+            return Ok(Self::Count(count as usize));
         }
 
         let mut patterns = Vec::new();
@@ -49,8 +47,8 @@ impl Patterns {
     /// event.
     pub(crate) fn list(&self) -> Vec<Pattern> {
         let pattern = |index: usize| {
-            let rest = ["*", ">", "created"][index % 3];
-            Pattern::parse(&format!("service-{}.{rest}", index / 3))
+            let last_token = ["*", ">", "created"][index % 3];
+            Pattern::parse(&format!("service-{}.{last_token}", index / 3))
                 .unwrap_or_else(|error| unreachable!("{error}"))
         };
 
@@ -78,7 +76,7 @@ pub(crate) struct Topics {
     pub(crate) names: Vec<Topic>,
     pub(crate) patterns: Vec<Pattern>,
     /// Whether a pattern matches a topic, at the index `pattern * names.len() + topic`.
-    is_match: Vec<bool>,
+    match_table: Vec<bool>,
 }
 
 impl Topics {
@@ -99,33 +97,32 @@ impl Topics {
             }
         }
 
-        let is_match = patterns.iter().flat_map(|pattern| {
-            let pattern: Vec<&str> = pattern.as_str().split('.').collect();
-            names
-                .iter()
-                .map(move |topic| is_match(&pattern, &topic.as_str().split('.').collect::<Vec<_>>()))
-        });
-
-        let is_match = is_match.collect();
-        Self {
-            names,
-            patterns,
-            is_match,
+        let mut match_table = Vec::new();
+        for pattern in &patterns {
+            let pattern = tokens(pattern.as_str());
+            for topic in &names {
+                match_table.push(is_match(&pattern, &tokens(topic.as_str())));
+            }
         }
+
+        Self { names, patterns, match_table }
     }
 
     /// The number of subscriptions that match a message on average, if they take the patterns in turn.
-    pub(crate) fn matches(&self, subscriptions: usize) -> f64 {
-        let matching_topics = |index| {
-            (0..self.names.len())
-                .filter(|topic| self.is_match(index % self.patterns.len(), *topic))
-                .count()
-        };
-        (0..subscriptions).map(matching_topics).sum::<usize>() as f64 / self.names.len() as f64
+    pub(crate) fn mean_matches(&self, subscriptions: usize) -> f64 {
+        let topic_count = self.names.len();
+
+        let mut matches = 0;
+        for subscription in 0..subscriptions {
+            let pattern = subscription % self.patterns.len();
+            matches += (0..topic_count).filter(|topic| self.is_match(pattern, *topic)).count();
+        }
+
+        matches as f64 / topic_count as f64
     }
 
     pub(crate) fn is_match(&self, pattern: usize, topic: usize) -> bool {
-        self.is_match[pattern * self.names.len() + topic]
+        self.match_table[pattern * self.names.len() + topic]
     }
 }
 
@@ -141,36 +138,40 @@ const WORDS: [&str; 8] = [
 ];
 const REGIONS: [&str; 4] = ["eu", "us", "asia", "africa"];
 
-/// Generates a topic that matches `pattern`, out of about `wanted` different ones.
-fn generate_topic(pattern: &Pattern, wanted: usize, rng: &mut Rng) -> String {
-    let mut word = || {
-        let index = rng.below(wanted.max(WORDS.len()) as u64) as usize;
-        WORDS
-            .get(index)
-            .map_or_else(|| format!("event-{index}"), ToString::to_string)
-    };
-
-    let mut tokens = Vec::new();
-    for token in pattern.as_str().split('.') {
+/// Generates a topic that matches `pattern`, out of about `variants` different ones.
+fn generate_topic(pattern: &Pattern, variants: usize, rng: &mut Rng) -> String {
+    let mut topic = Vec::new();
+    for token in tokens(pattern.as_str()) {
         match token {
-            "*" => tokens.push(word()),
+            "*" => topic.push(random_word(variants, rng)),
             ">" => {
-                let last = word();
-                // Some topics get a region before the last token. The length of the word decides, so the
-                // same word always gives the same topic.
-                tokens.extend(
-                    REGIONS
-                        .get(last.len() % (2 * REGIONS.len()))
-                        .map(ToString::to_string),
-                );
-
-                tokens.push(last);
+                let word = random_word(variants, rng);
+                // Some topics get a region before the last token: half of these indexes have one. The length
+                // of the word decides, so the same word always gives the same topic.
+                let region_index = word.len() % (2 * REGIONS.len());
+                if let Some(region) = REGIONS.get(region_index) {
+                    topic.push((*region).to_owned());
+                }
+                topic.push(word);
             }
-            token => tokens.push(token.to_owned()),
+            literal => topic.push(literal.to_owned()),
         }
     }
 
-    tokens.join(".")
+    topic.join(".")
+}
+
+/// One of `WORDS` or, if more `variants` are needed, a word like `event-12`.
+fn random_word(variants: usize, rng: &mut Rng) -> String {
+    let index = rng.below(variants.max(WORDS.len()) as u64) as usize;
+    match WORDS.get(index) {
+        Some(word) => (*word).to_owned(),
+        None => format!("event-{index}"),
+    }
+}
+
+fn tokens(text: &str) -> Vec<&str> {
+    text.split('.').collect()
 }
 
 fn is_match(pattern: &[&str], topic: &[&str]) -> bool {
@@ -189,12 +190,7 @@ mod tests {
 
     #[test]
     fn a_pattern_fits_what_it_says() {
-        let is_match = |pattern: &str, topic: &str| {
-            is_match(
-                &pattern.split('.').collect::<Vec<_>>(),
-                &topic.split('.').collect::<Vec<_>>(),
-            )
-        };
+        let is_match = |pattern, topic| is_match(&tokens(pattern), &tokens(topic));
 
         for (pattern, yes, no) in [
             ("a", "a", "a.b"),

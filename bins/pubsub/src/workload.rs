@@ -6,10 +6,12 @@ use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, Ru
 use clock::{Clock, PreciseClock, Time};
 use pubsub::{Bus, Result};
 
-use crate::state::RunState;
+use crate::{payload::SendTimes, state::RunState};
 
 /// The publishers. Each worker has a handle of its own.
-pub(crate) struct PublishWorkload<B>(pub(crate) Arc<RunState<B>>);
+pub(crate) struct PublishWorkload<B> {
+    pub(crate) state: Arc<RunState<B>>,
+}
 
 pub(crate) struct Publisher {
     id: usize,
@@ -18,6 +20,7 @@ pub(crate) struct Publisher {
     due: Option<Time>,
 }
 
+// The outcomes of an operation, as indexes into `classes`.
 const PUBLISHED: u8 = 0;
 const FAILED: u8 = 1;
 
@@ -41,17 +44,15 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     fn unit(&self) -> Unit {
-        Unit::new("messages").in_batches_of(self.0.batch)
+        Unit::new("messages").in_batches_of(self.state.batch)
     }
 
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
         // The first worker starts all subscribers, on the runtime of the run, so that they share the CPUs
         // with the publishers.
-        for subscriber in self.0.subscribers.lock().drain(..) {
-            self.0
-                .readers
-                .lock()
-                .spawn(subscriber.run(Arc::clone(&self.0.reading)));
+        for subscriber in self.state.subscribers.lock().drain(..) {
+            let reader = subscriber.run(Arc::clone(&self.state.reading));
+            self.state.readers.lock().spawn(reader);
         }
 
         Ok(Publisher {
@@ -70,45 +71,47 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     async fn op(&self, worker: &mut Publisher, seed: &u64) -> Result<()> {
-        let shared = &*self.0;
-        let topics = shared.published().topics.names.len() as u64;
+        let state = &*self.state;
+        let topic_count = state.published().topics.names.len() as u64;
         let mut rng = Rng::new(*seed, 0);
-        // One operation in `every` is timed. Its messages carry the due time, or zero, and the start time.
-        let times = (rng.below(shared.every) == 0)
-            .then(|| worker.clock.now())
-            .map(|began| (worker.due.unwrap_or_default(), began));
 
-        let mut topic = || rng.below(topics) as usize;
-        if shared.batch == 1 {
-            return shared.publish(worker.id, topic(), times).await;
+        let is_timed = rng.below(state.timing_interval) == 0;
+        let times = is_timed.then(|| SendTimes {
+            scheduled: worker.due.unwrap_or_default(),
+            started: worker.clock.now(),
+        });
+
+        let mut random_topic = || rng.below(topic_count) as usize;
+        if state.batch == 1 {
+            return state.publish(worker.id, random_topic(), times).await;
         }
 
-        let topics: Vec<usize> = (0..shared.batch).map(|_| topic()).collect();
-        shared.publish_batch(worker.id, &topics, times).await
+        let topics: Vec<usize> = (0..state.batch).map(|_| random_topic()).collect();
+        state.publish_batch(worker.id, &topics, times).await
     }
 
-    fn settle(&self, _: &mut Publisher, _: u64, published: Result<()>) -> Outcome {
-        match published {
+    fn settle(&self, _: &mut Publisher, _: u64, result: Result<()>) -> Outcome {
+        match result {
             Ok(()) => Outcome::Class(PUBLISHED),
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let end = binkit::wait(self.0.end(run.elapsed));
-        let invariants = end.invariants();
-        *self.0.end.lock() = end;
+        let final_state = binkit::wait(self.state.finish(run.elapsed));
+        let invariants = final_state.invariants();
+        *self.state.final_state.lock() = final_state;
         invariants
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let end = self.0.end.lock();
-        let delivered = end.sum(|tally| tally.delivered);
-        let per_s = delivered as f64 / end.run_time.as_secs_f64().max(1e-9);
+        let final_state = self.state.final_state.lock();
+        let delivered = final_state.sum(|tally| tally.delivered);
+        let per_s = delivered as f64 / final_state.run_time.as_secs_f64().max(1e-9);
 
         vec![
             Measurement::count("delivered", "delivered", delivered),
-            Measurement::count("lost", "reported as lost", end.sum(|tally| tally.lost)),
+            Measurement::count("lost", "reported as lost", final_state.sum(|tally| tally.lost)),
             Measurement::new(
                 "deliveries_per_s",
                 "deliveries a second",

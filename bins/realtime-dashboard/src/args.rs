@@ -7,7 +7,7 @@ use bench::{
     format::{parse_duration, parse_share, seconds},
 };
 use binkit::{Backend, count_in};
-use clap::{Parser, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Parser, Subcommand, parser::ValueSource};
 
 use crate::{bench_service::BenchArgs, serve::ServeArgs};
 
@@ -61,7 +61,7 @@ pub struct Args {
     /// Interval at which the leaders are shown, at least 50 ms
     #[arg(long, default_value = "50ms", value_name = "TIME", value_parser = parse_interval)]
     pub(crate) every: Duration,
-    /// Serve the live page at this address, until Ctrl-C or for --duration
+    /// Serve the live page at this address, until Ctrl-C, or until --duration or --requests is reached
     #[arg(long, value_name = "ADDRESS", value_parser = servicekit::http::parse_address)]
     pub(crate) serve: Option<SocketAddr>,
     /// Open this many pages, and measure how long updates take to reach them
@@ -70,6 +70,9 @@ pub struct Args {
     /// Open one more page that reads nothing
     #[arg(long)]
     pub(crate) stall_page: bool,
+    // Before `run`, which takes `--requests` out of the parsed flags.
+    #[command(flatten)]
+    requests_flag: RequestsFlag,
     /// How to run.
     #[command(flatten)]
     pub(crate) run: RunArgs,
@@ -84,8 +87,6 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
 }
 
-/// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
-const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// 30 days, which stands for a run that only Ctrl-C ends.
 const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -104,16 +105,17 @@ impl Args {
     /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
     /// it.
     pub(crate) fn run(&self) -> RunArgs {
-        let is_unlimited = self.serve.is_some() && self.run.requests == DEFAULT_REQUESTS;
-        RunArgs {
-            duration: self.run.duration.or(is_unlimited.then_some(UNTIL_INTERRUPTED)),
-            ..self.run.clone()
+        let mut run = self.run.clone();
+        let has_limit = run.duration.is_some() || self.requests_flag.is_given;
+        if self.serve.is_some() && !has_limit {
+            run.duration = Some(UNTIL_INTERRUPTED);
         }
+        run
     }
 
     pub(crate) fn batch(&self) -> usize {
-        self.batch
-            .unwrap_or(if self.backend == Backend::Memory { 1 } else { 512 })
+        let default = if self.backend.is_memory() { 1 } else { 512 };
+        self.batch.unwrap_or(default)
     }
 
     /// The flags that decide what is measured.
@@ -132,11 +134,54 @@ impl Args {
     }
 }
 
+/// Whether `--requests` is on the command line. Its value cannot tell, since a user may type the default.
+/// This type adds no flag of its own.
+#[derive(Debug)]
+struct RequestsFlag {
+    is_given: bool,
+}
+
+impl FromArgMatches for RequestsFlag {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_given = matches.value_source("requests") == Some(ValueSource::CommandLine);
+        Ok(Self { is_given })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.is_given |= Self::from_arg_matches(matches)?.is_given;
+        Ok(())
+    }
+}
+
+impl clap::Args for RequestsFlag {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        every if every < Duration::from_millis(50) => {
-            Err("at most 20 times a second: use 50ms or more".to_owned())
-        }
-        every => Ok(every),
+    let interval = parse_duration(text)?;
+    if interval < Duration::from_millis(50) {
+        return Err("at most 20 times a second: use 50ms or more".to_owned());
+    }
+    Ok(interval)
+}
+
+#[test]
+fn only_a_served_run_without_a_limit_lasts_until_it_is_interrupted() {
+    for (flags, duration) in [
+        ("--serve 0", Some(UNTIL_INTERRUPTED)),
+        ("--serve 0 --requests 10M", None),
+        ("--serve 0 --requests 5", None),
+        ("--serve 0 --duration 1s", Some(Duration::from_secs(1))),
+        ("--k 3", None),
+        ("bench --requests 10M", None),
+    ] {
+        let args = Args::parse_from(["test"].into_iter().chain(flags.split(' ')));
+        assert_eq!(args.run().duration, duration, "{flags}");
     }
 }

@@ -18,6 +18,7 @@ use bench::{
 };
 use binkit::{Runtime, servers};
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, Target};
@@ -77,15 +78,15 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     runtime.block_on(target.request_json(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
 
     let config = args.run.config(None).in_batches(args.batch as usize);
-    let counts = || (0..args.participants).map(|_| AtomicI64::new(0)).collect();
+    let zero_points = || (0..args.participants).map(|_| AtomicI64::new(0)).collect();
 
     let workload = ServiceWorkload {
         target: target.clone(),
         board: board.clone(),
         keys: binkit::keys(args.participants, args.distribution)?,
         batch: args.batch,
-        acknowledged: counts(),
-        unanswered: counts(),
+        acknowledged: zero_points(),
+        unanswered: zero_points(),
         in_flight: (0..config.concurrency).map(|_| Mutex::default()).collect(),
     };
 
@@ -104,6 +105,7 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
         report.add_fact("points", value);
     });
 
+    // The result of the run counts even if its board cannot be removed.
     let _ = runtime.block_on(Client::new(target).send(&format!("DELETE {board}"), "", b""));
     status
 }
@@ -142,7 +144,22 @@ impl Hash for Request {
     }
 }
 
-// Indexes into `classes`.
+/// Why the points of a request were not acknowledged.
+struct Failure {
+    /// `REFUSED` or `UNANSWERED`.
+    class: u8,
+    reason: Box<str>,
+}
+
+/// What the service has after the run.
+struct BoardContent {
+    /// The points by the number of the participant.
+    points: Vec<i64>,
+    /// An id on the board that the run has not used.
+    unknown_id: Option<String>,
+}
+
+// The outcomes of a request, as indexes into `classes`.
 const COUNTED: u8 = 0;
 const REFUSED: u8 = 1;
 const UNANSWERED: u8 = 2;
@@ -160,10 +177,10 @@ impl ServiceWorkload {
         (0..self.batch).map(move |_| (self.keys.choose(&mut rng), 1 + rng.below(100)))
     }
 
-    /// Adds the points of the request with this seed to `counts`.
-    fn add(&self, counts: &[AtomicI64], seed: u64) {
+    /// Adds the points of the request with this seed to `totals`.
+    fn add_points(&self, totals: &[AtomicI64], seed: u64) {
         for (participant, points) in self.entries(seed) {
-            counts[participant as usize].fetch_add(points.cast_signed(), Ordering::Relaxed);
+            totals[participant as usize].fetch_add(points.cast_signed(), Ordering::Relaxed);
         }
     }
 
@@ -172,47 +189,21 @@ impl ServiceWorkload {
     async fn compare(&self) -> anyhow::Result<Invariant> {
         for request in &self.in_flight {
             if let Some(seed) = request.lock().take() {
-                self.add(&self.unanswered, seed);
+                self.add_points(&self.unanswered, seed);
             }
         }
 
-        let mut mismatch = None;
+        let BoardContent { points, unknown_id } = self.read_board().await?;
+        let mut mismatch = unknown_id.map(|id| format!("; {id} is not a participant"));
 
-        // The points on the board, by the number of the participant.
-        let mut found = vec![0; self.acknowledged.len()];
-
-        let mut after = Some(0);
-        while let Some(offset) = after {
-            let page = self
-                .target
-                .request_json(
-                    &format!("GET {}?limit={PAGE_ROWS}&after={offset}", self.board),
-                    "",
-                )
-                .await?;
-
-            for row in page["leaders"].as_array().into_iter().flatten() {
-                let number = row["id"]
-                    .as_str()
-                    .and_then(|id| id.strip_prefix('p')?.parse::<usize>().ok());
-
-                match number.and_then(|number| found.get_mut(number)) {
-                    Some(found) => *found = row["points"].as_i64().unwrap_or_default(),
-                    None => mismatch = Some(format!("; {} is not a participant", row["id"])),
-                }
+        let mut total_acknowledged = 0;
+        for (participant, actual) in points.iter().enumerate() {
+            let min = self.acknowledged[participant].load(Ordering::Relaxed);
+            let max = min + self.unanswered[participant].load(Ordering::Relaxed);
+            if !(min..=max).contains(actual) && mismatch.is_none() {
+                mismatch = Some(format!("; p{participant} has {actual}, not {min}"));
             }
-
-            after = page["next"].as_u64();
-        }
-
-        let mut points = 0;
-        for (number, found) in found.iter().enumerate() {
-            let min = self.acknowledged[number].load(Ordering::Relaxed);
-            let max = min + self.unanswered[number].load(Ordering::Relaxed);
-            if !(min..=max).contains(found) && mismatch.is_none() {
-                mismatch = Some(format!("; p{number} has {found}, not {min}"));
-            }
-            points += min;
+            total_acknowledged += min;
         }
 
         Ok(Invariant {
@@ -220,18 +211,47 @@ impl ServiceWorkload {
             held: mismatch.is_none(),
             detail: format!(
                 "{} compared{}",
-                grouped(points.unsigned_abs()),
+                grouped(total_acknowledged.unsigned_abs()),
                 mismatch.unwrap_or_default()
             ),
         })
     }
+
+    /// Reads all pages of the board.
+    async fn read_board(&self) -> anyhow::Result<BoardContent> {
+        let mut points = vec![0; self.acknowledged.len()];
+        let mut unknown_id = None;
+
+        let mut next_offset = Some(0);
+        while let Some(offset) = next_offset {
+            let request_line = format!("GET {}?limit={PAGE_ROWS}&after={offset}", self.board);
+            let page = self.target.request_json(&request_line, "").await?;
+
+            for row in page["leaders"].as_array().into_iter().flatten() {
+                match participant_number(&row["id"]) {
+                    Some(number) if number < points.len() => {
+                        points[number] = row["points"].as_i64().unwrap_or_default();
+                    }
+                    _ => unknown_id = Some(row["id"].to_string()),
+                }
+            }
+
+            next_offset = page["next"].as_u64();
+        }
+
+        Ok(BoardContent { points, unknown_id })
+    }
+}
+
+/// The number in an id like `p42`.
+fn participant_number(id: &Value) -> Option<usize> {
+    id.as_str()?.strip_prefix('p')?.parse().ok()
 }
 
 impl Workload for ServiceWorkload {
     type Worker = Worker;
     type Input = Request;
-    /// An error has the class of the outcome, and the reason.
-    type Output = Result<(), (u8, Box<str>)>;
+    type Output = Result<(), Failure>;
 
     fn classes(&self) -> &'static [Class] {
         &[
@@ -272,20 +292,24 @@ impl Workload for ServiceWorkload {
 
     async fn op(&self, Worker { id, client }: &mut Worker, Request { seed, body }: &Request) -> Self::Output {
         let request_line = format!("POST {}/points", self.board);
-        let began = Instant::now();
+        let start = Instant::now();
         let headers = format!("content-type: text/csv\r\nidempotency-key: {seed:016x}\r\n");
         *self.in_flight[*id].lock() = Some(*seed);
 
         loop {
             let reason = match client.send(&request_line, &headers, body.as_bytes()).await {
                 Ok((200, _)) => return Ok(()),
+                // The service is starting, or its store is unavailable.
                 Ok((503, text)) => String::from_utf8_lossy(&text).into(),
-                Ok((_, text)) => return Err((REFUSED, String::from_utf8_lossy(&text).into())),
+                Ok((_, text)) => {
+ let reason = String::from_utf8_lossy(&text).into();
+ return Err(Failure { class: REFUSED, reason });
+}
                 Err(error) => error.to_string().into(),
             };
 
-            if began.elapsed() > RETRY_TIMEOUT {
-                return Err((UNANSWERED, reason));
+            if start.elapsed() > RETRY_TIMEOUT {
+                return Err(Failure { class: UNANSWERED, reason });
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -296,12 +320,12 @@ impl Workload for ServiceWorkload {
 
         match result {
             Ok(()) => {
-                self.add(&self.acknowledged, request.seed);
+                self.add_points(&self.acknowledged, request.seed);
                 Outcome::Class(COUNTED)
             }
-            Err((class, reason)) => {
+            Err(Failure { class, reason }) => {
                 if class == UNANSWERED {
-                    self.add(&self.unanswered, request.seed);
+                    self.add_points(&self.unanswered, request.seed);
                 }
                 Outcome::Error(class, reason)
             }

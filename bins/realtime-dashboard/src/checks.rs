@@ -19,23 +19,21 @@ const COMPARED_RANKS: u32 = 100;
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Call it after the last operation.
+/// Ends the run after its last operation, and returns its invariants.
 pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
-    let flushed = flush_reports(run).await;
+    let flush_result = flush_reports(run).await;
     let observations = stop_watcher(run).await;
 
     let mut invariants = vec![observations.invariant()];
     invariants.extend(check_pages(run, &observations.leaders).await);
     *run.observations.lock() = observations;
 
-    let ranks = match flushed {
+    let ranks = match flush_result {
         Ok(()) => check_ranks(run).await,
         Err(error) => Err(error),
     };
-    invariants.push(ranks.unwrap_or_else(|error| Invariant {
-        name: "in the end, everything that was won is on the board".to_owned(),
-        held: false,
-        detail: error.to_string(),
+    invariants.push(ranks.unwrap_or_else(|error| {
+        Invariant::new("in the end, everything that was won is on the board", false, error.to_string())
     }));
 
     invariants
@@ -79,7 +77,7 @@ async fn stop_watcher<B>(run: &RunState<B>) -> Observations {
 /// Whether all pages show the last leaders; `None` without pages.
 async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invariant> {
     let pages = mem::take(&mut *run.pages.lock());
-    let open = pages.len();
+    let open_pages = pages.len();
 
     let mut up_to_date = 0;
     for page in pages {
@@ -89,10 +87,10 @@ async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invarian
         }
     }
 
-    (open > 0).then(|| Invariant {
+    (open_pages > 0).then(|| Invariant {
         name: "each page shows the last board in the end".to_owned(),
-        held: up_to_date == open,
-        detail: format!("{up_to_date} of {open}"),
+        held: up_to_date == open_pages,
+        detail: format!("{up_to_date} of {open_pages}"),
     })
 }
 
@@ -110,18 +108,18 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
         let rank = all_points.iter().filter(|other| **other > points).count() as u64 + 1;
         let expected = (points > 0).then_some(Standing { rank, points });
 
-        let found = run.board.standing(participant).await?;
-        if found != expected {
+        let actual = run.board.standing(participant).await?;
+        if actual != expected {
             mismatch.get_or_insert_with(|| {
-                format!("; participant {participant} has {found:?}, not {expected:?}")
+                format!("; participant {participant} has {actual:?}, not {expected:?}")
             });
         }
         compared += 1;
     }
 
     let ranked = run.board.ranked().await?;
-    let expected = all_points.iter().filter(|points| **points > 0).count() as u64;
-    if ranked != expected {
+    let expected_ranked = all_points.iter().filter(|points| **points > 0).count() as u64;
+    if ranked != expected_ranked {
         mismatch.get_or_insert_with(|| format!("; {} are on the board", grouped(ranked)));
     }
 
@@ -130,7 +128,7 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
         held: mismatch.is_none(),
         detail: format!(
             "{compared} of {} compared{}",
-            grouped(expected),
+            grouped(expected_ranked),
             mismatch.unwrap_or_default()
         ),
     })

@@ -53,10 +53,10 @@ impl Target {
 
     /// Sends a request such as `GET /path` over a connection of its own; fails for a response other than 2xx.
     pub(crate) async fn request_json(&self, request_line: &str, body: &str) -> anyhow::Result<Value> {
-        let sent = Client::new(self.clone())
+        let response = Client::new(self.clone())
             .send(request_line, "", body.as_bytes())
             .await;
-        let (status, text) = sent.with_context(|| {
+        let (status, response_body) = response.with_context(|| {
             format!(
                 "--url: {} does not answer; start a service there by `realtime-dashboard serve`",
                 self.address
@@ -64,9 +64,9 @@ impl Target {
         })?;
 
         // Errors of the service are JSON, and have one line for the user.
-        let json: Option<Value> = serde_json::from_slice(&text).ok();
+        let json: Option<Value> = serde_json::from_slice(&response_body).ok();
         match json {
-            Some(json) if status / 100 == 2 => Ok(json),
+            Some(json) if (200..300).contains(&status) => Ok(json),
             Some(json) if json["detail"].is_string() => {
                 anyhow::bail!("{request_line}: {}", json["detail"].as_str().unwrap_or_default())
             }
@@ -135,7 +135,7 @@ async fn read_response(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Ve
         .split(' ')
         .nth(1)
         .and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(foreign_response)?;
+    let status = status.ok_or_else(invalid_response)?;
 
     let mut content_length = 0;
     loop {
@@ -147,7 +147,7 @@ async fn read_response(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Ve
         if let Some((name, value)) = header.split_once(':')
             && name.eq_ignore_ascii_case("content-length")
         {
-            content_length = value.trim().parse().map_err(|_| foreign_response())?;
+            content_length = value.trim().parse().map_err(|_| invalid_response())?;
         }
     }
 
@@ -164,6 +164,6 @@ async fn read_line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
     }
 }
 
-fn foreign_response() -> io::Error {
+fn invalid_response() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the response is not from this service")
 }

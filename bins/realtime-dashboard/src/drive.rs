@@ -1,5 +1,7 @@
 //! Starts a subcommand, or sets up the load test of a single board: the board on its backend, the workers
 //! that report to it, the watcher that checks its leaders, and the pages that show them.
+//!
+//! The report compares the run with a *ceiling*: the throughput of a simpler operation on the same backend.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -12,7 +14,7 @@ use std::{
 use backends::Redis;
 use bench::{Ceiling, Config, ExitStatus, Fact, Report, Rng, RunArgs, Usage, format::grouped};
 use binkit::{Backend, Part, Runtime, alone, servers};
-use leaderboard::{Board, Leaderboard, Limits, RedisBoard, page::Page};
+use leaderboard::{Board, Leaderboard, Limits, RedisBoard, Score, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
 use tokio::sync::watch;
@@ -61,52 +63,13 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         runtime,
     };
 
-    let limits = Limits {
-        participants: args.participants,
-        highest: MAX_POINTS,
-        leaders: args.k,
-    };
-
     let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
     match args.backend {
-        Backend::Memory => {
-            let points = BarePoints((0..args.participants).map(|_| AtomicU32::new(0)).collect());
-            let ceiling = alone(&test.config, "points alone, without ranks and leaders", points)?;
-            let ceiling = binkit::in_batches(ceiling, args.batch());
-            test.measure(
-                &Arc::new(Leaderboard::new(limits)?),
-                None,
-                vec![ceiling],
-                Vec::new,
-            )
-        }
-        Backend::Redis | Backend::RedisCluster => {
-            let config = servers::config("--url", url)?;
-            let redis = test.runtime.block_on(Redis::connect(&config))?;
-            let board = Arc::new(RedisBoard::new(redis, &servers::run_name("dashboard"), args.k)?);
-            let memory = || test.runtime.block_on(servers::memory(&config));
-            let ceiling = servers::redis_ceiling(&config, test.config.concurrency, args.batch());
-            let status = test.measure(&board, None, Vec::from_iter(ceiling), memory);
-            let removed = test.runtime.block_on(board.remove());
-            status.and_then(|status| Ok(removed.map(|()| status)?))
-        }
+        Backend::Memory => test.run_in_memory(),
+        Backend::Redis | Backend::RedisCluster => test.run_on_redis(url),
         #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => {
-            let bus = test.runtime.block_on(binkit::kafka::bus(url, "dashboard"))?;
-            let join = leaderboard::BusBoard::join(bus.clone(), "reports".parse()?, limits);
-            let (board, replica) = test.runtime.block_on(join)?;
-
-            let bus_replica = BusReplica {
-                replica,
-                points: vec![0; args.participants as usize],
-                scores: 0,
-            };
-
-            let status = test.measure(&board, Some(bus_replica), Vec::new(), Vec::new);
-            let removed = test.runtime.block_on(bus.remove_topics());
-            status.and_then(|status| Ok(removed.map(|()| status)?))
-        }
-        _ => unreachable!("checked before"),
+        Backend::Kafka | Backend::KafkaCluster => test.run_on_kafka(url),
+        _ => unreachable!("the flags accept no other backend"),
     }
 }
 
@@ -119,84 +82,136 @@ struct LoadTest<'a> {
 }
 
 impl LoadTest<'_> {
+    fn run_in_memory(&self) -> anyhow::Result<ExitStatus> {
+        let points = BarePoints((0..self.args.participants).map(|_| AtomicU32::new(0)).collect());
+        let ceiling = alone(&self.config, "points alone, without ranks and leaders", points)?;
+        let ceiling = binkit::in_batches(ceiling, self.args.batch());
+
+        let board = Arc::new(Leaderboard::new(self.limits())?);
+        self.measure(&board, None, Some(ceiling), Vec::new)
+    }
+
+    fn run_on_redis(&self, url: &str) -> anyhow::Result<ExitStatus> {
+        let server = servers::config("--url", url)?;
+        let redis = self.runtime.block_on(Redis::connect(&server))?;
+        let board = Arc::new(RedisBoard::new(redis, &servers::run_name("dashboard"), self.args.k)?);
+        let ceiling = servers::redis_ceiling(&server, self.config.concurrency, self.args.batch());
+
+        let server_memory = || self.runtime.block_on(servers::memory(&server));
+        let result = self.measure(&board, None, ceiling, server_memory);
+
+        // The board is removed after a failed run too, whose error then comes first.
+        let removal = self.runtime.block_on(board.remove());
+        let status = result?;
+        removal?;
+        Ok(status)
+    }
+
+    #[cfg(feature = "kafka")]
+    fn run_on_kafka(&self, url: &str) -> anyhow::Result<ExitStatus> {
+        use binkit::kafka::{Brokers, Traffic};
+
+        let brokers = self.runtime.block_on(Brokers::connect(url, "dashboard"))?;
+        let join = leaderboard::BusBoard::join(brokers.bus().clone(), "reports".parse()?, self.limits());
+        let (board, replica) = self.runtime.block_on(join)?;
+        let bus_replica = BusReplica {
+            replica,
+            points: vec![0; self.args.participants as usize],
+            scores: 0,
+        };
+
+        // An operation is one message, with a byte for the version and 8 bytes for each score.
+        let traffic = Traffic {
+            workers: self.config.concurrency,
+            messages_per_op: 1,
+            payload_bytes: 1 + 8 * self.args.batch(),
+        };
+        // As on Redis, the run does without a ceiling that cannot be measured.
+        let ceiling = self.runtime.block_on(brokers.ceiling(traffic)).ok();
+
+        let result = self.measure(&board, Some(bus_replica), ceiling, Vec::new);
+
+        // The topics are removed after a failed run too, whose error then comes first.
+        let removal = self.runtime.block_on(brokers.bus().remove_topics());
+        let status = result?;
+        removal?;
+        Ok(status)
+    }
+
+    fn limits(&self) -> Limits {
+        Limits {
+            participants: self.args.participants,
+            highest: MAX_POINTS,
+            leaders: self.args.k,
+        }
+    }
+
     /// Runs the test on a board, and reports it. `bus_replica` is there if the board is built from the
-    /// messages of a bus. `ceilings` are throughputs to compare with. `server_facts` is called after the run.
+    /// messages of a bus. `server_facts` is called after the run.
     fn measure<B: Board + Clone + 'static>(
         &self,
         board: &B,
         bus_replica: Option<BusReplica>,
-        ceilings: Vec<Ceiling>,
+        ceiling: Option<Ceiling>,
         server_facts: impl FnOnce() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
 
-        let shared = Arc::new(RunState {
+        let state = Arc::new(RunState {
             board: board.clone(),
             game: Game::new(args.participants),
             gate: Gate::new(self.config.concurrency),
             keys: binkit::keys(args.participants.into(), args.distribution)?,
             batch: args.batch(),
-            reads: args.reads,
+            read_share: args.reads,
             is_remote: args.backend != Backend::Memory,
             is_over: watch::Sender::new(false),
             watcher: Mutex::default(),
             observations: Mutex::default(),
-            page_times: Arc::clone(&page_times),
+            page_times,
             pages: Mutex::default(),
         });
 
         let page = Page::new(names::name);
-        let _stalled = self.serve(board, &page, &shared)?;
+        let _stalled_connection = self.serve_pages(board, &page, &state)?;
 
         let watcher = Watcher {
-            shared: Arc::clone(&shared),
+            state: Arc::clone(&state),
             page,
             interval: args.every,
             leaders: args.k,
             bus: bus_replica,
         };
 
-        *shared.watcher.lock() = Some(self.runtime.spawn(watcher.watch()));
+        *state.watcher.lock() = Some(self.runtime.spawn(watcher.watch()));
 
         let complete = |report: &mut Report| {
             args.describe(report);
-            report.ceilings.extend(ceilings);
-            let observations = shared.observations.lock();
-            report.add_fact("updates on the board", grouped(shared.gate.updates()));
-
-            let shown = format!(
-                "{}, {} changed",
-                grouped(observations.shown),
-                grouped(observations.changed)
-            );
-            report.add_fact("boards shown", shown);
-
-            if observations.skipped > 0 {
-                report.add_fact("looks while reports were open", grouped(observations.skipped));
-            }
-
-            report.stages.extend(page_times.to_page.report("to open page"));
+            report.ceilings.extend(ceiling);
+            add_observations(&state, report);
             report.facts.extend(server_facts());
         };
 
-        let workload = ScoreWorkload(Arc::clone(&shared));
+        let workload = ScoreWorkload { state: Arc::clone(&state) };
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }
 
     /// Serves the page if it is needed, and opens the pages that were requested. Returns the connection of
     /// the page that reads nothing.
-    fn serve<B: Board + Clone + 'static>(
+    fn serve_pages<B: Board + Clone + 'static>(
         &self,
         board: &B,
         page: &Page,
-        shared: &Arc<RunState<B>>,
+        state: &Arc<RunState<B>>,
     ) -> anyhow::Result<Option<tokio::net::TcpStream>> {
         let args = self.args;
-        let any_port =
-            (args.pages > 0 || args.stall_page).then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let Some(address) = args.serve.or(any_port) else {
-            return Ok(None);
+        let opens_pages = args.pages > 0 || args.stall_page;
+        let address = match args.serve {
+            Some(address) => address,
+            // Port 0 takes any free one.
+            None if opens_pages => SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            None => return Ok(None),
         };
 
         let listener = self.runtime.block_on(http::listen("--serve", address))?;
@@ -206,39 +221,51 @@ impl LoadTest<'_> {
             bench::print_error(&format!("the page is at http://{address}"));
         }
 
-        let mut is_over = shared.page_times.last_board.subscribe();
-        let ended = async move { drop(is_over.wait_for(Option::is_some).await) };
-        self.runtime
-            .spawn(http::serve(listener, page.router(board.clone()), Box::pin(ended)));
+        // The number of the last list of leaders is set when the run is over.
+        let mut last_board = state.page_times.last_board.subscribe();
+        let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
+        self.runtime.spawn(http::serve(listener, page.router(board.clone()), Box::pin(shutdown)));
 
-        let pages = (0..args.pages).map(|_| {
-            self.runtime
-                .spawn(pages::read(address, Arc::clone(&shared.page_times)))
-        });
-        shared.pages.lock().extend(pages);
+        for _ in 0..args.pages {
+            let task = self.runtime.spawn(pages::read(address, Arc::clone(&state.page_times)));
+            state.pages.lock().push(task);
+        }
 
-        let stalled = args
-            .stall_page
-            .then(|| self.runtime.block_on(pages::open_feed(address)));
-        stalled.transpose()
+        if !args.stall_page {
+            return Ok(None);
+        }
+        Ok(Some(self.runtime.block_on(pages::open_feed(address))?))
     }
+}
+
+/// Adds to the report what the watcher and the pages have seen.
+fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
+    let observations = state.observations.lock();
+    let shown = format!("{}, {} changed", grouped(observations.shown), grouped(observations.changed));
+
+    report.add_fact("updates on the board", grouped(state.gate.updates()));
+    report.add_fact("boards shown", shown);
+    if observations.skipped > 0 {
+        report.add_fact("looks while reports were open", grouped(observations.skipped));
+    }
+
+    report.stages.extend(state.page_times.to_page.report("to open page"));
 }
 
 /// The ceiling for a board in memory: it only stores points, which every board has to do.
 struct BarePoints(Box<[AtomicU32]>);
 
 impl Part for BarePoints {
-    type Input = (u32, u32);
+    type Input = Score;
 
-    fn input(&self, rng: &mut Rng) -> (u32, u32) {
-        (
-            rng.below(self.0.len() as u64) as u32,
-            rng.below(MAX_POINTS.into()) as u32,
-        )
+    fn input(&self, rng: &mut Rng) -> Score {
+        let participant = rng.below(self.0.len() as u64) as u32;
+        let points = rng.below(MAX_POINTS.into()) as u32;
+        Score { points, participant }
     }
 
-    async fn op(&self, (participant, points): &(u32, u32)) -> bool {
-        self.0[*participant as usize].fetch_max(*points, Ordering::Relaxed);
+    async fn op(&self, score: &Score) -> bool {
+        self.0[score.participant as usize].fetch_max(score.points, Ordering::Relaxed);
         true
     }
 }

@@ -42,7 +42,8 @@ pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Sc
     let mut worst_of_best = Score::default();
     for (participant, points) in (0..).zip(points) {
         let score = Score { points, participant };
-        if points == 0 || (best.len() == count && score < worst_of_best) {
+        let is_too_low = best.len() == count && score < worst_of_best;
+        if points == 0 || is_too_low {
             continue;
         }
 
@@ -50,7 +51,9 @@ pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Sc
         if best.len() > count {
             best.pop();
         }
-        worst_of_best = best.peek().map_or(worst_of_best, |Reverse(score)| *score);
+        if let Some(Reverse(worst)) = best.peek() {
+ worst_of_best = *worst;
+}
     }
 
     best.into_sorted_vec()

@@ -31,8 +31,8 @@ pub(crate) struct GatePass<'a>(&'a WorkerState);
 pub(crate) struct ClosedGate<'a>(&'a Gate);
 
 impl Gate {
-    pub(crate) fn new(count: usize) -> Self {
-        let workers = (0..count).map(|_| WorkerState::default()).collect();
+    pub(crate) fn new(worker_count: usize) -> Self {
+        let workers = (0..worker_count).map(|_| WorkerState::default()).collect();
         Self {
             is_closed: AtomicBool::new(false),
             opened: Notify::new(),
@@ -48,13 +48,13 @@ impl Gate {
             // The worker sets `is_inside` and then reads `is_closed`; `close` does the reverse. So at least
             // one of them sees the flag of the other.
             state.is_inside.store(true, Ordering::SeqCst);
-            let inside = GatePass(state);
+            let pass = GatePass(state);
 
             if !self.is_closed.load(Ordering::SeqCst) {
-                return inside;
+                return pass;
             }
 
-            drop(inside);
+            drop(pass);
             // Create the future before the second check, so that an opening in between is not missed.
             let opened = self.opened.notified();
 
@@ -69,17 +69,17 @@ impl Gate {
         self.is_closed.store(true, Ordering::SeqCst);
         let closed = ClosedGate(self);
 
-        while self
-            .workers
-            .iter()
-            .any(|state| state.is_inside.load(Ordering::SeqCst))
-        {
+        while self.has_worker_inside() {
             // The workers need the CPU, and their connections need this runtime.
             std::thread::yield_now();
             tokio::task::yield_now().await;
         }
 
         closed
+    }
+
+    fn has_worker_inside(&self) -> bool {
+        self.workers.iter().any(|state| state.is_inside.load(Ordering::SeqCst))
     }
 
     /// Whether all updates are on the board.

@@ -25,13 +25,13 @@ impl Observations {
         self.changed += u64::from(self.leaders != leaders);
 
         if leaders != expected {
-            let index = leaders.iter().zip(expected).take_while(|(a, b)| a == b).count();
+            let first_difference = leaders.iter().zip(expected).take_while(|(a, b)| a == b).count();
             self.fail(format!(
                 "board {} has {:?} at place {}, not {:?}",
                 self.shown,
-                leaders.get(index),
-                index + 1,
-                expected.get(index)
+                leaders.get(first_difference),
+                first_difference + 1,
+                expected.get(first_difference)
             ));
         }
 

@@ -20,6 +20,7 @@ const MAX_RECENT_BOARDS: usize = 4_096;
 pub(crate) struct PageTimes {
     /// The numbers of the latest boards, without a gap, each with the time of the read before it.
     recent_boards: Mutex<VecDeque<(u64, Time)>>,
+    /// The histogram of the measured times.
     pub(crate) to_page: Stage,
     /// The number of the last board, once the run is over.
     pub(crate) last_board: watch::Sender<Option<u64>>,
@@ -46,11 +47,12 @@ impl PageTimes {
     /// Records that a page got a board with these figures; returns the number of the board.
     pub(crate) fn record_arrival(&self, figures: &Value) -> Option<u64> {
         let number = board_number(figures);
-        self.to_page
-            .end(number.and_then(|number| self.read_before(number)));
+        let start = number.and_then(|number| self.read_before(number));
+        self.to_page.end(start);
         number
     }
 
+    /// The time of the read before the board with this number, if that board is a recent one.
     fn read_before(&self, number: u64) -> Option<Time> {
         let boards = self.recent_boards.lock();
         let (oldest, _) = boards.front()?;

@@ -23,12 +23,14 @@ pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::
     let mut is_change = false;
     let mut board_number = None;
 
-    let mut last = times.last_board.subscribe();
+    // The number of the last board is set when the run is over.
+    let mut last_board = times.last_board.subscribe();
     loop {
+        let has_last_board = |last: &Option<u64>| last.is_some() && board_number >= *last;
         let line = tokio::select! {
             line = lines.next_line() => line?.context("the feed ended")?,
-            has_last_board = last.wait_for(|last| last.is_some() && board_number >= *last) => {
-                has_last_board?;
+            result = last_board.wait_for(has_last_board) => {
+                result?;
                 return Ok(leaders);
             }
         };
@@ -41,16 +43,17 @@ pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::
             continue;
         };
 
-        let shown: Value = serde_json::from_str(data)?;
+        let board: Value = serde_json::from_str(data)?;
         // An event that is not a change has all leaders.
-        if !std::mem::take(&mut is_change) {
+        if !is_change {
             leaders.clear();
         }
+        is_change = false;
 
-        for entry in shown["entries"].as_array().into_iter().flatten() {
+        for entry in board["entries"].as_array().into_iter().flatten() {
             apply_entry(&mut leaders, entry);
         }
-        board_number = times.record_arrival(&shown["figures"]);
+        board_number = times.record_arrival(&board["figures"]);
     }
 }
 

@@ -1,4 +1,7 @@
 //! What the workers, the watcher and the final checks of a load test share.
+//!
+//! Workers *report* scores to the board. The *watcher* is the task that reads its leaders regularly, and a
+//! *page* is a simulated browser to which it shows them.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -15,13 +18,14 @@ pub(crate) struct RunState<B> {
     pub(crate) board: B,
     /// The true points of all participants.
     pub(crate) game: Game,
+    /// Lets the watcher pause the workers, and has the counts of each worker.
     pub(crate) gate: Gate,
     /// Chooses the participant of an operation.
     pub(crate) keys: Keys,
     /// The updates of one operation.
     pub(crate) batch: usize,
     /// The share of operations that read a rank.
-    pub(crate) reads: f64,
+    pub(crate) read_share: f64,
     /// Whether reports go over a network.
     pub(crate) is_remote: bool,
     pub(crate) is_over: watch::Sender<bool>,

@@ -53,12 +53,12 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
 async fn run(args: &ServiceArgs, public_reading: bool) -> anyhow::Result<()> {
     let name = args.checked_name(&SERVICE, "boards")?;
     let server = Server::start(args, &SERVICE).await?;
-    let Some(boards) = server
-        .unless_asked(Box::pin(open(args, name, &server)))
-        .await
-        .transpose()?
-    else {
-        return server.close().await;
+
+    // `unless_asked` and `until_asked` wait for the request to shut down: `SIGTERM` or Ctrl-C.
+    let opening = Box::pin(open(args, name, &server));
+    let boards = match server.unless_asked(opening).await {
+        Some(result) => result?,
+        None => return server.close().await,
     };
 
     let mut access = server.access().clone();
@@ -66,11 +66,13 @@ async fn run(args: &ServiceArgs, public_reading: bool) -> anyhow::Result<()> {
         access = access.public_reading();
     }
 
-    let health = boards.clone();
-    server.serve(Service::new(boards.clone(), access).router(), move || {
-        let boards = health.clone();
+    let router = Service::new(boards.clone(), access).router();
+    let boards_to_check = boards.clone();
+    let check_health = move || {
+        let boards = boards_to_check.clone();
         async move { boards.health().await }
-    });
+    };
+    server.serve(router, check_health);
 
     server.until_asked().await?;
     Ok(boards.close().await?)
@@ -89,6 +91,7 @@ async fn open(
     let boards = match timeout(STANDBY_NOTICE_DELAY, &mut opening).await {
         Ok(boards) => boards,
         Err(_) => {
+            // Until the boards are open, requests get 503 with this reason.
             server.wait_for("standing by: another process has the boards, or they are still being read");
             opening.await
         }

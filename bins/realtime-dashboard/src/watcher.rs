@@ -19,7 +19,7 @@ use crate::{game, observations::Observations, page_times::BOARD_NUMBER_LABEL, ru
 
 /// The task that reads the board.
 pub(crate) struct Watcher<B> {
-    pub(crate) shared: Arc<RunState<B>>,
+    pub(crate) state: Arc<RunState<B>>,
     pub(crate) page: Page,
     pub(crate) interval: Duration,
     /// The number of leaders that are shown.
@@ -37,15 +37,15 @@ pub(crate) struct BusReplica {
     pub(crate) scores: u64,
 }
 
-/// The times and rates for the figures on the page.
-struct Rates {
+/// Measures the lag and the rate of updates, which the page shows above the leaders.
+struct Meter {
     clock: PreciseClock,
     /// Everything that is new on the next board happened after this.
     previous_read: Time,
-    /// When the last second began, and the number of updates then.
-    second_began: Time,
-    updates: u64,
-    rate: f64,
+    /// The rate is measured in windows of a second. This is the start of the current one.
+    window_start: Time,
+    updates_before_window: u64,
+    updates_per_s: f64,
 }
 
 /// If nothing comes over the bus for this long, nothing is in flight.
@@ -54,25 +54,25 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 impl<B: Board + 'static> Watcher<B> {
     /// Reads the board until the run is over, and once more then.
     pub(crate) async fn watch(mut self) -> Observations {
-        let shared = Arc::clone(&self.shared);
-        let mut is_over = shared.is_over.subscribe();
+        let state = Arc::clone(&self.state);
+        let mut is_over = state.is_over.subscribe();
         let mut observations = Observations::default();
-        let mut rates = Rates::new();
+        let mut meter = Meter::new();
 
-        let mut due = Instant::now();
+        let mut next_read = Instant::now();
         loop {
             // Pause for at least half of the interval, so that slow reads cannot keep the gate closed.
-            due = (due + self.interval).max(Instant::now() + self.interval / 2);
+            next_read = (next_read + self.interval).max(Instant::now() + self.interval / 2);
             let has_ended = tokio::select! {
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => true,
-                () = self.wait(due) => false,
+                () = self.read_bus_until(next_read) => false,
             };
 
             if has_ended {
                 self.drain_bus().await;
             }
 
-            self.observe(&mut observations, &mut rates).await;
+            self.observe(&mut observations, &mut meter).await;
 
             if has_ended {
                 return observations;
@@ -81,81 +81,82 @@ impl<B: Board + 'static> Watcher<B> {
     }
 
     /// Reads the leaders once, shows them, and compares them with a recount.
-    async fn observe(&self, observations: &mut Observations, rates: &mut Rates) {
+    async fn observe(&self, observations: &mut Observations, meter: &mut Meter) {
         let closed_gate = match self.bus {
-            None => Some(self.shared.gate.close().await),
+            None => Some(self.state.gate.close().await),
             Some(_) => None,
         };
 
-        let read_at = rates.clock.now();
-        let result = self.read_leaders().await;
-        if let Err(error) = &result {
-            observations.fail(format!("a read failed: {error}"));
-        }
-        let Ok(Some(leaders)) = result else {
-            observations.skipped += 1;
-            return;
+        let read_at = meter.clock.now();
+        let leaders = match self.read_leaders().await {
+            Ok(Some(leaders)) => leaders,
+            Ok(None) => {
+                observations.skipped += 1;
+                return;
+            }
+            Err(error) => {
+                observations.fail(format!("a read failed: {error}"));
+                observations.skipped += 1;
+                return;
+            }
         };
 
         // The leaders are on their way to the pages during the recount.
-        self.show(&leaders, observations.shown + 1, rates);
+        self.show(&leaders, observations.shown + 1, meter);
         let expected = block_in_place(|| self.recount());
         observations.record(leaders, &expected);
 
         // Behind a closed gate, no update has happened since the read.
-        rates.previous_read = if closed_gate.is_some() {
-            rates.clock.now()
+        meter.previous_read = if closed_gate.is_some() {
+            meter.clock.now()
         } else {
             read_at
         };
     }
 
-    /// Shows the leaders, with the figures above them.
-    fn show(&self, leaders: &[Score], number: u64, rates: &mut Rates) {
+    /// Shows the leaders, with the figures above them. `board_number` counts the lists that were shown.
+    fn show(&self, leaders: &[Score], board_number: u64, meter: &mut Meter) {
         let RunState {
             gate,
             keys,
             page_times,
             ..
-        } = &*self.shared;
+        } = &*self.state;
         let updates = gate.updates();
-        let lag_ms = rates.clock.now().since(rates.previous_read).as_secs_f64() * 1e3;
+        let lag_ms = meter.clock.now().since(meter.previous_read).as_secs_f64() * 1e3;
 
         let figures = [
-            ("Updates a second", quantity(rates.rate(updates))),
+            ("Updates a second", quantity(meter.update_rate(updates))),
             ("Updates", grouped(updates)),
             ("Participants", grouped(keys.count())),
             ("Maximum lag", format!("{lag_ms:.0} ms")),
-            (BOARD_NUMBER_LABEL, grouped(number)),
+            (BOARD_NUMBER_LABEL, grouped(board_number)),
         ];
 
-        page_times.record_board(number, rates.previous_read);
+        page_times.record_board(board_number, meter.previous_read);
 
         // Numbers and names can always be serialized.
         let _ = self.page.show(leaders.to_vec(), &figures);
     }
 
     /// Waits until the next read is due, and adds messages of the bus to the board meanwhile.
-    async fn wait(&mut self, due: Instant) {
+    async fn read_bus_until(&mut self, next_read: Instant) {
         if let Some(bus) = &mut self.bus {
-            while let Ok(read) = timeout_at(due, bus.read()).await {
-                if read.is_err() {
-                    break;
-                }
-            }
+            // Ends at the deadline, or at an error of the bus.
+            while let Ok(Ok(())) = timeout_at(next_read, bus.apply_next()).await {}
         }
 
-        sleep_until(due).await;
+        sleep_until(next_read).await;
     }
 
     /// Reads the leaders from the board. `None` while a report is unconfirmed or the server is unreachable:
     /// there will be other reads.
     async fn read_leaders(&self) -> Result<Option<Vec<Score>>> {
-        if self.bus.is_none() && !self.shared.gate.is_all_confirmed() {
+        if self.bus.is_none() && !self.state.gate.is_all_confirmed() {
             return Ok(None);
         }
 
-        match self.shared.board.leaders().await {
+        match self.state.board.leaders().await {
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => Ok(None),
             result => result.map(Some),
         }
@@ -165,7 +166,7 @@ impl<B: Board + 'static> Watcher<B> {
     fn recount(&self) -> Vec<Score> {
         match &self.bus {
             Some(bus) => game::leaders(bus.points.iter().copied(), self.leaders),
-            None => game::leaders(self.shared.game.points(), self.leaders),
+            None => game::leaders(self.state.game.points(), self.leaders),
         }
     }
 
@@ -173,9 +174,9 @@ impl<B: Board + 'static> Watcher<B> {
     async fn drain_bus(&mut self) {
         let Some(bus) = &mut self.bus else { return };
         // `gate.updates()` is the number of scores that the workers have sent successfully.
-        let has_all_points = |bus: &BusReplica| bus.points.iter().copied().eq(self.shared.game.points());
-        while bus.scores < self.shared.gate.updates() || !has_all_points(bus) {
-            if !matches!(timeout(IDLE_TIMEOUT, bus.read()).await, Ok(Ok(()))) {
+        let has_all_points = |bus: &BusReplica| bus.points.iter().copied().eq(self.state.game.points());
+        while bus.scores < self.state.gate.updates() || !has_all_points(bus) {
+            if !matches!(timeout(IDLE_TIMEOUT, bus.apply_next()).await, Ok(Ok(()))) {
                 return;
             }
         }
@@ -183,7 +184,8 @@ impl<B: Board + 'static> Watcher<B> {
 }
 
 impl BusReplica {
-    async fn read(&mut self) -> Result<()> {
+    /// Waits for the next message, and adds its scores to the board and to `points`.
+    async fn apply_next(&mut self) -> Result<()> {
         let closed = || Error::new(ErrorKind::Closed, "pubsub", "next", "the bus was closed");
         for score in self.replica.next().await?.ok_or_else(closed)? {
             self.scores += 1;
@@ -196,7 +198,7 @@ impl BusReplica {
     }
 }
 
-impl Rates {
+impl Meter {
     fn new() -> Self {
         let clock = PreciseClock::new();
         let now = clock.now();
@@ -204,24 +206,27 @@ impl Rates {
         Self {
             clock,
             previous_read: now,
-            second_began: now,
-            updates: 0,
-            rate: 0.0,
+            window_start: now,
+            updates_before_window: 0,
+            updates_per_s: 0.0,
         }
     }
 
-    /// The updates per second, as of the last second.
-    fn rate(&mut self, updates: u64) -> f64 {
+    /// Takes the number of all updates so far, and returns the updates per second in the last full window.
+    /// While that rate is zero, the current window counts.
+    fn update_rate(&mut self, total_updates: u64) -> f64 {
         let now = self.clock.now();
-        let elapsed = now.since(self.second_began).as_secs_f64();
-        if elapsed >= 1.0 || self.rate == 0.0 {
-            self.rate = (updates - self.updates) as f64 / elapsed;
+        let elapsed = now.since(self.window_start).as_secs_f64();
+        let is_window_full = elapsed >= 1.0;
+
+        if is_window_full || self.updates_per_s == 0.0 {
+            self.updates_per_s = (total_updates - self.updates_before_window) as f64 / elapsed;
         }
 
-        if elapsed >= 1.0 {
-            self.second_began = now;
-            self.updates = updates;
+        if is_window_full {
+            self.window_start = now;
+            self.updates_before_window = total_updates;
         }
-        self.rate
+        self.updates_per_s
     }
 }

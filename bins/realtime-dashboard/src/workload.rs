@@ -16,13 +16,15 @@ const UPDATED: u8 = 0;
 const RANKED: u8 = 1;
 const FAILED: u8 = 2;
 
-pub(crate) struct ScoreWorkload<B>(pub(crate) Arc<RunState<B>>);
+pub(crate) struct ScoreWorkload<B> {
+    pub(crate) state: Arc<RunState<B>>,
+}
 
 impl<B> ScoreWorkload<B> {
     /// Lets a random participant win 1 to 100 points, and returns the new score.
     fn win(&self, rng: &mut Rng) -> Score {
-        let participant = self.0.keys.choose(rng) as u32;
-        self.0.game.win(participant, 1 + rng.below(100) as u32)
+        let participant = self.state.keys.choose(rng) as u32;
+        self.state.game.win(participant, 1 + rng.below(100) as u32)
     }
 }
 
@@ -53,7 +55,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
 
     fn unit(&self) -> bench::Unit {
         bench::Unit::new("updates")
-            .in_batches_of(self.0.batch)
+            .in_batches_of(self.state.batch)
             .without_class(RANKED)
     }
 
@@ -66,33 +68,30 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     }
 
     async fn op(&self, worker: &mut usize, seed: &u64) -> Result<u8> {
-        let shared = &*self.0;
+        let state = &*self.state;
         let mut rng = Rng::new(*seed, 0);
-        if shared.reads > 0.0 && rng.unit() < shared.reads {
-            return shared
-                .board
-                .standing(shared.keys.choose(&mut rng) as u32)
-                .await
-                .map(|_| RANKED);
+        if state.read_share > 0.0 && rng.unit() < state.read_share {
+            let participant = state.keys.choose(&mut rng) as u32;
+            state.board.standing(participant).await?;
+            return Ok(RANKED);
         }
 
         // The watcher closes the gate to compare the board with the true points, which must not change then.
-        let _inside = shared.gate.enter(*worker).await;
-        if shared.is_remote {
-            let scores = (0..shared.batch).map(|_| self.win(&mut rng)).collect();
-            return shared
-                .report_with_unconfirmed(*worker, scores)
-                .await
-                .map(|()| UPDATED);
+        let _gate_pass = state.gate.enter(*worker).await;
+        if state.is_remote {
+            let scores = (0..state.batch).map(|_| self.win(&mut rng)).collect();
+            state.report_with_unconfirmed(*worker, scores).await?;
+            return Ok(UPDATED);
         }
 
         // A report in memory has no transient failures, so nothing has to be kept for a repetition.
-        for _ in 0..shared.batch {
-            shared.board.report(slice::from_ref(&self.win(&mut rng))).await?;
+        for _ in 0..state.batch {
+            let score = self.win(&mut rng);
+            state.board.report(slice::from_ref(&score)).await?;
         }
 
-        let updates = &shared.gate.workers[*worker].updates;
-        updates.fetch_add(shared.batch as u64, Ordering::Relaxed);
+        let updates = &state.gate.workers[*worker].updates;
+        updates.fetch_add(state.batch as u64, Ordering::Relaxed);
         Ok(UPDATED)
     }
 
@@ -104,6 +103,6 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        binkit::wait(checks::finish(&self.0))
+        binkit::wait(checks::finish(&self.state))
     }
 }

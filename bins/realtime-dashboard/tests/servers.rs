@@ -22,6 +22,10 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
     assert_eq!(report.count("failed"), 0, "{flags}: {report:#}");
+
+    let ceiling = &report["ceilings"][0];
+    assert_eq!(ceiling["id"], "server", "{flags}: {report:#}");
+    assert!(ceiling["per_s"].as_f64().is_some_and(|per_s| per_s > 0.0), "{ceiling}");
     Ok(())
 }
 

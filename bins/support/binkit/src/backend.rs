@@ -49,8 +49,9 @@ impl Backend {
             .into_iter()
             .map(|name| PossibleValue::new(name).hide(true));
         let all = names.into_iter().map(PossibleValue::new).chain(refused);
-        // The caller has decided already whether letter case matters.
-        PossibleValuesParser::new(all).try_map(|name| Self::from_str(&name, true))
+        // `PossibleValuesParser` has accepted the name, so its letter case need not be checked again.
+        let ignore_case = true;
+        PossibleValuesParser::new(all).try_map(move |name| Self::from_str(&name, ignore_case))
     }
 
     /// Whether it is the memory of this process.
@@ -83,13 +84,13 @@ impl Backend {
         servers::config("--url", url.unwrap_or(self.url()))
     }
 
-    /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has`
+    /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has_feature`
     /// returns whether `binary` was built with the Cargo feature of that name.
     ///
     /// # Errors
     ///
     /// Returns one line for the user.
-    pub fn check(self, url: Option<&str>, binary: &str, has: impl Fn(&str) -> bool) -> Result<(), String> {
+    pub fn check(self, url: Option<&str>, binary: &str, has_feature: impl Fn(&str) -> bool) -> Result<(), String> {
         let feature = match self {
             Self::Memory if url.is_some() => {
                 return Err("--url does not go with --backend memory".to_owned());
@@ -101,7 +102,7 @@ impl Backend {
             Self::Postgres => "postgres",
         };
 
-        if has(feature) {
+        if has_feature(feature) {
             return Ok(());
         }
 

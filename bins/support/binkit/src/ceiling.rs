@@ -25,7 +25,7 @@ pub trait Part: Send + Sync + 'static {
 /// Returns an error if the loop cannot be started.
 pub fn alone(config: &Config, name: &str, part: impl Part) -> anyhow::Result<Ceiling> {
     let config = config.alone(Amount::Duration(Duration::from_millis(300)));
-    let run = bench::run(Loop(part), &config).map_err(anyhow::Error::from_boxed)?;
+    let run = bench::run(PartWorkload(part), &config).map_err(anyhow::Error::from_boxed)?;
     Ok(Ceiling {
         name: name.to_owned(),
         ops_per_s: run.ops_per_s(),
@@ -41,9 +41,14 @@ pub fn in_batches(ceiling: Ceiling, batch: usize) -> Ceiling {
     }
 }
 
-struct Loop<P>(P);
+// The outcomes of an operation, as indexes into `classes`.
+const DONE: u8 = 0;
+const FAILED: u8 = 1;
 
-impl<P: Part> Workload for Loop<P> {
+/// Lets the load runner repeat a part, without any checks.
+struct PartWorkload<P>(P);
+
+impl<P: Part> Workload for PartWorkload<P> {
     type Worker = ();
     type Input = P::Input;
     type Output = bool;
@@ -73,9 +78,8 @@ impl<P: Part> Workload for Loop<P> {
         self.0.op(input).await
     }
 
-    fn settle(&self, (): &mut (), _: P::Input, done: bool) -> Outcome {
-        // Class 0 is "done", and class 1 is "failed".
-        Outcome::Class(u8::from(!done))
+    fn settle(&self, (): &mut (), _: P::Input, succeeded: bool) -> Outcome {
+        Outcome::Class(if succeeded { DONE } else { FAILED })
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {

@@ -11,8 +11,10 @@ pub fn count_in<T: TryFrom<u64>>(
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
     move |text| {
         let count = parse_count(text)?;
-        let fits = range.contains(&count).then(|| T::try_from(count).ok()).flatten();
-        fits.ok_or_else(|| format!("{count}: use {} to {}", range.start(), range.end()))
+        match T::try_from(count) {
+            Ok(value) if range.contains(&count) => Ok(value),
+            _ => Err(format!("{count}: use {} to {}", range.start(), range.end())),
+        }
     }
 }
 

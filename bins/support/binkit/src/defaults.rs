@@ -5,7 +5,7 @@
 
 use bench::RunArgs;
 
-use crate::Backend;
+use crate::Backend::{self, Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster};
 
 /// How hard a run drives its backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,47 +22,49 @@ const PER_CPU: Load = Load {
     batch: 1,
 };
 
-const fn single(workers: usize) -> Load {
-    batched(workers, 1)
+const fn unbatched(workers: usize) -> Load {
+    Load { workers: Some(workers), batch: 1 }
 }
 
-const fn batched(workers: usize, batch: usize) -> Load {
-    Load {
-        workers: Some(workers),
-        batch,
-    }
-}
-
-/// The default of `command` on `backend` for single requests, and the one for batches if these are faster.
-fn loads(command: &str, backend: Backend) -> (Load, Option<Load>) {
-    use Backend::{Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster};
-
+/// The default load of `command` on `backend` if each operation is one request.
+fn unbatched_load(command: &str, backend: Backend) -> Load {
     match (command, backend) {
-        ("hinted-handoff", _) => (single(64), None),
-        (_, Memory) => (PER_CPU, None),
-        ("rate-limiter", Redis | RedisCluster) => (single(1_024), Some(batched(32, 100))),
-        ("rate-limiter", Postgres | Scylla | ScyllaCluster) => (single(64), None),
-        ("pubsub", Redis | RedisCluster) => (single(256), Some(batched(20, 250))),
-        ("pubsub", Kafka | KafkaCluster) => (single(1_024), Some(batched(8, 1_000))),
-        ("cache" | "cache-filter", Redis | RedisCluster) => (single(1_024), None),
-        ("realtime-dashboard", _) => (single(256), Some(batched(8, 512))),
-        ("cqrs", _) => (single(1_024), None),
-        _ => (single(256), None),
+        ("hinted-handoff", _) => unbatched(64),
+        (_, Memory) => PER_CPU,
+        ("rate-limiter", Redis | RedisCluster) => unbatched(1_024),
+        ("rate-limiter", Postgres | Scylla | ScyllaCluster) => unbatched(64),
+        ("pubsub", Kafka | KafkaCluster) => unbatched(1_024),
+        ("cache" | "cache-filter", Redis | RedisCluster) => unbatched(1_024),
+        ("cqrs", _) => unbatched(1_024),
+        _ => unbatched(256),
     }
+}
+
+/// The default load of `command` on `backend` in batches; `None` where batches are not faster.
+fn batched_load(command: &str, backend: Backend) -> Option<Load> {
+    let (workers, batch) = match (command, backend) {
+        (_, Memory) => return None,
+        ("rate-limiter", Redis | RedisCluster) => (32, 100),
+        ("pubsub", Redis | RedisCluster) => (20, 250),
+        ("pubsub", Kafka | KafkaCluster) => (8, 1_000),
+        ("realtime-dashboard", _) => (8, 512),
+        _ => return None,
+    };
+
+    Some(Load { workers: Some(workers), batch })
 }
 
 /// Returns `run` with the default number of workers for single requests, unless `--concurrency` sets it.
 #[must_use]
 pub fn concurrency(command: &str, backend: Backend, run: &RunArgs) -> RunArgs {
-    let (load, _) = loads(command, backend);
-    with_workers(run, load)
+    with_workers(run, unbatched_load(command, backend).workers)
 }
 
 /// Returns `run` with the default number of workers for a directory, unless `--concurrency` sets it.
 /// Concurrent writes share one sync of the disk, so a directory needs as many workers as a database server.
 #[must_use]
 pub fn concurrency_on_disk(command: &str, run: &RunArgs) -> RunArgs {
-    concurrency(command, Backend::Postgres, run)
+    concurrency(command, Postgres, run)
 }
 
 /// Returns `run` with the default number of workers, and the batch size: `batch` if the flag is given.
@@ -76,23 +78,21 @@ pub fn concurrency_and_batch(
     run: &RunArgs,
     batch: Option<usize>,
 ) -> (RunArgs, usize) {
-    let (single, batched) = loads(command, backend);
-    // `--concurrency` and `--rate` are both absent.
-    let is_unconstrained = run.concurrency.is_none() && run.rate.is_none();
+    let unbatched_workers = unbatched_load(command, backend).workers;
+    let has_load_flags = run.concurrency.is_some() || run.rate.is_some();
 
-    match (batch, batched) {
-        (None, Some(load)) if is_unconstrained && fills_batches(run, load.batch) => {
-            (with_workers(run, load), load.batch)
+    match (batch, batched_load(command, backend)) {
+        (None, Some(default)) if !has_load_flags && fills_batches(run, default.batch) => {
+            (with_workers(run, default.workers), default.batch)
         }
-        (Some(batch @ 2..), Some(load)) => {
+        (Some(batch), Some(default)) if batch > 1 => {
             // Keep as many requests in flight as the default batch does.
-            let in_flight = load.workers.unwrap_or(1) * load.batch;
-            let workers = in_flight
-                .div_ceil(batch)
-                .clamp(MIN_WORKERS_FOR_BATCHES, single.workers.unwrap_or(usize::MAX));
-            (with_workers(run, self::single(workers)), batch)
+            let in_flight = default.workers.unwrap_or(1) * default.batch;
+            let max_workers = unbatched_workers.unwrap_or(usize::MAX);
+            let workers = in_flight.div_ceil(batch).clamp(MIN_WORKERS_FOR_BATCHES, max_workers);
+            (with_workers(run, Some(workers)), batch)
         }
-        _ => (with_workers(run, single), batch.unwrap_or(1)),
+        _ => (with_workers(run, unbatched_workers), batch.unwrap_or(1)),
     }
 }
 
@@ -105,9 +105,9 @@ fn fills_batches(run: &RunArgs, batch: usize) -> bool {
     run.duration.is_some() || run.requests.is_multiple_of(batch) || run.requests >= 1_000 * batch
 }
 
-fn with_workers(run: &RunArgs, load: Load) -> RunArgs {
+fn with_workers(run: &RunArgs, workers: Option<usize>) -> RunArgs {
     RunArgs {
-        concurrency: run.concurrency.or(load.workers),
+        concurrency: run.concurrency.or(workers),
         ..run.clone()
     }
 }
@@ -128,14 +128,14 @@ fn flags_win_over_defaults_and_keep_their_meaning() {
         (run.concurrency, batch)
     };
 
-    assert_eq!(chosen(Backend::Memory, "", None), (None, 1));
-    assert!(matches!(chosen(Backend::Redis, "", None), (Some(2..), 2..)));
-    assert!(matches!(chosen(Backend::Redis, "", Some(1)), (Some(64..), 1)));
-    assert!(matches!(chosen(Backend::Redis, "", Some(7)), (Some(4..), 7)));
-    assert_eq!(chosen(Backend::Redis, "--concurrency 3", None), (Some(3), 1));
+    assert_eq!(chosen(Memory, "", None), (None, 1));
+    assert!(matches!(chosen(Redis, "", None), (Some(2..), 2..)));
+    assert!(matches!(chosen(Redis, "", Some(1)), (Some(64..), 1)));
+    assert!(matches!(chosen(Redis, "", Some(7)), (Some(4..), 7)));
+    assert_eq!(chosen(Redis, "--concurrency 3", None), (Some(3), 1));
     assert!(matches!(
-        chosen(Backend::Redis, "--rate 10", None),
+        chosen(Redis, "--rate 10", None),
         (Some(64..), 1)
     ));
-    assert!(matches!(chosen(Backend::Redis, "--requests 123", None), (_, 1)));
+    assert!(matches!(chosen(Redis, "--requests 123", None), (_, 1)));
 }

@@ -18,20 +18,20 @@ use rustix::{
 /// # Errors
 ///
 /// Returns an error if the directory cannot be created or locked.
-pub fn take(folder: &Path) -> anyhow::Result<File> {
-    fs::create_dir_all(folder)
-        .with_context(|| format!("the folder {} cannot be created", folder.display()))?;
-    lock(folder).with_context(|| format!("the folder {} cannot be locked", folder.display()))
+pub fn take(directory: &Path) -> anyhow::Result<File> {
+    fs::create_dir_all(directory)
+        .with_context(|| format!("the folder {} cannot be created", directory.display()))?;
+    lock(directory).with_context(|| format!("the folder {} cannot be locked", directory.display()))
 }
 
-fn lock(folder: &Path) -> io::Result<File> {
-    let file = File::create(folder.join("run.lock"))?;
+fn lock(directory: &Path) -> io::Result<File> {
+    let file = File::create(directory.join("run.lock"))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => {
-            let _ = writeln!(io::stderr(), "waiting for another run in {}", folder.display());
+            let _ = writeln!(io::stderr(), "waiting for another run in {}", directory.display());
             retry_on_intr(|| flock(&file, FlockOperation::LockExclusive))?;
         }
-        taken => taken?,
+        result => result?,
     }
 
     Ok(file)

@@ -17,13 +17,18 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 // For example, `scylla://h/shop?timeout=2s` gives `scylla://h?timeout=2s` and `shop`.
 #[must_use]
 pub fn split(url: &str) -> (String, Option<&str>) {
-    let (server, options) = url.split_at(url.find('?').unwrap_or(url.len()));
-    let from = server.find("://").map_or(0, |scheme| scheme + 3);
-    let end = server[from..]
-        .find('/')
-        .map_or(server.len(), |nodes| from + nodes);
-    let keyspace = server.get(end + 1..).filter(|keyspace| !keyspace.is_empty());
-    (format!("{}{options}", &server[..end]), keyspace)
+    let (address, options) = split_options(url);
+    let hosts_start = address.find("://").map_or(0, |index| index + "://".len());
+    let (scheme, hosts_and_path) = address.split_at(hosts_start);
+    let (hosts, path) = hosts_and_path.split_once('/').unwrap_or((hosts_and_path, ""));
+
+    let keyspace = (!path.is_empty()).then_some(path);
+    (format!("{scheme}{hosts}{options}"), keyspace)
+}
+
+/// Splits a URL before its `?`.
+fn split_options(url: &str) -> (&str, &str) {
+    url.split_at(url.find('?').unwrap_or(url.len()))
 }
 
 /// Creates a keyspace if it is missing, on the server of a URL without one. Returns the connection, and the
@@ -36,37 +41,33 @@ pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)
     let cql = Cql::connect(&Config::parse(server)?.request_timeout(REQUEST_TIMEOUT)).await?;
     let session = cql.session()?;
 
-    let mut nodes: HashMap<_, usize> = HashMap::new();
+    let mut nodes_by_datacentre: HashMap<_, usize> = HashMap::new();
     for node in session.get_cluster_state().get_nodes_info() {
-        *nodes.entry(node.datacenter.clone()).or_default() += 1;
+        *nodes_by_datacentre.entry(node.datacenter.clone()).or_default() += 1;
     }
 
     // The smallest datacentre limits the number of replicas.
-    let replicas = nodes.into_values().min().unwrap_or(1).min(MAX_REPLICAS);
-    let create = format!(
+    let replicas = nodes_by_datacentre.into_values().min().unwrap_or(1).min(MAX_REPLICAS);
+    let statement = format!(
         "CREATE KEYSPACE IF NOT EXISTS \"{keyspace}\" WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': {replicas}}}"
     );
 
     // Some releases of ScyllaDB do not support transactions with tablets. Servers without tablets reject this
     // option.
-    let without_tablets = format!("{create} AND tablets = {{'enabled': false}}");
-    let mut created = session
-        .query_unpaged(without_tablets, ())
-        .await
-        .map_err(|error| cql_error("create", error));
-    if created
-        .as_ref()
-        .is_err_and(|error| error.kind() == ErrorKind::Invalid)
-    {
-        created = session
-            .query_unpaged(create, ())
-            .await
-            .map_err(|error| cql_error("create", error));
+    let without_tablets = format!("{statement} AND tablets = {{'enabled': false}}");
+    let mut result = execute_create(&cql, without_tablets).await;
+    if matches!(&result, Err(error) if error.kind() == ErrorKind::Invalid) {
+        result = execute_create(&cql, statement).await;
     }
 
-    created.with_context(|| format!("cannot create the keyspace {keyspace}"))?;
+    result.with_context(|| format!("cannot create the keyspace {keyspace}"))?;
     Ok((cql, replicas))
+}
+
+async fn execute_create(cql: &Cql, statement: String) -> backends::Result<()> {
+    let result = cql.session()?.query_unpaged(statement, ()).await;
+    result.map(drop).map_err(|error| cql_error("create", error))
 }
 
 /// A temporary keyspace for a run.
@@ -93,11 +94,11 @@ impl OwnKeyspace {
         // Only to report a malformed URL as a mistake in the flag.
         servers::config("--url", &server)?;
         let (admin, _) = create(&server, &name).await?;
-        let (nodes, options) = server.split_at(server.find('?').unwrap_or(server.len()));
+        let (address, options) = split_options(&server);
 
         Ok(Self {
             admin,
-            url: format!("{nodes}/{name}{options}"),
+            url: format!("{address}/{name}{options}"),
             name,
         })
     }

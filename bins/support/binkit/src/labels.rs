@@ -11,10 +11,13 @@ use bench::Label;
 
 /// The labels for the reports of `command`.
 pub(crate) fn of(command: &str) -> Vec<Label> {
-    let tables = TABLES
-        .iter()
-        .filter(|(commands, _)| commands.is_empty() || commands.contains(&command));
-    tables.flat_map(|(_, labels)| *labels).copied().collect()
+    let mut labels = Vec::new();
+    for (commands, table) in TABLES {
+        if commands.is_empty() || commands.contains(&command) {
+            labels.extend_from_slice(table);
+        }
+    }
+    labels
 }
 
 /// Each table with the commands that use it; an empty list stands for all commands.

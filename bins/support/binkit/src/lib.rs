@@ -2,7 +2,7 @@
 //!
 //! | | |
 //! |---|---|
-//! | [`alone`] | measures the ceiling of a part of an operation |
+//! | [`alone`] | measures a *ceiling*: the throughput of one part of an operation, which the whole cannot exceed |
 //! | [`Backend`] | where a run stores its state |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
@@ -11,7 +11,7 @@
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs and memory of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
-//! | `kafka` | Kafka as the bus of a run |
+//! | `kafka` | Kafka as the bus of a run, and its ceiling |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
 
 mod backend;

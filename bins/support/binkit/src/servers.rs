@@ -61,16 +61,18 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
 /// A report keeps facts only as text, so this parses the number before `USED_UNIT` in each.
 /// The sum is therefore exact to a tenth of a megabyte for each node.
 pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
-    let used = facts
-        .iter()
-        .filter_map(|fact| fact.value.split_once(USED_UNIT)?.0.parse::<f64>().ok());
-    let megabytes = used.reduce(|sum, node| sum + node)?;
+    let megabytes = facts.iter().filter_map(used_megabytes).reduce(|sum, node| sum + node)?;
 
     Some(Measurement::bytes(
         "server_memory",
         "memory of the servers",
         (megabytes * 1e6).round() as u64,
     ))
+}
+
+fn used_megabytes(fact: &Fact) -> Option<f64> {
+    let (number, _) = fact.value.split_once(USED_UNIT)?;
+    number.parse().ok()
 }
 
 /// Measures plain `GET`s on a Redis server, with as many in flight as the run has: `workers` times `batch`.

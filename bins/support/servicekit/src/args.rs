@@ -60,28 +60,23 @@ impl Service {
     /// `#[command(mut_args(|arg| SERVICE.explain(arg)))]`.
     #[must_use]
     pub fn explain(&self, arg: Arg) -> Arg {
-        let urls: Vec<_> = self.servers.iter().copied().map(example_url).collect();
-        let help = match (arg.get_id().as_str(), &*urls) {
-            ("data", _) => format!(
-                "Directory for data, unless --backend is given [default: {}]",
-                self.folder
+        let has_servers = !self.servers.is_empty();
+        let help = match arg.get_id().as_str() {
+            "data" => format!("Directory for data, unless --backend is given [default: {}]", self.folder),
+            "backend" if has_servers => format!(
+                "Storage for data: memory:, or the URL of a server, like {}; @FILE and env:NAME read it from a file or a variable",
+                self.example_urls().join(" or ")
             ),
-            ("backend", []) => "memory: keeps nothing after the end of the process".to_owned(),
-            ("backend", urls) => {
-                format!(
-                    "Storage for data: memory:, or the URL of a server, like {}; @FILE and env:NAME read it from a file or a variable",
-                    urls.join(" or ")
-                )
-            }
-            ("name", []) => format!("Name of the file in the directory [default: {}]", self.name),
-            ("name", _) => format!("Name of this service's data on a server [default: {}]", self.name),
+            "backend" => "memory: keeps nothing after the end of the process".to_owned(),
+            "name" if has_servers => format!("Name of this service's data on a server [default: {}]", self.name),
+            "name" => format!("Name of the file in the directory [default: {}]", self.name),
             _ => return arg,
         };
 
         arg.help(help)
     }
 
-    /// Refuses a server that cannot store the data, before anything connects to it.
+    /// Refuses a server that cannot store the data, before anything connects to it. `text` is the value of `--backend`, which may have several URLs.
     fn check_backend(&self, text: &str) -> Result<(), Usage> {
         let mut kinds = Vec::new();
         for url in text.split_whitespace() {
@@ -96,12 +91,15 @@ impl Service {
             return Ok(());
         }
 
-        let known: Vec<_> = self.servers.iter().copied().map(example_url).collect();
         let kinds = kinds.join(" and ");
-        let known = known.join(", ");
+        let examples = self.example_urls().join(", ");
         Err(Usage(format!(
-            "--backend: {kinds} cannot store the data of this service; use {known}, or a directory by --data"
+            "--backend: {kinds} cannot store the data of this service; use {examples}, or a directory by --data"
         )))
+    }
+
+    fn example_urls(&self) -> Vec<&'static str> {
+        self.servers.iter().copied().map(example_url).collect()
     }
 }
 
@@ -127,22 +125,7 @@ impl ServiceArgs {
         }
 
         if let Some(text) = &self.backend {
-            // As for other binaries, the name of a server means the one that scripts/backends starts.
-            let named = binkit::Backend::from_str(text, true).ok();
-            let url = match named {
-                Some(binkit::Backend::Memory) => "memory:",
-                Some(server) => server.url(),
-                None => text,
-            };
-
-            service.check_backend(url)?;
-
-            return Backend::open_with_env(url, binkit::servers::env)
-                .await
-                .map_err(|error| match error.kind() {
-                    backends::ErrorKind::Config => usage("--backend", &error).into(),
-                    _ => error.into(),
-                });
+            return open_backend(text, service).await;
         }
 
         // Not by `Backend::open`, which would take a space in the path for the end of a URL.
@@ -189,6 +172,23 @@ impl ServiceArgs {
         let text = fs::read_to_string(path).with_context(|| format!("--tokens: {}", path.display()))?;
         let tokens = Tokens::parse(&text).map_err(|error| usage("--tokens", &error))?;
         Ok(access.tokens(tokens))
+    }
+}
+
+/// Opens the storage that `text`, the value of `--backend`, names.
+async fn open_backend(text: &str, service: &Service) -> anyhow::Result<Backend> {
+    // As for other binaries, a bare name such as `redis` means the server that scripts/backends starts.
+    let ignore_case = true;
+    let url = match binkit::Backend::from_str(text, ignore_case) {
+        Ok(binkit::Backend::Memory) => "memory:",
+        Ok(server) => server.url(),
+        Err(_) => text,
+    };
+    service.check_backend(url)?;
+
+    match Backend::open_with_env(url, binkit::servers::env).await {
+        Err(error) if error.kind() == backends::ErrorKind::Config => Err(usage("--backend", &error).into()),
+        result => Ok(result?),
     }
 }
 

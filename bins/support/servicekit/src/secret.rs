@@ -4,6 +4,8 @@
 
 use std::fs;
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
 /// Resolves `@FILE` and `env:NAME`; any other value stands for itself. No error shows what was read.
 pub(crate) fn parse_backend(value: &str) -> Result<String, String> {
     let text = if let Some(path) = value.strip_prefix('@') {
@@ -14,9 +16,12 @@ pub(crate) fn parse_backend(value: &str) -> Result<String, String> {
         return Ok(value.to_owned());
     };
 
+    let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
+
     // A bare word may be only the password. It would become the name of a directory, and be logged.
-    let text = text.trim_start_matches('\u{feff}').trim();
-    if text.contains("://") || text == "memory:" || text.starts_with(['/', '.']) {
+    let is_url = text.contains("://") || text == "memory:";
+    let is_path = text.starts_with(['/', '.']);
+    if is_url || is_path {
         Ok(text.to_owned())
     } else {
         Err("it has no URL like redis://:password@10.0.0.1, and no path like ./data".to_owned())
