@@ -230,7 +230,9 @@ impl DeliveryCheck {
         let mut tally = self.tally;
         tally.may_repeat = acks && matches!(self.seen, Seen::AnyOrder(_));
         tally.was_disconnected = self.expected_at_disconnect.is_some();
-        tally.expected = self.expected_at_disconnect.unwrap_or_else(|| self.bounds(published));
+        tally.expected = self
+            .expected_at_disconnect
+            .unwrap_or_else(|| self.bounds(published));
 
         // Messages that are missing at the end of a stream are silent too, unless a loss was reported.
         if let Seen::InOrder(last_messages) = &self.seen {

@@ -1,7 +1,7 @@
 //! The end of a run: subscribers read the remaining messages, and the bus is closed.
 //!
-//! A *stream* is the messages of one publisher on one topic. A message is *accounted for* once a subscriber has
-//! received it, or the bus has reported it as lost.
+//! A *stream* is the messages of one publisher on one topic. A message is *accounted for* once a subscriber
+//! has received it, or the bus has reported it as lost.
 
 use std::{collections::BTreeSet, panic::resume_unwind, time::Duration};
 

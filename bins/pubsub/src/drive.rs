@@ -74,8 +74,14 @@ impl RunSettings<'_> {
         let mean_matches = topics.mean_matches(args.subscriptions(&topics));
         let receivers = (mean_matches.round() as usize).max(1);
         let payload_bytes = args.bus.payload as usize;
-        let ceiling = ceilings::measure(&self.config, receivers, args.bus.capacity, payload_bytes, args.batch())
-            .map_err(anyhow::Error::from_boxed)?;
+        let ceiling = ceilings::measure(
+            &self.config,
+            receivers,
+            args.bus.capacity,
+            payload_bytes,
+            args.batch(),
+        )
+        .map_err(anyhow::Error::from_boxed)?;
 
         self.measure(topics, &Memory::new(), vec![ceiling], Vec::new)
     }
@@ -131,7 +137,9 @@ impl RunSettings<'_> {
             report.facts.extend(server_facts());
         };
 
-        let workload = PublishWorkload { state: Arc::clone(&state) };
+        let workload = PublishWorkload {
+            state: Arc::clone(&state),
+        };
         binkit::drive("pubsub", &args.run, &self.config, workload, complete)
     }
 }

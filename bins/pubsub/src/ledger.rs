@@ -10,7 +10,8 @@ pub(crate) struct Ledger {
     rows: Box<[Row]>,
 }
 
-/// The topics of one publisher, which alone writes here. So a load and a store can replace an atomic addition.
+/// The topics of one publisher, which alone writes here. So a load and a store can replace an atomic
+/// addition.
 type Row = Box<[Count]>;
 
 #[derive(Debug, Default)]
@@ -32,7 +33,9 @@ pub(crate) struct Bounds {
 impl Ledger {
     pub(crate) fn new(publishers: usize, topics: usize) -> Self {
         let new_row = |_| (0..topics).map(|_| Count::default()).collect();
-        Self { rows: (0..publishers).map(new_row).collect() }
+        Self {
+            rows: (0..publishers).map(new_row).collect(),
+        }
     }
 
     /// Counts a message that is about to be published, and returns its number.

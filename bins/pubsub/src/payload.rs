@@ -1,8 +1,8 @@
 //! The payload of a message. It has a number, which shows a subscriber what is missing before it.
 //!
-//! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the scheduled time
-//! and the start of the call (8 bytes each). The times are nanoseconds, or 0 if the message is not timed. A
-//! fixed pattern of bytes follows, which shows damage.
+//! The header has five big-endian fields: publisher and topic (4 bytes each), then the number, the scheduled
+//! time and the start of the call (8 bytes each). The times are nanoseconds, or 0 if the message is not
+//! timed. A fixed pattern of bytes follows, which shows damage.
 
 use bytes::{Buf, Bytes};
 use clock::Time;
@@ -70,7 +70,12 @@ impl Payloads {
         let started = Time::from_nanos(header.get_u64());
 
         let times = (started > Time::ZERO).then_some(SendTimes { scheduled, started });
-        Some(Stamp { publisher, topic, number, times })
+        Some(Stamp {
+            publisher,
+            topic,
+            number,
+            times,
+        })
     }
 }
 
@@ -81,7 +86,10 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_what_is_damaged_is_not() {
         let payloads = Payloads::new(100);
-        let times = Some(SendTimes { scheduled: Time::from_nanos(5), started: Time::from_nanos(6) });
+        let times = Some(SendTimes {
+            scheduled: Time::from_nanos(5),
+            started: Time::from_nanos(6),
+        });
         for times in [None, times] {
             let stamp = Stamp {
                 publisher: 3,

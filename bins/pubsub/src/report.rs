@@ -41,7 +41,10 @@ fn add_totals(published: u64, final_state: &FinalState, report: &mut Report) {
         "reported as lost",
         format!("{} ({lost_percent:.2} %)", grouped(lost)),
     );
-    report.add_fact("gaps of unknown size", grouped(final_state.sum(|tally| tally.gaps)));
+    report.add_fact(
+        "gaps of unknown size",
+        grouped(final_state.sum(|tally| tally.gaps)),
+    );
 
     let matches = final_state.sum(|tally| tally.expected.max) as f64 / published.max(1) as f64;
     report.add_fact("matches per message", format!("{matches:.2}"));

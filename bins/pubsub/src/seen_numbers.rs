@@ -11,7 +11,8 @@ const MAX_WORDS: usize = 1 << 14;
 pub(crate) struct SeenNumbers {
     /// Numbers up to this one count as seen. Numbers begin at 1.
     seen_up_to: u64,
-    /// A bit for each number after `seen_up_to`: the lowest bit of the first word stands for `seen_up_to + 1`.
+    /// A bit for each number after `seen_up_to`: the lowest bit of the first word stands for
+    /// `seen_up_to + 1`.
     words: VecDeque<u64>,
 }
 
@@ -47,7 +48,9 @@ impl SeenNumbers {
         };
 
         let bit = 1 << (offset % 64);
-        self.words.get((offset / 64) as usize).is_some_and(|word| word & bit != 0)
+        self.words
+            .get((offset / 64) as usize)
+            .is_some_and(|word| word & bit != 0)
     }
 }
 

@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use pubsub::{Event, Subscription};
 use tokio::sync::watch;
 
-use crate::{delivery_check::{DeliveryCheck, Published}, payload::SendTimes};
+use crate::{
+    delivery_check::{DeliveryCheck, Published},
+    payload::SendTimes,
+};
 
 /// A subscription that is read.
 pub(crate) struct Subscriber {

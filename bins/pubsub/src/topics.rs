@@ -105,7 +105,11 @@ impl Topics {
             }
         }
 
-        Self { names, patterns, match_table }
+        Self {
+            names,
+            patterns,
+            match_table,
+        }
     }
 
     /// The number of subscriptions that match a message on average, if they take the patterns in turn.
@@ -115,7 +119,9 @@ impl Topics {
         let mut matches = 0;
         for subscription in 0..subscriptions {
             let pattern = subscription % self.patterns.len();
-            matches += (0..topic_count).filter(|topic| self.is_match(pattern, *topic)).count();
+            matches += (0..topic_count)
+                .filter(|topic| self.is_match(pattern, *topic))
+                .count();
         }
 
         matches as f64 / topic_count as f64

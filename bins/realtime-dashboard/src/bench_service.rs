@@ -302,14 +302,20 @@ impl Workload for ServiceWorkload {
                 // The service is starting, or its store is unavailable.
                 Ok((503, text)) => String::from_utf8_lossy(&text).into(),
                 Ok((_, text)) => {
- let reason = String::from_utf8_lossy(&text).into();
- return Err(Failure { class: REFUSED, reason });
-}
+                    let reason = String::from_utf8_lossy(&text).into();
+                    return Err(Failure {
+                        class: REFUSED,
+                        reason,
+                    });
+                }
                 Err(error) => error.to_string().into(),
             };
 
             if start.elapsed() > RETRY_TIMEOUT {
-                return Err(Failure { class: UNANSWERED, reason });
+                return Err(Failure {
+                    class: UNANSWERED,
+                    reason,
+                });
             }
             sleep(RETRY_INTERVAL).await;
         }

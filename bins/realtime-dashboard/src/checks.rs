@@ -33,7 +33,11 @@ pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
         Err(error) => Err(error),
     };
     invariants.push(ranks.unwrap_or_else(|error| {
-        Invariant::new("in the end, everything that was won is on the board", false, error.to_string())
+        Invariant::new(
+            "in the end, everything that was won is on the board",
+            false,
+            error.to_string(),
+        )
     }));
 
     invariants

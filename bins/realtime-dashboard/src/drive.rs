@@ -94,7 +94,11 @@ impl LoadTest<'_> {
     fn run_on_redis(&self, url: &str) -> anyhow::Result<ExitStatus> {
         let server = servers::config("--url", url)?;
         let redis = self.runtime.block_on(Redis::connect(&server))?;
-        let board = Arc::new(RedisBoard::new(redis, &servers::run_name("dashboard"), self.args.k)?);
+        let board = Arc::new(RedisBoard::new(
+            redis,
+            &servers::run_name("dashboard"),
+            self.args.k,
+        )?);
         let ceiling = servers::redis_ceiling(&server, self.config.concurrency, self.args.batch());
 
         let server_memory = || self.runtime.block_on(servers::memory(&server));
@@ -193,7 +197,9 @@ impl LoadTest<'_> {
             report.facts.extend(server_facts());
         };
 
-        let workload = ScoreWorkload { state: Arc::clone(&state) };
+        let workload = ScoreWorkload {
+            state: Arc::clone(&state),
+        };
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }
 
@@ -224,10 +230,16 @@ impl LoadTest<'_> {
         // The number of the last list of leaders is set when the run is over.
         let mut last_board = state.page_times.last_board.subscribe();
         let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
-        self.runtime.spawn(http::serve(listener, page.router(board.clone()), Box::pin(shutdown)));
+        self.runtime.spawn(http::serve(
+            listener,
+            page.router(board.clone()),
+            Box::pin(shutdown),
+        ));
 
         for _ in 0..args.pages {
-            let task = self.runtime.spawn(pages::read(address, Arc::clone(&state.page_times)));
+            let task = self
+                .runtime
+                .spawn(pages::read(address, Arc::clone(&state.page_times)));
             state.pages.lock().push(task);
         }
 
@@ -241,7 +253,11 @@ impl LoadTest<'_> {
 /// Adds to the report what the watcher and the pages have seen.
 fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
     let observations = state.observations.lock();
-    let shown = format!("{}, {} changed", grouped(observations.shown), grouped(observations.changed));
+    let shown = format!(
+        "{}, {} changed",
+        grouped(observations.shown),
+        grouped(observations.changed)
+    );
 
     report.add_fact("updates on the board", grouped(state.gate.updates()));
     report.add_fact("boards shown", shown);
@@ -249,7 +265,9 @@ fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
         report.add_fact("looks while reports were open", grouped(observations.skipped));
     }
 
-    report.stages.extend(state.page_times.to_page.report("to open page"));
+    report
+        .stages
+        .extend(state.page_times.to_page.report("to open page"));
 }
 
 /// The ceiling for a board in memory: it only stores points, which every board has to do.

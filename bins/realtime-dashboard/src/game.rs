@@ -52,8 +52,8 @@ pub(crate) fn leaders(points: impl Iterator<Item = u32>, count: usize) -> Vec<Sc
             best.pop();
         }
         if let Some(Reverse(worst)) = best.peek() {
- worst_of_best = *worst;
-}
+            worst_of_best = *worst;
+        }
     }
 
     best.into_sorted_vec()

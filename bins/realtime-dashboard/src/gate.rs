@@ -79,7 +79,9 @@ impl Gate {
     }
 
     fn has_worker_inside(&self) -> bool {
-        self.workers.iter().any(|state| state.is_inside.load(Ordering::SeqCst))
+        self.workers
+            .iter()
+            .any(|state| state.is_inside.load(Ordering::SeqCst))
     }
 
     /// Whether all updates are on the board.

@@ -25,7 +25,10 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
 
     let ceiling = &report["ceilings"][0];
     assert_eq!(ceiling["id"], "server", "{flags}: {report:#}");
-    assert!(ceiling["per_s"].as_f64().is_some_and(|per_s| per_s > 0.0), "{ceiling}");
+    assert!(
+        ceiling["per_s"].as_f64().is_some_and(|per_s| per_s > 0.0),
+        "{ceiling}"
+    );
     Ok(())
 }
 

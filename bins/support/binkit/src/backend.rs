@@ -84,13 +84,18 @@ impl Backend {
         servers::config("--url", url.unwrap_or(self.url()))
     }
 
-    /// Checks that the backend can be used with `url`; otherwise the error names a command that works. `has_feature`
-    /// returns whether `binary` was built with the Cargo feature of that name.
+    /// Checks that the backend can be used with `url`; otherwise the error names a command that works.
+    /// `has_feature` returns whether `binary` was built with the Cargo feature of that name.
     ///
     /// # Errors
     ///
     /// Returns one line for the user.
-    pub fn check(self, url: Option<&str>, binary: &str, has_feature: impl Fn(&str) -> bool) -> Result<(), String> {
+    pub fn check(
+        self,
+        url: Option<&str>,
+        binary: &str,
+        has_feature: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
         let feature = match self {
             Self::Memory if url.is_some() => {
                 return Err("--url does not go with --backend memory".to_owned());

@@ -5,7 +5,9 @@
 
 use bench::RunArgs;
 
-use crate::Backend::{self, Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster};
+use crate::Backend::{
+    self, Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster,
+};
 
 /// How hard a run drives its backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,10 @@ const PER_CPU: Load = Load {
 };
 
 const fn unbatched(workers: usize) -> Load {
-    Load { workers: Some(workers), batch: 1 }
+    Load {
+        workers: Some(workers),
+        batch: 1,
+    }
 }
 
 /// The default load of `command` on `backend` if each operation is one request.
@@ -51,7 +56,10 @@ fn batched_load(command: &str, backend: Backend) -> Option<Load> {
         _ => return None,
     };
 
-    Some(Load { workers: Some(workers), batch })
+    Some(Load {
+        workers: Some(workers),
+        batch,
+    })
 }
 
 /// Returns `run` with the default number of workers for single requests, unless `--concurrency` sets it.
@@ -89,7 +97,9 @@ pub fn concurrency_and_batch(
             // Keep as many requests in flight as the default batch does.
             let in_flight = default.workers.unwrap_or(1) * default.batch;
             let max_workers = unbatched_workers.unwrap_or(usize::MAX);
-            let workers = in_flight.div_ceil(batch).clamp(MIN_WORKERS_FOR_BATCHES, max_workers);
+            let workers = in_flight
+                .div_ceil(batch)
+                .clamp(MIN_WORKERS_FOR_BATCHES, max_workers);
             (with_workers(run, Some(workers)), batch)
         }
         _ => (with_workers(run, unbatched_workers), batch.unwrap_or(1)),
@@ -133,9 +143,6 @@ fn flags_win_over_defaults_and_keep_their_meaning() {
     assert!(matches!(chosen(Redis, "", Some(1)), (Some(64..), 1)));
     assert!(matches!(chosen(Redis, "", Some(7)), (Some(4..), 7)));
     assert_eq!(chosen(Redis, "--concurrency 3", None), (Some(3), 1));
-    assert!(matches!(
-        chosen(Redis, "--rate 10", None),
-        (Some(64..), 1)
-    ));
+    assert!(matches!(chosen(Redis, "--rate 10", None), (Some(64..), 1)));
     assert!(matches!(chosen(Redis, "--requests 123", None), (_, 1)));
 }

@@ -119,7 +119,12 @@ async fn connect_bus(config: &Config, prefix: &str) -> anyhow::Result<KafkaBus> 
 }
 
 /// Sends `count` messages at once, and waits until the brokers have acknowledged all.
-async fn send_round(producer: &FutureProducer, topic: &str, payload: &[u8], count: usize) -> anyhow::Result<()> {
+async fn send_round(
+    producer: &FutureProducer,
+    topic: &str,
+    payload: &[u8],
+    count: usize,
+) -> anyhow::Result<()> {
     let mut deliveries = Vec::with_capacity(count);
     for _ in 0..count {
         let record = FutureRecord::<(), [u8]>::to(topic).payload(payload);

@@ -47,7 +47,11 @@ pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)
     }
 
     // The smallest datacentre limits the number of replicas.
-    let replicas = nodes_by_datacentre.into_values().min().unwrap_or(1).min(MAX_REPLICAS);
+    let replicas = nodes_by_datacentre
+        .into_values()
+        .min()
+        .unwrap_or(1)
+        .min(MAX_REPLICAS);
     let statement = format!(
         "CREATE KEYSPACE IF NOT EXISTS \"{keyspace}\" WITH replication = \
          {{'class': 'NetworkTopologyStrategy', 'replication_factor': {replicas}}}"

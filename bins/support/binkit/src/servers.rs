@@ -61,7 +61,10 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
 /// A report keeps facts only as text, so this parses the number before `USED_UNIT` in each.
 /// The sum is therefore exact to a tenth of a megabyte for each node.
 pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
-    let megabytes = facts.iter().filter_map(used_megabytes).reduce(|sum, node| sum + node)?;
+    let megabytes = facts
+        .iter()
+        .filter_map(used_megabytes)
+        .reduce(|sum, node| sum + node)?;
 
     Some(Measurement::bytes(
         "server_memory",

@@ -62,13 +62,18 @@ impl Service {
     pub fn explain(&self, arg: Arg) -> Arg {
         let has_servers = !self.servers.is_empty();
         let help = match arg.get_id().as_str() {
-            "data" => format!("Directory for data, unless --backend is given [default: {}]", self.folder),
+            "data" => format!(
+                "Directory for data, unless --backend is given [default: {}]",
+                self.folder
+            ),
             "backend" if has_servers => format!(
                 "Storage for data: memory:, or the URL of a server, like {}; @FILE and env:NAME read it from a file or a variable",
                 self.example_urls().join(" or ")
             ),
             "backend" => "memory: keeps nothing after the end of the process".to_owned(),
-            "name" if has_servers => format!("Name of this service's data on a server [default: {}]", self.name),
+            "name" if has_servers => {
+                format!("Name of this service's data on a server [default: {}]", self.name)
+            }
             "name" => format!("Name of the file in the directory [default: {}]", self.name),
             _ => return arg,
         };
@@ -76,7 +81,8 @@ impl Service {
         arg.help(help)
     }
 
-    /// Refuses a server that cannot store the data, before anything connects to it. `text` is the value of `--backend`, which may have several URLs.
+    /// Refuses a server that cannot store the data, before anything connects to it. `text` is the value of
+    /// `--backend`, which may have several URLs.
     fn check_backend(&self, text: &str) -> Result<(), Usage> {
         let mut kinds = Vec::new();
         for url in text.split_whitespace() {

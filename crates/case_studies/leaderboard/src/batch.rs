@@ -146,8 +146,10 @@ pub(super) fn entries(mut bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 
 /// Checks the id of a participant.
 pub(super) fn check_id(id: &str) -> Result<()> {
-    // Clients remove the segments . and .. from the path of a URL.
-    if (1..=MAX_ID_BYTES).contains(&id.len()) && !has_control(id) && id != "." && id != ".." {
+    let has_valid_length = (1..=MAX_ID_BYTES).contains(&id.len());
+    // Clients remove these segments from the path of a URL.
+    let is_dot_segment = matches!(id, "." | "..");
+    if has_valid_length && !is_dot_segment && !has_control(id) {
         return Ok(());
     }
 
@@ -169,9 +171,8 @@ pub(super) fn check_decimals(decimals: u8) -> Result<()> {
 fn check_entry(entry: &Entry<'_>) -> Result<()> {
     check_id(entry.id)?;
 
-    if let Some(name) = entry
-        .name
-        .filter(|name| name.len() > MAX_NAME_BYTES || has_control(name))
+    if let Some(name) = entry.name
+        && (name.len() > MAX_NAME_BYTES || has_control(name))
     {
         let text = format!(
             "{} is not a valid name of a participant: up to {MAX_NAME_BYTES} bytes without control characters",
@@ -191,5 +192,5 @@ fn check_entry(entry: &Entry<'_>) -> Result<()> {
 }
 
 fn has_control(text: &str) -> bool {
-    text.bytes().any(|byte| byte < b' ' || byte == 0x7f)
+    text.bytes().any(|byte| byte.is_ascii_control())
 }

@@ -93,8 +93,12 @@ impl Calendar {
         let midnight = ORIGIN.saturating_add(since_origin).at(0, 0, 0, 0);
 
         // If the clocks skip midnight, this is the first moment of the day.
-        let start = self.zone.to_timestamp(midnight);
-        let nanos = start.map_or(i128::MAX, Timestamp::as_nanosecond);
-        Time::from_nanos(u64::try_from(nanos.max(0)).unwrap_or(u64::MAX))
+        let Ok(start) = self.zone.to_timestamp(midnight) else {
+            return Time::from_nanos(u64::MAX);
+        };
+
+        // A start outside the range of `Time` is clamped to it.
+        let nanos = start.as_nanosecond().max(0);
+        Time::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }

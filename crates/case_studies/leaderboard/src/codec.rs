@@ -1,5 +1,7 @@
 //! Writes and reads the values of which stored commands and boards consist.
 //!
+//! Settings are *basic* if they use only what release 0.1.0 has. They keep the format of that release.
+//!
 //! | value | bytes |
 //! |---|---|
 //! | number | 8, little endian |
@@ -57,7 +59,7 @@ impl Writer {
 
         let length = settings.season_length.unwrap_or_default();
         self.text(&settings.title);
-        self.one_of(&SCORINGS, &settings.scoring);
+        self.variant(&SCORINGS, &settings.scoring);
         self.number(settings.season_ends.map_or(0, Time::as_nanos));
         self.number(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
 
@@ -68,8 +70,8 @@ impl Writer {
 
     fn options(&mut self, options: &Options) {
         self.byte(options.decimals);
-        self.one_of(&TIES, &options.ties);
-        self.one_of(&PERIODS, &options.calendar.as_ref().map(Calendar::period));
+        self.variant(&TIES, &options.ties);
+        self.variant(&PERIODS, &options.calendar.as_ref().map(Calendar::period));
 
         if let Some(calendar) = &options.calendar {
             self.text(calendar.time_zone());
@@ -77,7 +79,7 @@ impl Writer {
     }
 
     /// Writes the index of `value` among all `values` of its type.
-    fn one_of<T: PartialEq>(&mut self, values: &[T], value: &T) {
+    fn variant<T: PartialEq>(&mut self, values: &[T], value: &T) {
         let index = values.iter().position(|other| other == value);
         self.byte(index.map_or(u8::MAX, |index| index as u8));
     }
@@ -86,17 +88,17 @@ impl Writer {
 /// Reads values from the front of its bytes. Each method returns `None` if the bytes are not such a value.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
-    pub(crate) rest: &'a [u8],
+    pub(crate) unread: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self { unread: bytes }
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (bytes, rest) = self.rest.split_at_checked(len)?;
-        self.rest = rest;
+        let (bytes, rest) = self.unread.split_at_checked(len)?;
+        self.unread = rest;
         Some(bytes)
     }
 
@@ -123,20 +125,20 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn settings(&mut self) -> Option<(Settings, Options)> {
-        let is_extended = self.rest.starts_with(&EXTENDED);
+        let is_extended = self.unread.starts_with(&EXTENDED);
         if is_extended {
             self.bytes(EXTENDED.len())?;
         }
 
         let title = self.text()?.into();
-        let scoring = self.one_of(&SCORINGS)?;
-        let ends = self.number()?;
-        let length = self.number()?;
+        let scoring = self.variant(&SCORINGS)?;
+        let end_nanos = self.number()?;
+        let length_nanos = self.number()?;
         let settings = Settings {
             title,
             scoring,
-            season_ends: (ends > 0).then_some(Time::from_nanos(ends)),
-            season_length: (length > 0).then_some(Duration::from_nanos(length)),
+            season_ends: (end_nanos > 0).then_some(Time::from_nanos(end_nanos)),
+            season_length: (length_nanos > 0).then_some(Duration::from_nanos(length_nanos)),
         };
 
         let options = if is_extended {
@@ -149,8 +151,8 @@ impl<'a> Reader<'a> {
 
     fn options(&mut self) -> Option<Options> {
         let decimals = self.byte()?;
-        let ties = self.one_of(&TIES)?;
-        let calendar = match self.one_of(&PERIODS)? {
+        let ties = self.variant(&TIES)?;
+        let calendar = match self.variant(&PERIODS)? {
             Some(period) => Some(Calendar::new(period, self.text()?).ok()?),
             None => None,
         };
@@ -162,7 +164,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn one_of<T: Copy>(&mut self, values: &[T]) -> Option<T> {
+    /// Reads an index, and returns that one of all `values` of a type.
+    fn variant<T: Copy>(&mut self, values: &[T]) -> Option<T> {
         values.get(usize::from(self.byte()?)).copied()
     }
 }

@@ -24,6 +24,7 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
+const NO_DECIMALS: u8 = 0;
 
 // The kinds.
 const SAVE: u8 = 0;
@@ -56,6 +57,7 @@ pub(crate) enum Command<'a> {
 /// Points for the present season.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report<'a> {
+    /// Identifies the request, so that a repeated one counts once.
     pub(crate) request: Option<RequestId>,
     pub(crate) decimals: u8,
     /// The bytes of a [`Batch`](crate::Batch).
@@ -107,13 +109,13 @@ impl<'a> Command<'a> {
                 Self::Save(settings, options)
             }
             REMOVE => Self::Remove,
-            REPORT => Self::Report(Report::read(0, reader)?),
+            REPORT => Self::Report(Report::read(NO_DECIMALS, reader)?),
             REPORT_WITH_DECIMALS => Self::Report(Report::read(reader.byte()?, reader)?),
             REMOVE_PARTICIPANT => Self::RemoveParticipant(reader.text()?),
             REMOVE_SEASON => Self::RemoveSeason(reader.season()?),
             REMOVE_PARTICIPANT_FROM => {
                 let id = reader.text()?;
-                let season = if reader.rest.is_empty() {
+                let season = if reader.unread.is_empty() {
                     None
                 } else {
                     Some(reader.season()?)
@@ -130,7 +132,10 @@ impl<'a> Command<'a> {
         match self {
             Self::Save(..) => SAVE,
             Self::Remove => REMOVE,
-            Self::Report(Report { decimals: 0, .. }) => REPORT,
+            Self::Report(Report {
+                decimals: NO_DECIMALS,
+                ..
+            }) => REPORT,
             Self::Report(_) => REPORT_WITH_DECIMALS,
             Self::RemoveParticipant(_) => REMOVE_PARTICIPANT,
             Self::RemoveSeason(_) => REMOVE_SEASON,
@@ -141,7 +146,7 @@ impl<'a> Command<'a> {
 
 impl<'a> Report<'a> {
     fn write(&self, writer: &mut Writer) {
-        if self.decimals > 0 {
+        if self.decimals != NO_DECIMALS {
             writer.byte(self.decimals);
         }
 
@@ -164,7 +169,7 @@ impl<'a> Report<'a> {
         Some(Self {
             request,
             decimals,
-            entries: reader.rest,
+            entries: reader.unread,
         })
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Each block sums 256 counters of the level below.
 const BLOCK_BITS: u32 = 8;
+const BLOCK_LEN: usize = 1 << BLOCK_BITS;
 
 /// A count takes at most a few hundred additions. A change of points updates two counters, or up to six if it
 /// crosses blocks.
@@ -35,38 +36,40 @@ impl Counts {
     /// counted yet.
     pub(super) fn change(&self, from: u32, to: u32) {
         for (depth, level) in (0..).zip(&self.levels) {
-            let from_block = from >> (BLOCK_BITS * depth);
-            let to_block = to >> (BLOCK_BITS * depth);
+            // The counters of this level that cover the old and the new points.
+            let from_index = from >> (BLOCK_BITS * depth);
+            let to_index = to >> (BLOCK_BITS * depth);
 
             if from > 0 {
-                if from_block == to_block {
+                if from_index == to_index {
                     // The sums above are equal too.
                     return;
                 }
-                level[from_block as usize].fetch_sub(1, Ordering::Relaxed);
+                level[from_index as usize].fetch_sub(1, Ordering::Relaxed);
             }
 
-            level[to_block as usize].fetch_add(1, Ordering::Relaxed);
+            level[to_index as usize].fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// The number of participants with more than `points` points.
     pub(super) fn above(&self, points: u32) -> u64 {
         let mut sum = 0_u32;
-        let mut from = points as usize + 1;
+        let mut start = points as usize + 1;
         for (depth, level) in self.levels.iter().enumerate() {
-            // Sums to the end of the block; the level above covers the rest.
-            let end = if depth + 1 < self.levels.len() {
-                from.next_multiple_of(1 << BLOCK_BITS)
-            } else {
+            // Add the counters up to the end of the block. The next level has the sums of all later blocks.
+            let is_top_level = depth + 1 == self.levels.len();
+            let end = if is_top_level {
                 level.len()
+            } else {
+                start.next_multiple_of(BLOCK_LEN)
             };
 
-            let counted = level.get(from..end.min(level.len())).unwrap_or_default();
-            sum = counted
-                .iter()
-                .fold(sum, |sum, count| sum.wrapping_add(count.load(Ordering::Relaxed)));
-            from = end >> BLOCK_BITS;
+            let counters = level.get(start..end.min(level.len())).unwrap_or_default();
+            for counter in counters {
+                sum = sum.wrapping_add(counter.load(Ordering::Relaxed));
+            }
+            start = end / BLOCK_LEN;
         }
 
         // Changes of one participant may be applied out of order, so the sum can be negative for a moment.

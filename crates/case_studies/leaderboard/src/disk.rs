@@ -58,7 +58,7 @@ struct Inner {
     journal_bytes: AtomicU64,
     /// The number of the last command in the checkpoint; 0 for the one that was loaded. Locked while a
     /// checkpoint is made.
-    checkpointed: tokio::sync::Mutex<u64>,
+    last_checkpoint: tokio::sync::Mutex<u64>,
     /// Holds the lock until it is closed, which the system does when the process dies.
     _lock: File,
 }
@@ -66,7 +66,18 @@ struct Inner {
 struct PendingCommand {
     number: u64,
     command: Arc<[u8]>,
-    outcome: Arc<OnceLock<Result<Outcome>>>,
+    outcome: Arc<OutcomeSlot>,
+}
+
+/// Takes the outcome of a command from the task that applies it to the caller that waits for it.
+type OutcomeSlot = OnceLock<Result<Outcome>>;
+
+/// What a checkpoint writes.
+struct Checkpoint {
+    /// The number of the last command that it covers.
+    last_command: u64,
+    changed_parts: Vec<Part>,
+    removals: Vec<Removal>,
 }
 
 impl DiskStore {
@@ -89,7 +100,7 @@ impl DiskStore {
             state: Mutex::new(state),
             pending: Mutex::default(),
             journal_bytes: AtomicU64::new(journal_bytes),
-            checkpointed: tokio::sync::Mutex::new(0),
+            last_checkpoint: tokio::sync::Mutex::new(0),
             _lock: lock,
         })))
     }
@@ -107,51 +118,73 @@ impl DiskStore {
 }
 
 impl Inner {
-    /// Applies the commands up to this one, which are all committed.
-    fn apply(&self, number: u64) {
-        let mut state = self.state.lock();
-        loop {
-            let mut pending = self.pending.lock();
-            if pending.front().is_none_or(|next| next.number > number) {
-                return;
-            }
+    /// Appends a command to the journal and to `pending`, and returns its number. Both happen within the
+    /// transaction of the command, so `pending` has the order of the journal.
+    fn append(
+        &self,
+        connection: &Connection,
+        command: Arc<[u8]>,
+        outcome: Arc<OutcomeSlot>,
+    ) -> rusqlite::Result<u64> {
+        let sql = "INSERT INTO leaderboard_journal (command) VALUES (?1)";
+        connection.prepare_cached(sql)?.execute([&*command])?;
+        let number = connection.last_insert_rowid().cast_unsigned();
 
-            let next = pending.pop_front();
-            drop(pending);
-
-            if let Some(PendingCommand {
-                number,
-                command,
-                outcome,
-            }) = next
-            {
-                let _ = outcome.set(state.apply(number, &command));
-            }
+        // SQLite assigns the numbers of a failed transaction again, so its commands are dropped here.
+        let mut pending = self.pending.lock();
+        while pending.back().is_some_and(|last| last.number >= number) {
+            pending.pop_back();
         }
+
+        pending.push_back(PendingCommand {
+            number,
+            command,
+            outcome,
+        });
+        Ok(number)
+    }
+
+    /// Applies the pending commands up to the one with the number `last`, which are all committed.
+    fn apply_up_to(&self, last: u64) {
+        let mut state = self.state.lock();
+        while let Some(pending) = self.pop_pending_up_to(last) {
+            let outcome = state.apply(pending.number, &pending.command);
+            let _ = pending.outcome.set(outcome);
+        }
+    }
+
+    fn pop_pending_up_to(&self, last: u64) -> Option<PendingCommand> {
+        let mut pending = self.pending.lock();
+        if pending.front()?.number > last {
+            return None;
+        }
+        pending.pop_front()
     }
 
     /// Saves the parts that have changed, and truncates the journal.
     async fn checkpoint(&self) -> Result<()> {
         // Another task may be making one.
-        let Ok(mut checkpointed) = self.checkpointed.try_lock() else {
+        let Ok(mut last_checkpoint) = self.last_checkpoint.try_lock() else {
             return Ok(());
         };
 
-        let (last, parts, removals, bytes) = {
+        let (checkpoint, covered_bytes) = {
             let state = self.state.lock();
-            (
-                state.last_command(),
-                state.parts(|changed_by| changed_by > *checkpointed),
-                state.removals(),
-                self.journal_bytes.load(Ordering::Relaxed),
-            )
+            let checkpoint = Checkpoint {
+                last_command: state.last_command(),
+                changed_parts: state.parts(|changed_by| changed_by > *last_checkpoint),
+                removals: state.removals(),
+            };
+            (checkpoint, self.journal_bytes.load(Ordering::Relaxed))
         };
+        let last_command = checkpoint.last_command;
 
-        let write = move |connection: &_| write_checkpoint(connection, last, &parts, &removals);
+        let write = move |connection: &_| write_checkpoint(connection, &checkpoint);
         self.disk.write("store tables", write).await?;
-        *checkpointed = last;
-        self.state.lock().mark_saved(last);
-        self.journal_bytes.fetch_sub(bytes, Ordering::Relaxed);
+
+        *last_checkpoint = last_command;
+        self.state.lock().mark_saved(last_command);
+        self.journal_bytes.fetch_sub(covered_bytes, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -168,43 +201,30 @@ impl Journal for DiskStore {
         let bytes = command.len() as u64;
         let outcome_slot = Arc::clone(&outcome);
 
-        // The command joins `pending` within its transaction, so `pending` has the order of the journal.
+        let write = move |connection: &Connection| inner.append(connection, command, outcome_slot);
+        let number = self.0.disk.write(op, write).await?;
+
         // After the commit, callers wake in any order, and each applies all commands up to its own. So
         // another caller may be the one that fills `outcome`.
-        let write = move |connection: &Connection| {
-            let sql = "INSERT INTO leaderboard_journal (command) VALUES (?1)";
-            connection.prepare_cached(sql)?.execute([&*command])?;
-            let number = connection.last_insert_rowid().cast_unsigned();
-            let mut pending = inner.pending.lock();
+        self.0.apply_up_to(number);
 
-            // SQLite assigns the numbers of a failed transaction again, so its commands are dropped here.
-            while pending.back().is_some_and(|last| last.number >= number) {
-                pending.pop_back();
-            }
-
-            pending.push_back(PendingCommand {
-                number,
-                command,
-                outcome: outcome_slot,
-            });
-
-            Ok(number)
-        };
-
-        let number = self.0.disk.write(op, write).await?;
-        self.0.apply(number);
-
-        if self.0.journal_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CHECKPOINT_BYTES {
+        let journal_bytes = self.0.journal_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if journal_bytes > CHECKPOINT_BYTES {
             let inner = Arc::clone(&self.0);
             // After an error the journal continues, and the next command tries again.
             tokio::spawn(async move { inner.checkpoint().await });
         }
 
-        // `apply` has set the outcome and dropped the other reference to it.
-        let lost = || Error::new(ErrorKind::Corrupt, "disk", op, "the command was not applied");
-        Arc::into_inner(outcome)
-            .and_then(OnceLock::into_inner)
-            .unwrap_or_else(|| Err(lost()))
+        // The command is applied, so its `PendingCommand` with the other reference to `outcome` is gone.
+        match Arc::into_inner(outcome).and_then(OnceLock::into_inner) {
+            Some(outcome) => outcome,
+            None => Err(Error::new(
+                ErrorKind::Corrupt,
+                "disk",
+                op,
+                "the command was not applied",
+            )),
+        }
     }
 
     fn read<T>(&self, read: impl FnOnce(&mut State) -> T) -> Result<T> {
@@ -235,7 +255,8 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     while let Some(row) = rows.next()? {
         let board = row.get_ref(0)?.as_str()?;
         let data = row.get_ref(2)?.as_blob()?;
-        if let Err(error) = state.restore(board, row.get(1)?, data) {
+        let season = row.get(1)?;
+        if let Err(error) = state.restore(board, season, data) {
             return Ok(Err(error));
         }
     }
@@ -245,8 +266,9 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
 
     let mut rows = journal.query([])?;
     while let Some(row) = rows.next()? {
+        let number: i64 = row.get(0)?;
         let command = row.get_ref(1)?.as_blob()?;
-        if let Err(error) = state.apply(row.get::<_, i64>(0)?.cast_unsigned(), command) {
+        if let Err(error) = state.apply(number.cast_unsigned(), command) {
             return Ok(Err(error));
         }
         bytes += command.len() as u64;
@@ -255,15 +277,10 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
     Ok(Ok((state, bytes)))
 }
 
-/// Stores the state after the command with the number `last`, and deletes the journal up to that command.
-fn write_checkpoint(
-    connection: &Connection,
-    last: u64,
-    parts: &[Part],
-    removals: &[Removal],
-) -> rusqlite::Result<()> {
+/// Stores a checkpoint, and deletes the commands that it covers from the journal.
+fn write_checkpoint(connection: &Connection, checkpoint: &Checkpoint) -> rusqlite::Result<()> {
     // First, since a board or a season may have been created again after its removal.
-    for Removal { board, season } in removals {
+    for Removal { board, season } in &checkpoint.removals {
         let sql = "DELETE FROM leaderboard_parts WHERE board = ?1 AND (?2 IS NULL OR season = ?2)";
         connection.execute(sql, params![board, season])?;
     }
@@ -276,7 +293,7 @@ fn write_checkpoint(
         board,
         season,
         blocks,
-    } in parts
+    } in &checkpoint.changed_parts
     {
         remove.execute(params![board, season])?;
         for (number, block) in (0_i64..).zip(blocks) {
@@ -286,7 +303,7 @@ fn write_checkpoint(
 
     connection.execute(
         "DELETE FROM leaderboard_journal WHERE number <= ?1",
-        [last.cast_signed()],
+        [checkpoint.last_command.cast_signed()],
     )?;
     Ok(())
 }

@@ -104,6 +104,7 @@ impl Service {
             .route("/participants/{id}", delete(api::remove_everywhere));
         let point_routes = Router::new().route("/boards/{board}/points", post(api::report));
 
+        // `guard` takes the role that reading needs, and the role that a change needs.
         let guarded = access
             .guard(board_routes, Role::Read, Role::Operate)
             .merge(access.guard(point_routes, Role::Read, Role::Write))

@@ -1,12 +1,13 @@
 //! Boards on Apache Kafka.
 //!
 //! The boards called `shop` are the topic `shop.leaderboard1`, which has one partition. A record is a
-//! command, and every process applies all commands in their order. `log.rs` describes the records, and how
-//! a *snapshot* of all boards replaces old ones. A *call* stores a record, and waits until this process has
-//! read it back and applied it.
+//! command, and every process applies all commands in their order. `log.rs` describes the records, and how a *snapshot*
+//! of all boards replaces old ones. A *mark* is the record as of which a snapshot has the boards. A *call*
+//! stores a record, and waits until this process has read it back and applied it.
 
 use std::{
     hash::{BuildHasher, RandomState},
+    ops::Range,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
@@ -42,10 +43,14 @@ use super::{
 mod log;
 
 const BACKEND: &str = "kafka";
+/// The only partition of the topic.
+const PARTITION: i32 = 0;
 /// The longest record in bytes: a batch with the longest ids and names has 3.4 MB.
 const MAX_RECORD_BYTES: usize = 4_000_000;
 /// The bytes in a part of a snapshot.
 const PART_BYTES: usize = 1_000_000;
+/// The reader lets other tasks run after this many records.
+const RECORDS_PER_TURN: usize = 100;
 /// The reader looks for records after this time, even if the driver reports none.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -86,7 +91,7 @@ impl KafkaStore {
     ///   it would lose or refuse records.
     /// - [`Corrupt`](ErrorKind::Corrupt) for records of another origin or of a later release, and if records
     ///   are missing.
-    /// - [`Timeout`](ErrorKind::Timeout) if no record arrives for the request time-out.
+    /// - [`Timeout`](ErrorKind::Timeout) if no record arrives for the request timeout.
     /// - The errors of the brokers.
     ///
     /// # Cancel safety
@@ -116,23 +121,8 @@ impl KafkaStore {
 
     /// Opens the boards in an existing topic.
     async fn open_topic(kafka: Kafka, topic: String) -> Result<Self> {
-        let mut config = kafka.client_config();
-        config
-            .set("enable.idempotence", "true")
-            // With more requests in flight, a new partition can lose records.
-            .set("max.in.flight.requests.per.connection", "1")
-            .set(
-                "message.timeout.ms",
-                kafka.request_timeout().as_millis().max(1).to_string(),
-            )
-            .set("message.max.bytes", MAX_RECORD_BYTES.to_string())
-            .set("linger.ms", "0")
-            .set("reconnect.backoff.max.ms", "1000")
-            // A deleted topic must not be created again without the settings that keep its records.
-            .set("allow.auto.create.topics", "false");
-
         let inner = Arc::new(Inner {
-            producer: Producer::new(config)?,
+            producer: new_producer(&kafka)?,
             log: Mutex::default(),
             progress: watch::Sender::default(),
             failure: OnceLock::new(),
@@ -140,20 +130,20 @@ impl KafkaStore {
             topic: topic.into(),
         });
 
-        let (first, end) = inner.watermarks("open").await?;
-        if first > 0 && first == end {
+        let offsets = inner.stored_offsets("open").await?;
+        if offsets.start > 0 && offsets.start == offsets.end {
             let text = format!("all records of the topic {} have been deleted", inner.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "open", text));
         }
 
         let arrived = Arc::new(Notify::new());
         let notify = Arc::clone(&arrived);
-        let first = Offset::Offset(first.cast_signed());
+        let first = Offset::Offset(offsets.start.cast_signed());
         let fetched = inner
             .topic("open")
             .read_from(first, &[], move || notify.notify_one())?;
 
-        tokio::spawn(follow(Arc::downgrade(&inner), fetched, arrived));
+        tokio::spawn(read_topic(Arc::downgrade(&inner), fetched, arrived));
         inner.catch_up("open").await?;
         Ok(Self(inner))
     }
@@ -197,20 +187,24 @@ impl Inner {
 
     /// Fails if the topic cannot be read any further.
     fn check_readable(&self, op: &'static str) -> Result<()> {
-        let failure = self.failure.get();
-        failure.map_or(Ok(()), |text| {
-            Err(Error::new(ErrorKind::Corrupt, BACKEND, op, &**text))
-        })
+        match self.failure.get() {
+            Some(reason) => Err(Error::new(ErrorKind::Corrupt, BACKEND, op, reason.as_str())),
+            None => Ok(()),
+        }
     }
 
-    /// The offset of the first record, and the one after the last.
-    async fn watermarks(&self, op: &'static str) -> Result<(u64, u64)> {
+    /// Asks the brokers for the offsets of the records that they have.
+    async fn stored_offsets(&self, op: &'static str) -> Result<Range<u64>> {
         let driver = self.producer.driver(op)?;
-        let deadline = self.kafka.request_timeout();
+        let request_timeout = self.kafka.request_timeout();
         let topic = self.topic.clone();
-        let fetch = move || driver.client().fetch_watermarks(&topic, 0, deadline);
+        let fetch = move || {
+            driver
+                .client()
+                .fetch_watermarks(&topic, PARTITION, request_timeout)
+        };
         let (first, end) = blocking(op, fetch).await.map_err(Error::mark_idempotent)?;
-        Ok((first.cast_unsigned(), end.cast_unsigned()))
+        Ok(first.cast_unsigned()..end.cast_unsigned())
     }
 
     /// Waits until all records are applied that are stored now. Times out only if no more arrive.
@@ -218,28 +212,13 @@ impl Inner {
         let mut progress = self.progress.subscribe();
         loop {
             let before = *progress.borrow();
-            let (_, end) = self.watermarks(op).await?;
-            if end < before.read {
+            let end = self.stored_offsets(op).await?.end;
+            if end < before.next_offset {
                 let text = format!("the topic {} was created again, or has lost records", self.topic);
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
 
-            let current = loop {
-                self.check_readable(op)?;
-                let current = *progress.borrow_and_update();
-                if current.read >= end {
-                    break current;
-                }
-
-                if timeout(self.kafka.request_timeout(), progress.changed())
-                    .await
-                    .is_err()
-                {
-                    let error = Error::new(ErrorKind::Timeout, BACKEND, op, "no record arrives");
-                    return Err(error.mark_idempotent());
-                }
-            };
-
+            let current = self.wait_for_offset(op, &mut progress, end).await?;
             if current.gap.is_none() {
                 return Ok(());
             }
@@ -255,6 +234,28 @@ impl Inner {
         }
     }
 
+    /// Waits until all records before the offset `end` have been read.
+    async fn wait_for_offset(
+        &self,
+        op: &'static str,
+        progress: &mut watch::Receiver<Progress>,
+        end: u64,
+    ) -> Result<Progress> {
+        loop {
+            self.check_readable(op)?;
+            let current = *progress.borrow_and_update();
+            if current.next_offset >= end {
+                return Ok(current);
+            }
+
+            let next_change = timeout(self.kafka.request_timeout(), progress.changed());
+            if next_change.await.is_err() {
+                let error = Error::new(ErrorKind::Timeout, BACKEND, op, "no record arrives");
+                return Err(error.mark_idempotent());
+            }
+        }
+    }
+
     /// Stops reading the topic, and wakes all calls, which then fail.
     fn fail(&self, reason: String) {
         let _ = self.failure.set(reason);
@@ -266,11 +267,12 @@ impl Inner {
     async fn append(&self, op: &'static str, key: Key, value: &[u8]) -> Result<()> {
         let key = key.write();
         let record = FutureRecord::to(&self.topic)
-            .partition(0)
+            .partition(PARTITION)
             .key(&key[..])
             .payload(value);
 
-        match self.producer.send(op, record).await?.await {
+        let delivery = self.producer.send(op, record).await?;
+        match delivery.await {
             Ok(Ok(delivery)) => confirmed_offset(delivery.offset)
                 .map(drop)
                 .map_err(|error| kafka_error(op, error)),
@@ -279,19 +281,20 @@ impl Inner {
         }
     }
 
-    /// Stores a record, and waits until this process has applied it. `key` makes the key of the record from
-    /// the random number by which the reader of the topic finds this call.
-    async fn call(&self, op: &'static str, key: fn(u64) -> Key, value: &[u8]) -> Result<Response> {
+    /// Stores a record, and waits until this process has applied it. `make_key` makes the key of the record
+    /// from the random number by which the reader of the topic finds this call.
+    async fn call(&self, op: &'static str, make_key: fn(u64) -> Key, value: &[u8]) -> Result<Response> {
         let call = RandomState::new().hash_one(0_u64);
         let (caller, response) = oneshot::channel();
         self.log.lock().waiting.insert(call, caller);
 
         let _pending = PendingCall { inner: self, call };
         self.check_readable(op)?;
-        self.append(op, key(call), value).await?;
+        self.append(op, make_key(call), value).await?;
 
         match timeout(self.kafka.request_timeout(), response).await {
             Ok(Ok(response)) => Ok(response),
+            // The sender was dropped, as `fail` does.
             Ok(Err(_)) => {
                 self.check_readable(op)
                     .map_err(|error| error.with_retry(Retry::Ambiguous))?;
@@ -325,7 +328,7 @@ impl Inner {
 
     /// Applies the records that have arrived; returns whether to look for more at once.
     fn apply_fetched(self: &Arc<Self>, fetched: &RecordQueue<DefaultConsumerContext>) -> bool {
-        let records = fetched.take(100);
+        let records = fetched.take(RECORDS_PER_TURN);
         for record in records.iter() {
             match record.error() {
                 None => {}
@@ -338,21 +341,22 @@ impl Inner {
             }
 
             let offset = record.offset().cast_unsigned();
-            let needs_snapshot = self
+            let result = self
                 .log
                 .lock()
                 .read_record(offset, record.key(), record.payload());
-            match needs_snapshot {
-                Ok(false) => {}
-                Ok(true) => {
-                    let inner = Arc::clone(self);
-                    // After an error the topic grows on, and the next one tries again.
-                    tokio::spawn(async move { inner.compact().await });
-                }
+            let needs_snapshot = match result {
+                Ok(needs_snapshot) => needs_snapshot,
                 Err(reason) => {
                     self.fail(format!("record {offset} of the topic {} {reason}", self.topic));
                     return false;
                 }
+            };
+
+            if needs_snapshot {
+                let inner = Arc::clone(self);
+                // After an error the topic grows on, until the next snapshot is due.
+                tokio::spawn(async move { inner.compact().await });
             }
         }
 
@@ -368,9 +372,32 @@ impl Drop for Inner {
     }
 }
 
+fn new_producer(kafka: &Kafka) -> Result<Producer> {
+    let mut config = kafka.client_config();
+    config
+        .set("enable.idempotence", "true")
+        // With more requests in flight, a new partition can lose records.
+        .set("max.in.flight.requests.per.connection", "1")
+        .set(
+            "message.timeout.ms",
+            kafka.request_timeout().as_millis().max(1).to_string(),
+        )
+        .set("message.max.bytes", MAX_RECORD_BYTES.to_string())
+        .set("linger.ms", "0")
+        .set("reconnect.backoff.max.ms", "1000")
+        // A deleted topic must not be created again without the settings that keep its records.
+        .set("allow.auto.create.topics", "false");
+
+    Producer::new(config)
+}
+
 /// Applies all records, until the store is dropped or the topic cannot be read any further.
-async fn follow(inner: Weak<Inner>, fetched: RecordQueue<DefaultConsumerContext>, arrived: Arc<Notify>) {
-    while let Some(inner) = inner.upgrade().filter(|inner| inner.failure.get().is_none()) {
+async fn read_topic(inner: Weak<Inner>, fetched: RecordQueue<DefaultConsumerContext>, arrived: Arc<Notify>) {
+    while let Some(inner) = inner.upgrade() {
+        if inner.failure.get().is_some() {
+            break;
+        }
+
         let may_have_more = inner.apply_fetched(&fetched);
         // The store may be dropped while this task waits.
         drop(inner);

@@ -30,7 +30,10 @@ impl Leaders {
     /// Enters a score; returns whether the leaders changed.
     #[inline]
     pub(super) fn offer(&self, score: Score) -> bool {
-        pack(score) > self.threshold.load(Ordering::Relaxed) && self.insert(score)
+        if pack(score) <= self.threshold.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.insert(score)
     }
 
     pub(super) fn list(&self) -> Vec<Score> {
@@ -42,17 +45,17 @@ impl Leaders {
         let mut best = self.best.lock();
 
         // A participant is listed once.
-        if let Some(index) = best
+        let old_index = best
             .iter()
-            .position(|known| known.participant == score.participant)
-        {
+            .position(|leader| leader.participant == score.participant);
+        if let Some(index) = old_index {
             if best[index] >= score {
                 return false;
             }
             best.remove(index);
         }
 
-        let index = best.partition_point(|known| *known > score);
+        let index = best.partition_point(|leader| *leader > score);
         best.insert(index, score);
         best.truncate(self.max_len);
 

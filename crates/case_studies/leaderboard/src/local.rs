@@ -25,14 +25,14 @@ use crate::{
     command::{Command, Report},
     requests::RequestId,
     state::{Outcome, State},
-    store::{Capability, Store, check_board},
+    store::{Capability, Store, check_board_name},
 };
 
 /// Applies commands to a [`State`] in their order.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     fn capability(&self) -> Capability;
 
-    /// Keeps the command, and then applies it.
+    /// Stores the encoded command, and then applies it. `op` names the operation in errors.
     fn execute(&self, op: &'static str, command: Vec<u8>) -> impl Future<Output = Result<Outcome>> + Send;
 
     /// Reads the state after all commands that were acknowledged.
@@ -61,11 +61,11 @@ impl<J: Journal> Store for J {
     ) -> Result<bool> {
         settings.check(options, now)?;
         let command = Command::Save(settings.clone(), options.clone());
-        change(self, "save", board, command, now).await
+        execute_change(self, "save", board, command, now).await
     }
 
     async fn remove(&self, board: &str) -> Result<bool> {
-        change(self, "remove", board, Command::Remove, Time::default()).await
+        execute_change(self, "remove", board, Command::Remove, Time::default()).await
     }
 
     async fn boards(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardInfo>> {
@@ -98,7 +98,7 @@ impl<J: Journal> Store for J {
             entries: points.as_bytes(),
         });
 
-        match run(self, "report", board, command, now).await? {
+        match execute(self, "report", board, command, now).await? {
             Outcome::Reported(reported) => Ok(reported),
             _ => Err(unexpected_outcome()),
         }
@@ -106,31 +106,19 @@ impl<J: Journal> Store for J {
 
     async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
         check_id(id)?;
-        change(
-            self,
-            "remove_participant",
-            board,
-            Command::RemoveParticipant(id),
-            now,
-        )
-        .await
+        let command = Command::RemoveParticipant(id);
+        execute_change(self, "remove_participant", board, command, now).await
     }
 
     async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
         check_id(id)?;
         let command = Command::RemoveParticipantFrom { season, id };
-        change(self, "remove_participant", board, command, Time::default()).await
+        execute_change(self, "remove_participant", board, command, Time::default()).await
     }
 
     async fn remove_season(&self, board: &str, season: u32) -> Result<bool> {
-        change(
-            self,
-            "remove_season",
-            board,
-            Command::RemoveSeason(season),
-            Time::default(),
-        )
-        .await
+        let command = Command::RemoveSeason(season);
+        execute_change(self, "remove_season", board, command, Time::default()).await
     }
 
     async fn rows(&self, board: &str, season: u32, after: u64, max: usize) -> Result<Vec<Row>> {
@@ -151,14 +139,14 @@ impl<J: Journal> Store for J {
 }
 
 /// Executes a command, and turns a refusal into an error.
-async fn run(
+async fn execute(
     journal: &impl Journal,
     op: &'static str,
     board: &str,
     command: Command<'_>,
     now: Time,
 ) -> Result<Outcome> {
-    check_board(board)?;
+    check_board_name(board)?;
 
     match journal.execute(op, command.write(board, now)).await? {
         Outcome::Refused(conflict) => Err(conflict.into_error(Journal::capability(journal).backend, op)),
@@ -167,15 +155,15 @@ async fn run(
 }
 
 /// Executes a command that creates or removes something, and returns whether it did.
-async fn change(
+async fn execute_change(
     journal: &impl Journal,
     op: &'static str,
     board: &str,
     command: Command<'_>,
     now: Time,
 ) -> Result<bool> {
-    match run(journal, op, board, command, now).await? {
-        Outcome::Done(has_changed) => Ok(has_changed),
+    match execute(journal, op, board, command, now).await? {
+        Outcome::Done { created_or_removed } => Ok(created_or_removed),
         _ => Err(unexpected_outcome()),
     }
 }

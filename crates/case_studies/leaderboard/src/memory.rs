@@ -46,7 +46,7 @@ pub struct Leaderboard {
     leaders: Leaders,
 }
 
-const MAX_HIGHEST: u32 = 1 << 28;
+const MAX_POINTS: u32 = 1 << 28;
 const MAX_LEADERS: usize = 1_000;
 
 impl Leaderboard {
@@ -63,8 +63,9 @@ impl Leaderboard {
         } = limits;
 
         let error = |text: &str| Error::new(ErrorKind::Invalid, "memory", "new", text);
-        if participants == 0 || !(1..=MAX_HIGHEST).contains(&highest) || !(1..=MAX_LEADERS).contains(&leaders)
-        {
+        let is_valid =
+            participants > 0 && (1..=MAX_POINTS).contains(&highest) && (1..=MAX_LEADERS).contains(&leaders);
+        if !is_valid {
             let text = "a board needs 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
             return Err(error(text));
         }
@@ -105,12 +106,12 @@ impl Leaderboard {
         }
 
         // Another thread may have raised the points since the load.
-        let before = points.fetch_max(score.points, Ordering::Relaxed);
-        if before >= score.points {
+        let previous = points.fetch_max(score.points, Ordering::Relaxed);
+        if previous >= score.points {
             return Ok(false);
         }
 
-        self.counts.change(before, score.points);
+        self.counts.change(previous, score.points);
         Ok(self.leaders.offer(score))
     }
 

@@ -59,23 +59,23 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    Ok(
-        match backend.choose("boards", &["memory", "disk", "redis", "kafka"])? {
-            Storage::Memory => {
-                let health = async |store: MemoryStore| Store::health(&store).await;
-                Arc::new(
-                    backend
-                        .in_memory(name, health, || Ok(MemoryStore::default()))
-                        .await?,
-                )
-            }
-            #[cfg(feature = "disk")]
-            Storage::Disk(disk) => Arc::new(DiskStore::stand_by(disk.clone()).await?),
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), name)?),
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(kafka) => Arc::new(KafkaStore::open(kafka.clone(), name).await?),
-            other => return Err(other.not_compiled("leaderboard")),
-        },
-    )
+    let storage = backend.choose("boards", &["memory", "disk", "redis", "kafka"])?;
+
+    match storage {
+        Storage::Memory => Ok(Arc::new(open_in_memory(backend, name).await?)),
+        #[cfg(feature = "disk")]
+        Storage::Disk(disk) => Ok(Arc::new(DiskStore::stand_by(disk.clone()).await?)),
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => Ok(Arc::new(RedisStore::new(redis.clone(), name)?)),
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => Ok(Arc::new(KafkaStore::open(kafka.clone(), name).await?)),
+        other => Err(other.not_compiled("leaderboard")),
+    }
+}
+
+/// The store that `backend` has in memory under this name, or else a new one.
+async fn open_in_memory(backend: &Backend, name: &str) -> Result<MemoryStore> {
+    let check_health = async |store: MemoryStore| Store::health(&store).await;
+    let create = || Ok(MemoryStore::default());
+    backend.in_memory(name, check_health, create).await
 }

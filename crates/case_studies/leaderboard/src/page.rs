@@ -20,9 +20,11 @@ use super::{Board, Place, Podium, Score, Standing};
 pub struct Page(Arc<Inner>);
 
 struct Inner {
+    /// The event stream of all browsers.
     live: Live,
+    /// The leaders that were shown last.
     podium: Podium,
-    name: Box<NameOf>,
+    name_of: Box<NameOf>,
     /// Serializes updates, so that they are sent in order.
     update_lock: Mutex<()>,
 }
@@ -62,7 +64,7 @@ impl Page {
         let inner = Inner {
             live: Live::new(),
             podium: Podium::default(),
-            name: Box::new(name),
+            name_of: Box::new(name),
             update_lock: Mutex::default(),
         };
         Self(Arc::new(inner))
@@ -82,8 +84,10 @@ impl Page {
             .enumerate()
             .map(|(place, score)| Place { place, score: *score });
         let state = self.snapshot(places, figures);
-        let change = self.snapshot(inner.podium.show(leaders), figures);
+        let changed_places = inner.podium.show(leaders);
+        let change = self.snapshot(changed_places, figures);
 
+        // A browser gets the whole state first, and then the changes.
         inner.live.advance(&state, &change)
     }
 
@@ -91,7 +95,7 @@ impl Page {
         let entries = places.into_iter().map(|Place { place, score }| Leader {
             place,
             participant: score.participant,
-            name: (self.0.name)(score.participant),
+            name: (self.0.name_of)(score.participant),
             points: score.points,
         });
 
@@ -134,7 +138,7 @@ impl Page {
         let Standing { rank, points } = standing.ok_or(StatusCode::NOT_FOUND)?;
 
         Ok(Json(SearchResult {
-            name: (self.0.name)(participant),
+            name: (self.0.name_of)(participant),
             rank,
             points,
         }))

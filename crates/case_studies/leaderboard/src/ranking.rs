@@ -38,13 +38,13 @@ impl Ranking {
         self.merit(merit)
     }
 
-    /// Begins to number consecutive rows. `offset` rows precede them, of which `better` have more merit than
-    /// the first.
-    pub(crate) const fn numbering(self, offset: u64, better: u64) -> Numbering {
+    /// Begins to number consecutive rows. `offset` rows precede them, of which `with_more_merit` have more
+    /// merit than the first.
+    pub(crate) const fn numbering(self, offset: u64, with_more_merit: u64) -> Numbering {
         Numbering {
             ties: self.ties,
             place: offset,
-            rank: better + 1,
+            rank: with_more_merit + 1,
             merit: None,
         }
     }
@@ -67,7 +67,8 @@ impl Numbering {
         self.place += 1;
 
         let previous = self.merit.replace(merit);
-        if self.ties == Ties::Earlier || previous.is_some_and(|previous| previous != merit) {
+        let has_new_merit = previous.is_some_and(|previous| previous != merit);
+        if has_new_merit || self.ties == Ties::Earlier {
             self.rank = self.place;
         }
 

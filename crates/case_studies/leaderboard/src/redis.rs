@@ -99,7 +99,7 @@ impl RedisBoard {
 
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Value>> {
         let replies = self.redis.connection()?.send(op, batch).await;
-        // Reports can be repeated as safely as reads, so an open outcome does not matter.
+        // Reports can be repeated as safely as reads, so an unknown outcome does not matter.
         replies
             .into_iter()
             .map(|reply| reply.map(Reply::into_value).map_err(Error::mark_idempotent))
@@ -132,24 +132,24 @@ impl RedisBoard {
 
 impl Board for RedisBoard {
     async fn report(&self, scores: &[Score]) -> Result<()> {
-        // For each part, the command that is being filled and the number of its scores.
-        let mut commands: Vec<_> = self.keys.iter().map(|_| (raise_command(), 0)).collect();
+        let mut commands: Vec<_> = self.keys.iter().map(|_| RaiseCommand::new()).collect();
         let mut batch = Batch::with_capacity(self.keys.len() + scores.len() / MAX_SCORES_PER_COMMAND);
+
+        // Each part has a command that is being filled. A full one moves to the batch.
         for score in scores.iter().filter(|score| score.points > 0) {
             let part = self.part(score.participant);
-            let (command, count) = &mut commands[part];
-            command.number(score.points.into()).arg(member(score.participant));
-            *count += 1;
+            let raise = &mut commands[part];
+            raise.push(*score);
 
-            if *count == MAX_SCORES_PER_COMMAND {
-                batch.push_keyed(command, self.keys[part].as_bytes());
-                commands[part] = (raise_command(), 0);
+            if raise.scores == MAX_SCORES_PER_COMMAND {
+                batch.push_keyed(&raise.command, self.keys[part].as_bytes());
+                *raise = RaiseCommand::new();
             }
         }
 
-        for ((command, count), key) in commands.iter().zip(&self.keys) {
-            if *count > 0 {
-                batch.push_keyed(command, key.as_bytes());
+        for (raise, key) in commands.iter().zip(&self.keys) {
+            if raise.scores > 0 {
+                batch.push_keyed(&raise.command, key.as_bytes());
             }
         }
 
@@ -213,20 +213,35 @@ impl Board for RedisBoard {
 
 backends::impl_debug!(RedisBoard { redis, leaders });
 
-/// The beginning of a command that stores each score only if it is higher than the present one.
-fn raise_command() -> KeyedCommand {
-    let mut command = KeyedCommand::new(["ZADD"]);
-    command.arg("GT");
-    command
+/// A command that stores each of its scores only if it is higher than the present one.
+struct RaiseCommand {
+    command: KeyedCommand,
+    /// The number of its scores.
+    scores: usize,
+}
+
+impl RaiseCommand {
+    fn new() -> Self {
+        let mut command = KeyedCommand::new(["ZADD"]);
+        command.arg("GT");
+        Self { command, scores: 0 }
+    }
+
+    fn push(&mut self, score: Score) {
+        self.command
+            .number(score.points.into())
+            .arg(member(score.participant));
+        self.scores += 1;
+    }
 }
 
 /// The member for a participant: ten digits, so that the server sorts them in the order of the numbers.
 fn member(participant: u32) -> [u8; 10] {
     let mut digits = [b'0'; 10];
-    let mut rest = participant;
+    let mut remaining = participant;
     for digit in digits.iter_mut().rev() {
-        *digit += (rest % 10) as u8;
-        rest /= 10;
+        *digit += (remaining % 10) as u8;
+        remaining /= 10;
     }
 
     digits
@@ -251,9 +266,11 @@ fn parse_number(text: &[u8]) -> Option<u32> {
 /// The hash tag of a part. The hash slots are divided into `CLUSTER_PARTS` equal ranges, and this is the
 /// first number whose slot lies in the range with the index `part`.
 fn hash_tag(part: u32) -> u32 {
-    let is_in_part =
-        |tag: &u32| u32::from(hash_slot(tag.to_string().as_bytes())) * CLUSTER_PARTS / HASH_SLOTS == part;
-    (0..).find(is_in_part).unwrap_or_default()
+    let range_of = |tag: u32| {
+        let slot = u32::from(hash_slot(tag.to_string().as_bytes()));
+        slot * CLUSTER_PARTS / HASH_SLOTS
+    };
+    (0..).find(|tag| range_of(*tag) == part).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ pub struct Replica {
     reports: Subscription,
     board: Arc<Leaderboard>,
     backend: &'static str,
+    /// The scores of the last message.
     scores: Vec<Score>,
 }
 
@@ -84,11 +85,8 @@ impl<B: Bus> Board for BusBoard<B> {
             .chunks(MAX_SCORES)
             .map(|scores| Message::new(&self.topic, encode(scores)));
 
-        self.bus
-            .publish_batch(messages.collect())
-            .await
-            .into_iter()
-            .collect()
+        let results = self.bus.publish_batch(messages.collect()).await;
+        results.into_iter().collect()
     }
 
     async fn leaders(&self) -> Result<Vec<Score>> {
@@ -116,35 +114,40 @@ impl Replica {
     /// [`Invalid`](ErrorKind::Invalid) for a report with scores beyond the limits of the board; the other
     /// scores of the message count.
     pub async fn next(&mut self) -> Result<Option<&[Score]>> {
-        let error = |kind, text: String| Err(Error::new(kind, self.backend, "next", text));
-        match self.reports.next().await {
-            None | Some(Event::Closed) => Ok(None),
-            Some(Event::Message(message)) => {
-                self.scores.clear();
-
-                let Some(scores) = decode(message.payload()) else {
-                    return error(
-                        ErrorKind::Corrupt,
-                        format!("a message of {} is not a report", message.topic()),
-                    );
-                };
-
-                self.scores.extend(scores);
-
-                // The scores after one that does not fit count, too.
-                let mut result = Ok(());
-                for score in &self.scores {
-                    result = result.and(self.board.raise(*score).map(drop));
-                }
-                result?;
-
-                Ok(Some(&self.scores))
+        let message = match self.reports.next().await {
+            Some(Event::Message(message)) => message,
+            None | Some(Event::Closed) => return Ok(None),
+            Some(Event::Lagged(lost)) => {
+                return Err(self.error(ErrorKind::Unavailable, format!("{lost} reports are missing")));
             }
-            Some(Event::Lagged(lost)) => error(ErrorKind::Unavailable, format!("{lost} reports are missing")),
             Some(Event::Gap(cause)) => {
-                error(ErrorKind::Unavailable, format!("reports may be missing: {cause}"))
+                return Err(self.error(ErrorKind::Unavailable, format!("reports may be missing: {cause}")));
+            }
+        };
+
+        let Some(scores) = decode(message.payload()) else {
+            let text = format!("a message of {} is not a report", message.topic());
+            return Err(self.error(ErrorKind::Corrupt, text));
+        };
+        self.scores.clear();
+        self.scores.extend(scores);
+
+        // The scores after one that does not fit count, too.
+        let mut first_error = None;
+        for score in &self.scores {
+            if let Err(error) = self.board.raise(*score) {
+                first_error.get_or_insert(error);
             }
         }
+
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(Some(&self.scores)),
+        }
+    }
+
+    fn error(&self, kind: ErrorKind, text: String) -> Error {
+        Error::new(kind, self.backend, "next", text)
     }
 }
 
@@ -160,12 +163,18 @@ fn encode(scores: &[Score]) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = Score>> {
-    let scores = bytes.strip_prefix(&[VERSION])?;
-    let (scores, rest) = scores.as_chunks::<SCORE_BYTES>();
-    rest.is_empty().then(|| {
-        scores.iter().map(|[a, b, c, d, points @ ..]| Score {
-            participant: u32::from_le_bytes([*a, *b, *c, *d]),
-            points: u32::from_le_bytes(*points),
-        })
-    })
+    let body = bytes.strip_prefix(&[VERSION])?;
+    let (encoded_scores, remainder) = body.as_chunks::<SCORE_BYTES>();
+    if !remainder.is_empty() {
+        return None;
+    }
+
+    Some(encoded_scores.iter().copied().map(decode_score))
+}
+
+fn decode_score([a, b, c, d, points @ ..]: [u8; SCORE_BYTES]) -> Score {
+    Score {
+        participant: u32::from_le_bytes([a, b, c, d]),
+        points: u32::from_le_bytes(points),
+    }
 }

@@ -43,7 +43,7 @@ impl RequestId {
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     content_by_id: HashMap<u128, u64>,
-    /// The oldest first.
+    /// The time and the id of each request, the oldest first.
     by_time: VecDeque<(Time, u128)>,
 }
 
@@ -60,12 +60,15 @@ impl Requests {
 
     /// Adds a request that is not there yet, and forgets those that are too old or too many.
     pub(super) fn add(&mut self, RequestId { id, content }: RequestId, now: Time) {
-        while let Some((time, old)) = self.by_time.front().copied()
-            && (self.by_time.len() >= MAX_REQUESTS
-                || now.as_nanos().saturating_sub(time.as_nanos()) >= DAY_NANOS)
-        {
+        while let Some(&(oldest_time, oldest_id)) = self.by_time.front() {
+            let age_nanos = now.as_nanos().saturating_sub(oldest_time.as_nanos());
+            let is_full = self.by_time.len() >= MAX_REQUESTS;
+            if age_nanos < DAY_NANOS && !is_full {
+                break;
+            }
+
             self.by_time.pop_front();
-            self.content_by_id.remove(&old);
+            self.content_by_id.remove(&oldest_id);
         }
 
         self.content_by_id.insert(id, content);

@@ -44,11 +44,10 @@ impl Season {
         let scheduled_end = match schedule {
             Schedule::Open => None,
             // A season that is older than the length ends at the next multiple of it.
-            Schedule::Length(length) => Some(add_lengths(
-                began,
-                *length,
-                count_lengths(began, now, *length) + 1,
-            )),
+            Schedule::Length(length) => {
+                let elapsed_lengths = count_lengths(began, now, *length);
+                Some(add_lengths(began, *length, elapsed_lengths + 1))
+            }
             Schedule::Calendar(calendar) => Some(calendar.start_of(calendar.index_of(now) + 1)),
         };
 
@@ -61,23 +60,24 @@ impl Season {
 
     /// The season at `now`, if those after this one follow the schedule.
     pub(crate) fn at(self, schedule: &Schedule, now: Time) -> Self {
-        let Some(ended) = self.ends.filter(|ends| *ends <= now) else {
-            return self;
+        let ended_at = match self.ends {
+            Some(ends) if ends <= now => ends,
+            _ => return self,
         };
 
         // `skipped` counts the whole seasons between this one and that of `now`.
         let (skipped, began, ends) = match schedule {
-            Schedule::Open => (0, ended, None),
+            Schedule::Open => (0, ended_at, None),
             Schedule::Length(length) => {
-                let skipped = count_lengths(ended, now, *length);
-                let began = add_lengths(ended, *length, skipped);
+                let skipped = count_lengths(ended_at, now, *length);
+                let began = add_lengths(ended_at, *length, skipped);
                 (skipped, began, Some(add_lengths(began, *length, 1)))
             }
             Schedule::Calendar(calendar) => {
                 let index = calendar.index_of(now);
-                let skipped = u128::try_from(index - calendar.index_of(ended)).unwrap_or(0);
+                let skipped = u128::try_from(index - calendar.index_of(ended_at)).unwrap_or(0);
                 // This season may have ended in the middle of a period.
-                let began = calendar.start_of(index).max(ended);
+                let began = calendar.start_of(index).max(ended_at);
                 (skipped, began, Some(calendar.start_of(index + 1)))
             }
         };

@@ -22,6 +22,8 @@ use crate::{
 
 /// Stands for the settings where a [`Part`] has a season. Seasons are numbered from 1.
 const SETTINGS_PART: u32 = 0;
+/// Stands for the number of a command in a part that was restored, and so need not be saved again.
+const RESTORED: u64 = 0;
 /// A table is saved in blocks of about this many bytes.
 const BLOCK_BYTES: usize = 8 << 20;
 
@@ -38,6 +40,7 @@ pub(crate) struct State {
 #[derive(Debug)]
 struct Board {
     settings: StoredSettings,
+    /// The requests that were counted, so that a repeated one counts once.
     requests: Requests,
     /// The number of the command that changed the settings or the requests last.
     changed_by: u64,
@@ -55,8 +58,11 @@ struct SeasonTable {
 /// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Whether a board was created, or whether something was there to remove.
-    Done(bool),
+    /// The result of saving a board, or of a removal.
+    Done {
+        /// Whether the board is new, or whether something was there to remove.
+        created_or_removed: bool,
+    },
     Reported(Reported),
     Refused(Conflict),
 }
@@ -88,27 +94,35 @@ impl State {
             (Command::Save(settings, options), Some(board)) => board.save(settings, options, now, number),
             (Command::Save(settings, options), None) => {
                 let settings = StoredSettings::new(None, settings, options, now);
-                self.boards
-                    .insert(name.into(), Board::new(settings, Requests::default(), number));
-                Outcome::Done(true)
+                let board = Board::new(settings, Requests::default(), number);
+                self.boards.insert(name.into(), board);
+                Outcome::Done {
+                    created_or_removed: true,
+                }
             }
 
             (Command::Report(report), Some(board)) => board.report(report, now, number),
             (Command::Report(_), None) => Outcome::Reported(Reported::NoBoard),
 
             // The other commands remove something.
-            (_, None) => Outcome::Done(false),
+            (_, None) => Outcome::Done {
+                created_or_removed: false,
+            },
             (Command::Remove, Some(_)) => {
                 self.boards.remove(name);
                 self.record_removal(name, None);
-                Outcome::Done(true)
+                Outcome::Done {
+                    created_or_removed: true,
+                }
             }
             (Command::RemoveSeason(season), Some(board)) => {
                 let existed = board.seasons.remove(&season).is_some();
                 if existed {
                     self.record_removal(name, Some(season));
                 }
-                Outcome::Done(existed)
+                Outcome::Done {
+                    created_or_removed: existed,
+                }
             }
             (Command::RemoveParticipant(id), Some(board)) => {
                 let present = board.settings.season(now).number;
@@ -213,8 +227,7 @@ impl State {
         }
 
         let board = self.boards.get_mut(board).ok_or_else(corrupt)?;
-        // Command 0 stands for what was restored, which need not be saved again.
-        let table = board.table_to_change(season, 0);
+        let table = board.table_to_change(season, RESTORED);
         for entry in entries(block) {
             // Each participant occurs once, so every scoring gives the same total.
             table.report(entry, Scoring::Sum);
@@ -243,7 +256,7 @@ impl State {
     pub(crate) fn from_snapshot(snapshot: &[u8]) -> Option<Self> {
         let mut state = Self::default();
         let mut reader = Reader::new(snapshot);
-        while !reader.rest.is_empty() {
+        while !reader.unread.is_empty() {
             let board = reader.text()?;
             let season = reader.season()?;
             let len = usize::try_from(reader.number()?).ok()?;
@@ -267,13 +280,18 @@ impl Board {
 
     fn save(&mut self, settings: Settings, options: Options, now: Time, command: u64) -> Outcome {
         let settings = StoredSettings::new(Some(&self.settings), settings, options, now);
-        if settings.ranking() != self.settings.ranking() && !self.seasons.is_empty() {
+
+        // The ranking gives stored points their meaning and their order.
+        let has_had_points = !self.seasons.is_empty();
+        if has_had_points && settings.ranking() != self.settings.ranking() {
             return Outcome::Refused(Conflict::RankingIsFixed);
         }
 
         self.settings = settings;
         self.changed_by = command;
-        Outcome::Done(false)
+        Outcome::Done {
+            created_or_removed: false,
+        }
     }
 
     fn report(&mut self, report: Report<'_>, now: Time, command: u64) -> Outcome {
@@ -303,28 +321,34 @@ impl Board {
 
     /// Removes a participant from one season, or else from all.
     fn remove_participant(&mut self, season: Option<u32>, id: &str, command: u64) -> Outcome {
-        let seasons = season.map_or(0..=u32::MAX, |season| season..=season);
+        let numbers = match season {
+            Some(number) => number..=number,
+            None => 0..=u32::MAX,
+        };
 
         let mut existed = false;
-        for (_, season) in self.seasons.range_mut(seasons) {
-            if season.table.remove(id) {
-                season.changed_by = command;
+        for (_, SeasonTable { table, changed_by }) in self.seasons.range_mut(numbers) {
+            let was_removed = table.remove(id);
+            if was_removed {
+                *changed_by = command;
                 existed = true;
             }
         }
 
-        Outcome::Done(existed)
+        Outcome::Done {
+            created_or_removed: existed,
+        }
     }
 
     /// The table of a season, which is created if necessary and marked as changed.
     fn table_to_change(&mut self, season: u32, command: u64) -> &mut Table {
-        let season = self.seasons.entry(season).or_insert_with(|| SeasonTable {
+        let entry = self.seasons.entry(season).or_insert_with(|| SeasonTable {
             table: Table::new(self.settings.ranking()),
             changed_by: command,
         });
 
-        season.changed_by = command;
-        &mut season.table
+        entry.changed_by = command;
+        &mut entry.table
     }
 
     fn details(&self, name: &str, now: Time) -> BoardDetails {
@@ -348,7 +372,7 @@ impl Board {
         let mut reader = Reader::new(block);
         let settings = StoredSettings::read(&mut reader)?;
         let requests = Requests::read(&mut reader)?;
-        Some(Self::new(settings, requests, 0))
+        Some(Self::new(settings, requests, RESTORED))
     }
 }
 

@@ -323,7 +323,7 @@ impl Store for Arc<dyn DynStore> {
 }
 
 /// Checks the name of a board.
-pub(super) fn check_board(name: &str) -> Result<()> {
+pub(super) fn check_board_name(name: &str) -> Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let begins_alphanumeric = name.starts_with(|first: char| first.is_ascii_alphanumeric());
     if begins_alphanumeric && name.len() <= 64 && name.bytes().all(is_allowed) {

@@ -89,17 +89,17 @@ impl Table {
             participant.name = Some(name.into());
         }
 
-        let before = participant.merit;
+        let old_merit = participant.merit;
         let reported = self.ranking.merit(entry.points);
-        let after = match scoring {
-            Scoring::Highest | Scoring::Lowest => reported.max(before),
-            Scoring::Sum if before == NO_MERIT => reported,
-            Scoring::Sum => before.saturating_add(reported).clamp(-MAX_POINTS, MAX_POINTS),
+        let new_merit = match scoring {
+            Scoring::Highest | Scoring::Lowest => reported.max(old_merit),
+            Scoring::Sum if old_merit == NO_MERIT => reported,
+            Scoring::Sum => old_merit.saturating_add(reported).clamp(-MAX_POINTS, MAX_POINTS),
         };
 
-        if after != before {
-            self.ranked += u64::from(before == NO_MERIT);
-            self.set_merit(index, after);
+        if new_merit != old_merit {
+            self.ranked += u64::from(old_merit == NO_MERIT);
+            self.set_merit(index, new_merit);
         }
     }
 
@@ -126,8 +126,8 @@ impl Table {
         };
         // The first row may share its rank with rows before it, so that rank depends on those with more
         // merit.
-        let better = self.order.count_ahead(|other| other.merit > first.merit);
-        let mut numbering = self.ranking.numbering(offset, better as u64);
+        let with_more_merit = self.order.count_ahead(|other| other.merit > first.merit);
+        let mut numbering = self.ranking.numbering(offset, with_more_merit as u64);
 
         let mut rows = Vec::new();
         for key in keys {
@@ -156,10 +156,11 @@ impl Table {
             merit: self.participants[index as usize].merit,
             index,
         };
-        let ahead = self.order.count_ahead(|other| self.compare(other, &key).is_lt());
-        let before = neighbours.min(ahead);
+        let offset = self.order.count_ahead(|other| self.compare(other, &key).is_lt());
+        let rows_before = neighbours.min(offset);
+        let max_rows = (rows_before + 1).saturating_add(neighbours);
 
-        self.rows((ahead - before) as u64, (before + 1).saturating_add(neighbours))
+        self.rows((offset - rows_before) as u64, max_rows)
     }
 
     /// All participants, as the bytes of batches of about `block_bytes` each. Reporting them to an empty
@@ -236,7 +237,8 @@ impl Table {
     fn set_merit(&mut self, index: u32, merit: i64) {
         let participant = &mut self.participants[index as usize];
         participant.merit = merit;
-        if !mem::replace(&mut participant.has_moved, true) {
+        if !participant.has_moved {
+            participant.has_moved = true;
             self.moved.push(index);
         }
 
@@ -270,7 +272,11 @@ impl Table {
             .iter_from(0)
             .filter(|key| !self.participants[key.index as usize].has_moved)
             .collect();
-        keys.extend(moved.iter().filter_map(|index| self.renew_key(*index)));
+        for index in moved {
+            if let Some(key) = self.renew_key(*index) {
+                keys.push(key);
+            }
+        }
 
         keys.sort_by(|a, b| self.compare(a, b));
         Order::new(&keys)
@@ -315,10 +321,11 @@ impl Table {
         b.merit.cmp(&a.merit).then_with(|| match self.ranking.ties {
             Ties::Earlier => self.arrivals[a_index].sorted.cmp(&self.arrivals[b_index].sorted),
             // By the bytes of the ids, as Redis does it.
-            Ties::Shared => self.participants[a_index]
-                .id
-                .as_bytes()
-                .cmp(self.participants[b_index].id.as_bytes()),
+            Ties::Shared => {
+                let a_id = self.participants[a_index].id.as_bytes();
+                let b_id = self.participants[b_index].id.as_bytes();
+                a_id.cmp(b_id)
+            }
         })
     }
 }

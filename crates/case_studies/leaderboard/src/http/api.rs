@@ -1,4 +1,7 @@
 //! The handlers of the API, which `api.json` describes. Some send a browser a page in place of JSON.
+//!
+//! A board has a table of participants for each of its numbered *seasons*. Points go to the present season.
+//! [`Names`] extracts the parameters of a path, and a [`Problem`] is an error response.
 
 use std::sync::Arc;
 
@@ -11,7 +14,7 @@ use backends::Retry;
 use serde::Serialize;
 use service::{
     Problem,
-    request::{self, Names, idempotency_key, number, parameter, wants_page},
+    request::{self, Names, idempotency_key, parameter, wants_page},
     response::{self, HandlerResult, typed, with_header},
 };
 
@@ -23,9 +26,13 @@ use super::{
     points::{Format, Layout},
     problems::{from_store, no_board, no_points},
 };
-use crate::{BoardDetails, Reported, Row, batch::check_id, search};
+use crate::{BoardDetails, Matches, Reported, batch::check_id, search};
 
 const MAX_BODY_BYTES: usize = 8 << 20;
+/// The boards or rows in a response, unless the parameter `limit` is given.
+const DEFAULT_LIMIT: u64 = 50;
+/// The rows before and after a participant, unless the parameter `neighbours` is given.
+const DEFAULT_NEIGHBOURS: u64 = 2;
 /// The boards that are listed at once, while a participant is removed from all.
 const BOARDS_PER_STEP: usize = 500;
 
@@ -46,7 +53,7 @@ pub(super) async fn list(State(service): State<Arc<Service>>, headers: HeaderMap
         return Ok(pages::home(State(service), headers, uri).await);
     }
 
-    let limit = number(&uri, "limit", 50, 1..=500)? as usize;
+    let limit = request::number(&uri, "limit", DEFAULT_LIMIT, 1..=500)? as usize;
     let after = parameter(&uri, "after").unwrap_or_default();
 
     // One more shows whether there is a next page.
@@ -84,11 +91,11 @@ async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Ur
 
     let board = service.board(name).await?;
     let season = requested_season(uri, &board)?;
-    let after = number(uri, "after", 0, 0..=u32::MAX.into())?;
-    let text = trimmed_parameter(uri, "q");
+    let after = request::number(uri, "after", 0, 0..=u32::MAX.into())?;
+    let search_text = trimmed_parameter(uri, "q");
 
     if wants_page(headers) {
-        let selection = match (trimmed_parameter(uri, "participant"), text) {
+        let selection = match (trimmed_parameter(uri, "participant"), search_text) {
             (Some(id), _) => Selection::Participant(id),
             (None, Some(text)) => Selection::Search { text, after },
             (None, None) => Selection::Leaders { after },
@@ -96,15 +103,12 @@ async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Ur
         return pages::board(service, headers, &board, season, selection).await;
     }
 
-    let limit = number(uri, "limit", 50, 1..=1_000)? as usize;
-    let page = match text {
-        Some(text) => {
-            let matches = search(&*service.boards, name, season, &text, after, limit).await;
-            matches.map(|matches| (matches.rows, matches.next))
-        }
+    let limit = request::number(uri, "limit", DEFAULT_LIMIT, 1..=1_000)? as usize;
+    let page = match search_text {
+        Some(text) => search(&*service.boards, name, season, &text, after, limit).await,
         None => read_rows(service, name, season, after, limit).await,
     };
-    let (rows, next) = page.map_err(from_store)?;
+    let Matches { rows, next } = page.map_err(from_store)?;
 
     let body = Body {
         board: BoardJson::new(&board),
@@ -122,12 +126,12 @@ async fn read_rows(
     season: u32,
     after: u64,
     limit: usize,
-) -> backends::Result<(Vec<Row>, Option<u64>)> {
+) -> backends::Result<Matches> {
     // One more row shows whether there is a next page.
     let mut rows = service.boards.rows(board, season, after, limit + 1).await?;
     let next = (rows.len() > limit).then_some(after + limit as u64);
     rows.truncate(limit);
-    Ok((rows, next))
+    Ok(Matches { rows, next })
 }
 
 /// `PUT /boards/NAME`: creates a board, or changes it.
@@ -157,8 +161,9 @@ enum IfMissing {
 async fn save(service: &Service, name: &str, request: Request, if_missing: IfMissing) -> HandlerResult {
     let changes = Changes::parse(&request::body(request, MAX_BODY_BYTES).await?)?;
 
-    let _changing = service.settings_lock.lock().await;
+    let _settings_guard = service.settings_lock.lock().await;
     service.catch_up().await?;
+
     let now = service.now();
     let old = service.boards.details(name, now).await.map_err(from_store)?;
     if old.is_none() && if_missing == IfMissing::Refuse {
@@ -189,7 +194,10 @@ pub(super) async fn remove(
     refuse_body(request).await?;
 
     let existed = service.boards.remove(&name).await.map_err(from_store)?;
-    existed.then(no_content).ok_or_else(|| no_board(&name))
+    if !existed {
+        return Err(no_board(&name));
+    }
+    Ok(no_content())
 }
 
 /// `DELETE /boards/NAME/seasons/NUMBER`
@@ -237,13 +245,13 @@ async fn receive_points(
     headers: &HeaderMap,
     request: Request,
 ) -> HandlerResult {
-    let key = idempotency_key(headers)?;
+    let idempotency_key = idempotency_key(headers)?;
     let body = request::body(request, MAX_BODY_BYTES).await?;
     let content_type = request::text(headers, header::CONTENT_TYPE).unwrap_or_default();
     let upload = Upload {
         format: Format::detect(content_type, &body)?,
         body: &body,
-        key,
+        idempotency_key,
     };
 
     // The points are first reported with 0 decimals, as most boards have none, and querying a server would
@@ -254,12 +262,8 @@ async fn receive_points(
         result => return result,
     };
 
-    match service
-        .boards
-        .details(board, service.now())
-        .await
-        .map_err(from_store)?
-    {
+    let details = service.boards.details(board, service.now()).await;
+    match details.map_err(from_store)? {
         Some(BoardDetails { options, .. }) if options.decimals > 0 => {
             count_points(service, board, &upload, options.decimals).await
         }
@@ -271,10 +275,10 @@ async fn receive_points(
 struct Upload<'a> {
     format: Format,
     body: &'a [u8],
-    /// The header `Idempotency-Key`.
-    key: Option<&'a str>,
+    idempotency_key: Option<&'a str>,
 }
 
+/// Parses the points with this number of decimals, and reports them to the board.
 async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decimals: u8) -> HandlerResult {
     #[derive(Serialize)]
     struct Body {
@@ -286,11 +290,11 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
 
     let (batch, layout) = upload.format.read(upload.body, decimals)?;
 
-    let repeated = match service
+    let result = service
         .boards
-        .report(board, &batch, upload.key, service.now())
-        .await
-    {
+        .report(board, &batch, upload.idempotency_key, service.now())
+        .await;
+    let repeated = match result {
         Ok(Reported::Counted(_)) => false,
         Ok(Reported::Repeated) => true,
         Ok(Reported::RequestDiffers) => {
@@ -298,7 +302,7 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }
         Ok(Reported::NoBoard) => return Err(no_board(board)),
-        Err(error) if error.retry() == Retry::Ambiguous && upload.key.is_none() => {
+        Err(error) if error.retry() == Retry::Ambiguous && upload.idempotency_key.is_none() => {
             return Err(Problem::unavailable(
                 "the store does not answer, and the points may or may not have been counted; a report with an \
                  Idempotency-Key can be repeated",
@@ -349,7 +353,7 @@ async fn read_participant(
         return pages::board(service, headers, &board, season, Selection::Participant(id)).await;
     }
 
-    let neighbours = number(uri, "neighbours", 2, 0..=100)? as usize;
+    let neighbours = request::number(uri, "neighbours", DEFAULT_NEIGHBOURS, 0..=100)? as usize;
     let mut rows = service
         .boards
         .around(name, season, &id, neighbours)
@@ -359,11 +363,11 @@ async fn read_participant(
         .iter()
         .position(|row| *row.id == *id)
         .ok_or_else(|| no_points(&id))?;
-    let own_row = rows.remove(index);
+    let participant_row = rows.remove(index);
 
     let body = Body {
         season,
-        row: RowJson::new(&own_row, &board),
+        row: RowJson::new(&participant_row, &board),
         neighbours: rows.iter().map(|row| RowJson::new(row, &board)).collect(),
     };
     Ok(json(StatusCode::OK, &body))
@@ -388,10 +392,10 @@ pub(super) async fn remove_participant(
         }
     };
 
-    existed
-        .map_err(from_store)?
-        .then(no_content)
-        .ok_or_else(|| no_points(&id))
+    if !existed.map_err(from_store)? {
+        return Err(no_points(&id));
+    }
+    Ok(no_content())
 }
 
 /// `DELETE /participants/ID`, from all seasons of all boards.
@@ -413,7 +417,7 @@ pub(super) async fn remove_everywhere(
             .await
             .map_err(from_store)?;
         if boards.is_empty() {
-            return existed.then(no_content).ok_or_else(|| no_points(&id));
+            break;
         }
 
         for board in boards {
@@ -425,6 +429,11 @@ pub(super) async fn remove_everywhere(
             after = board.name;
         }
     }
+
+    if !existed {
+        return Err(no_points(&id));
+    }
+    Ok(no_content())
 }
 
 /// Refuses a removal that has a body. A client may mean to limit the removal by it, as with `season=1`, and
@@ -432,11 +441,8 @@ pub(super) async fn remove_everywhere(
 async fn refuse_body(request: Request) -> Result<(), Problem> {
     const MAX_BYTES: usize = 64;
 
-    match request::body(request, MAX_BYTES)
-        .await
-        .as_deref()
-        .map(<[u8]>::trim_ascii)
-    {
+    let body = request::body(request, MAX_BYTES).await;
+    match body.as_deref().map(<[u8]>::trim_ascii) {
         // Some libraries send these for no body.
         Ok(b"" | b"{}" | b"null") => Ok(()),
         _ => Err(Problem::bad_request("a removal takes no body")),
@@ -446,7 +452,7 @@ async fn refuse_body(request: Request) -> Result<(), Problem> {
 /// The season that the parameter `season` names, or else the present one.
 fn requested_season(uri: &Uri, board: &BoardDetails) -> Result<u32, Problem> {
     let present = u64::from(board.info.season.number);
-    Ok(number(uri, "season", present, 1..=present)? as u32)
+    Ok(request::number(uri, "season", present, 1..=present)? as u32)
 }
 
 /// A parameter that a user has typed, unless it is blank.

@@ -2,6 +2,9 @@
 //!
 //! A member that is missing keeps its value, and `null` resets it to its default. The members that only `GET`
 //! returns are accepted, so that a client can read a board, change it, and write it back.
+//!
+//! The *schedule* of a board says when its seasons end: after a fixed length, or with a period of the
+//! calendar. The present season can also be given an end of its own.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -35,14 +38,14 @@ pub(super) struct Changes {
 
     // What `GET` returns beside the settings.
     name: Option<String>,
-    season: Option<ReturnedSeason>,
+    season: Option<SeasonFromGet>,
     #[serde(rename = "participants")]
     _participants: IgnoredAny,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ReturnedSeason {
+struct SeasonFromGet {
     number: u32,
     #[serde(rename = "began")]
     _began: IgnoredAny,
@@ -52,7 +55,7 @@ struct ReturnedSeason {
 /// The whole response of `GET /boards/NAME`, which has the board as a member.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct ReturnedLeaders {
+struct GetResponse {
     board: Changes,
     #[serde(rename = "season")]
     _season: IgnoredAny,
@@ -87,7 +90,7 @@ impl Changes {
     /// Parses a body. An empty one changes nothing.
     pub(super) fn parse(body: &[u8]) -> Result<Self, Problem> {
         #[derive(Deserialize)]
-        struct Probe {
+        struct BoardMember {
             board: Option<IgnoredAny>,
         }
 
@@ -102,8 +105,8 @@ impl Changes {
         }
 
         // A body with the member `board` is a whole response of `GET`.
-        match request::json::<Probe>(body)?.board {
-            Some(_) => Ok(request::json::<ReturnedLeaders>(body)?.board),
+        match request::json::<BoardMember>(body)?.board {
+            Some(_) => Ok(request::json::<GetResponse>(body)?.board),
             None => request::json(body),
         }
     }
@@ -115,10 +118,12 @@ impl Changes {
         old: Option<&BoardDetails>,
         now: Time,
     ) -> Result<(Settings, Options), Problem> {
-        if let Some(other) = self.name.as_deref().filter(|other| *other != name) {
+        if let Some(new_name) = self.name.as_deref()
+            && new_name != name
+        {
             let detail = format!(
                 "the name of a board cannot be set to {}; set its title",
-                quote(other)
+                quote(new_name)
             );
             return Err(Problem::bad_request(detail));
         }
@@ -138,10 +143,10 @@ impl Changes {
             settings.title = title.unwrap_or_default().into();
         }
         if let Member::Given(scoring) = self.scoring {
-            settings.scoring = scoring.map(|scoring| scoring.0).unwrap_or_default();
+            settings.scoring = scoring.map(|ScoringJson(scoring)| scoring).unwrap_or_default();
         }
         if let Member::Given(ties) = self.ties {
-            options.ties = ties.map(|ties| ties.0).unwrap_or_default();
+            options.ties = ties.map(|TiesJson(ties)| ties).unwrap_or_default();
         }
         if let Member::Given(decimals) = self.decimals {
             let decimals = whole_number("decimals", decimals.as_ref(), 0..=6)?;
@@ -166,7 +171,7 @@ impl Changes {
 
         let old_calendar = options.calendar.take();
         let period = match &self.season_period {
-            Member::Given(period) => period.as_ref().map(|period| period.0),
+            Member::Given(period) => period.as_ref().map(|PeriodJson(period)| *period),
             Member::Missing if self.season_length.has_value() => None,
             Member::Missing => old_calendar.as_ref().map(Calendar::period),
         };
@@ -187,38 +192,46 @@ impl Changes {
 
     /// The end that the client gives the present season: by `season_ends`, or else by `season.ends` of a
     /// board that it writes back. `None` if it gives none that applies. `present` is `None` for a new board.
-    fn new_end(&self, present: Option<Season>, now: Time) -> Result<Option<End>, Problem> {
+    fn new_end(&self, present: Option<Season>, now: Time) -> Result<Option<SeasonEnd>, Problem> {
         if let Member::Given(ends) = &self.season_ends {
-            return End::parse(ends.as_deref()).map(Some);
+            return SeasonEnd::parse(ends.as_deref()).map(Some);
         }
 
-        let Some(returned) = &self.season else {
+        let Some(written_back) = &self.season else {
             return Ok(None);
         };
-        let ends = End::parse(returned.ends.as_deref())?;
+        let end = SeasonEnd::parse(written_back.ends.as_deref())?;
 
-        Ok(match present {
-            // The season that the client has read is over.
-            Some(present) if returned.number != present.number => None,
-            // `GET` shows whole seconds, and an unchanged end keeps its fraction.
-            Some(Season {
-                ends: Some(exact), ..
-            }) if ends.time().map(utc) == Some(utc(exact)) => Some(End::At(exact)),
-            Some(_) => Some(ends),
+        let Some(present) = present else {
             // The client creates a board from a copy, whose season may be over.
-            None => ends.time().filter(|ends| *ends > now).map(End::At),
-        })
+            let future_end = end.time().filter(|time| *time > now);
+            return Ok(future_end.map(SeasonEnd::At));
+        };
+
+        if written_back.number != present.number {
+            // The season that the client has read is over.
+            return Ok(None);
+        }
+
+        // `GET` shows whole seconds. An end that is unchanged in that form keeps its fraction of a second.
+        if let (Some(stored), Some(given)) = (present.ends, end.time())
+            && utc(stored) == utc(given)
+        {
+            return Ok(Some(SeasonEnd::At(stored)));
+        }
+
+        Ok(Some(end))
     }
 }
 
 /// The end of a season, as a client gives it.
 #[derive(Clone, Copy)]
-enum End {
+enum SeasonEnd {
     At(Time),
     BySchedule,
 }
 
-impl End {
+impl SeasonEnd {
     fn parse(text: Option<&str>) -> Result<Self, Problem> {
         let Some(text) = text else {
             return Ok(Self::BySchedule);
@@ -260,9 +273,10 @@ fn whole_number(
 ) -> Result<Option<u64>, Problem> {
     let Some(number) = number else { return Ok(None) };
 
-    let whole = Decimal::parse(&number.to_string()).and_then(|number| number.scaled(0));
-    match whole.and_then(|whole| u64::try_from(whole).ok()) {
-        Some(whole) if range.contains(&whole) => Ok(Some(whole)),
+    // Scaling to no decimals fails for a number with a fraction.
+    let integer = Decimal::parse(&number.to_string()).and_then(|number| number.scaled(0));
+    match integer.and_then(|integer| u64::try_from(integer).ok()) {
+        Some(integer) if range.contains(&integer) => Ok(Some(integer)),
         _ => {
             let detail = format!(
                 "{member} takes a whole number from {} to {}",

@@ -19,14 +19,14 @@ pub(super) fn title(board: &BoardInfo) -> &str {
 
 /// Stored points as a program reads them: 123456 with 2 decimals is `1234.56`.
 pub(super) fn plain_points(points: i64, decimals: u8) -> String {
-    let (sign, whole, fraction) = split_points(points, decimals);
-    format!("{sign}{whole}{fraction}")
+    let (sign, integer, fraction) = split_points(points, decimals);
+    format!("{sign}{integer}{fraction}")
 }
 
 /// Stored points as people read them: `1,234.56`.
 pub(super) fn grouped_points(points: i64, decimals: u8) -> String {
-    let (sign, whole, fraction) = split_points(points, decimals);
-    format!("{sign}{}{fraction}", grouped(whole))
+    let (sign, integer, fraction) = split_points(points, decimals);
+    format!("{sign}{}{fraction}", grouped(integer))
 }
 
 /// A time as `2026-12-21T13:30:00Z`.

@@ -1,6 +1,7 @@
 //! The pieces of HTML of which the pages consist. Links are relative to the public URL of the service.
 //!
-//! The name of a board has no characters that need escaping; all other text goes through [`Text`].
+//! The name of a board has no characters that need escaping; all other text goes through [`Text`], which
+//! escapes it. A *place* is the position of a row in a table, from 1.
 
 use std::fmt::Write;
 

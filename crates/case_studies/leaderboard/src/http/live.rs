@@ -20,7 +20,7 @@ use super::{Service, html};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What `script.js` puts into an open page. `rows` and `more` are HTML.
+/// What `script.js` puts into an open page. `rows` and `more`, the links below them, are HTML.
 #[derive(PartialEq, Serialize)]
 struct Update {
     season: u32,
@@ -33,13 +33,13 @@ struct Update {
 pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Names<String>) -> HandlerResult {
     let name = service.board(&name).await?.info.name;
 
-    let mut watched = service.live.lock();
-    if let Some(live) = watched.get(&name) {
+    let mut streams = service.live.lock();
+    if let Some(live) = streams.get(&name) {
         return Ok(live.events());
     }
 
     let live = Live::new();
-    watched.insert(name.clone(), live.clone());
+    streams.insert(name.clone(), live.clone());
 
     // This browser subscribes first, since the task ends as soon as it finds no viewers.
     let events = live.events();
@@ -50,7 +50,7 @@ pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Nam
 /// Sends the leaders of a board to its open pages, until no page is open or the service ends.
 async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
     // The last update that was published. An equal one is not sent again.
-    let mut sent = None;
+    let mut last_sent = None;
 
     while let Some(service) = service.upgrade() {
         let update = read_update(&service, &board).await;
@@ -58,21 +58,24 @@ async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
 
         // After an error of the store, the pages stay as they are until it responds again.
         if let Ok(Some(update)) = update
-            && sent.as_ref() != Some(&update)
-            && live.publish(&update).is_ok()
+            && last_sent.as_ref() != Some(&update)
         {
-            sent = Some(update);
+            let result = live.publish(&update);
+            if result.is_ok() {
+                last_sent = Some(update);
+            }
         }
 
         {
             // Under the lock, so that no browser joins a stream that is about to end.
-            let mut watched = service.live.lock();
+            let mut streams = service.live.lock();
             if is_removed || live.viewers() == 0 {
-                watched.remove(&board);
+                streams.remove(&board);
                 return;
             }
         }
 
+        // The sleeping task must not keep the service alive.
         drop(service);
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }

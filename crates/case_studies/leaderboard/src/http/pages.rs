@@ -1,6 +1,7 @@
 //! The pages and their forms. They work without JavaScript; the script only keeps the leaders up to date.
 //!
-//! A page shows only the forms that the roles of its viewer permit.
+//! A page shows only the forms that the roles of its viewer permit. A board has a table for each of its
+//! numbered *seasons*, and a *place* is the position of a row in a table. [`Text`] escapes HTML.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -35,7 +36,7 @@ const NEW_BOARD_FIELDS: [&str; 7] = [
 const MAX_FORM_BYTES: usize = 16 << 10;
 
 /// Allows a page to run and load only what this service provides.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
                       img-src data:; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
 
 /// The number of rows before and after a participant who was found.
@@ -73,17 +74,18 @@ pub(super) async fn script() -> Response {
 /// `GET /`
 pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> Response {
     let after = parameter(&uri, "after").unwrap_or_default();
-    let boards = match service
+    let result = service
         .boards
         .list_details(&after, BOARDS_PER_PAGE, service.now())
-        .await
-    {
+        .await;
+    let boards = match result {
         Ok(boards) => boards,
         Err(error) => return error_page(&service, &from_store(error)),
     };
 
     let session = session_control(&service, &headers);
-    let list = html::board_list(&boards, boards.len() == BOARDS_PER_PAGE);
+    let may_have_more = boards.len() == BOARDS_PER_PAGE;
+    let list = html::board_list(&boards, may_have_more);
     let form = if service.access.may(&headers, Role::Operate) {
         NEW_BOARD_FORM
     } else {
@@ -113,16 +115,12 @@ async fn create_board(service: &Service, request: Request) -> Result<String, Pro
     let name = fields.remove("name").unwrap_or_default().trim().to_owned();
     let changes = Changes::parse(form_as_json(fields).as_bytes())?;
 
-    let _changing = service.settings_lock.lock().await;
+    let _settings_guard = service.settings_lock.lock().await;
     service.catch_up().await?;
     let now = service.now();
-    if service
-        .boards
-        .board(&name, now)
-        .await
-        .map_err(from_store)?
-        .is_some()
-    {
+
+    let existing = service.boards.board(&name, now).await.map_err(from_store)?;
+    if existing.is_some() {
         return Err(Problem::new(
             StatusCode::CONFLICT,
             format!("There is a board {name} already."),
@@ -143,9 +141,12 @@ fn form_as_json(fields: HashMap<String, String>) -> String {
     let mut members = Map::new();
     for (field, value) in fields {
         let value = value.trim();
+        if value.is_empty() {
+            continue;
+        }
+
         // The field `length` has either seconds, or a period of the calendar such as `week`.
         let (member, value) = match (&*field, value.parse::<u64>()) {
-            _ if value.is_empty() => continue,
             ("length", Ok(seconds)) => ("season_length", Value::from(seconds)),
             ("length", Err(_)) => ("season_period", Value::from(value)),
             ("decimals", Ok(decimals)) => ("decimals", Value::from(decimals)),
@@ -169,9 +170,8 @@ pub(super) async fn board(
     season: u32,
     selection: Selection,
 ) -> HandlerResult {
-    let name = &board.info.name;
-    let is_present = season == board.info.season.number;
-    let is_live = is_present && matches!(selection, Selection::Leaders { after: 0 });
+    let is_present_season = season == board.info.season.number;
+    let is_live = is_present_season && matches!(selection, Selection::Leaders { after: 0 });
     let listing = read_listing(service, board, season, selection)
         .await
         .map_err(from_store)?;
@@ -183,25 +183,11 @@ pub(super) async fn board(
     );
     body += &html::season_summary(board, season);
 
-    // The script follows the events that this attribute names.
-    let events = if is_live {
-        format!(" data-events=\"boards/{name}/events\"")
-    } else {
-        String::new()
-    };
-    let rows = html::rows(board, &listing.rows, listing.highlighted_id.as_deref());
-    let Listing { heading, footer, .. } = listing;
-    let table = format!(
-        "<section class=\"card\"><h2>{heading}</h2>\n<div class=\"scroll\"><table>\n\
-         <thead><tr><th class=\"number\">Rank</th><th>Name</th><th class=\"number\">Points</th></tr></thead>\n\
-         <tbody id=\"rows\" data-season=\"{season}\"{events}>{rows}</tbody>\n</table></div>\n\
-         <div id=\"more\">{footer}</div></section>\n"
-    );
-    body += &table;
+    body += &table_card(board, season, &listing, is_live);
 
     body += "<div class=\"cards\">\n";
     body += &html::search_form(board, season);
-    if is_present && service.access.may(headers, Role::Write) {
+    if is_present_season && service.access.may(headers, Role::Write) {
         body += &html::report_form(board);
     }
     if season > 1 {
@@ -210,6 +196,26 @@ pub(super) async fn board(
     body += "</div>\n<script src=\"boards.js\"></script>";
 
     Ok(page(service, title(&board.info), &body))
+}
+
+/// The HTML of a listing. The script keeps it up to date if it `is_live`.
+fn table_card(board: &BoardDetails, season: u32, listing: &Listing, is_live: bool) -> String {
+    let Listing { heading, footer, .. } = listing;
+    let rows = html::rows(board, &listing.rows, listing.highlighted_id.as_deref());
+
+    // The script follows the events that this attribute names.
+    let events = if is_live {
+        format!(" data-events=\"boards/{}/events\"", board.info.name)
+    } else {
+        String::new()
+    };
+
+    format!(
+        "<section class=\"card\"><h2>{heading}</h2>\n<div class=\"scroll\"><table>\n\
+         <thead><tr><th class=\"number\">Rank</th><th>Name</th><th class=\"number\">Points</th></tr></thead>\n\
+         <tbody id=\"rows\" data-season=\"{season}\"{events}>{rows}</tbody>\n</table></div>\n\
+         <div id=\"more\">{footer}</div></section>\n"
+    )
 }
 
 async fn read_listing(
@@ -273,14 +279,14 @@ async fn read_matches(
 
     // A search covers only so many rows. The participant with exactly this id is looked up directly, and so
     // is on the first page however far down the row is.
-    if after == 0 && !matches.rows.iter().any(|row| *row.id == *text) {
-        matches
-            .rows
-            .extend(service.boards.around(name, season, &text, 0).await?);
+    let is_first_page = after == 0;
+    if is_first_page && !matches.rows.iter().any(|row| *row.id == *text) {
+        let exact_match = service.boards.around(name, season, &text, 0).await?;
+        matches.rows.extend(exact_match);
     }
 
-    // One match, on the first page, and no rows are left to search.
-    if let ([only], 0, None) = (&matches.rows[..], after, matches.next) {
+    let has_all_matches = is_first_page && matches.next.is_none();
+    if has_all_matches && let [only] = &matches.rows[..] {
         return read_neighbours(service, board, season, only.id.to_string()).await;
     }
 
@@ -326,16 +332,13 @@ pub(super) async fn login_after_expired_form(
         return next.run(request).await;
     }
 
-    let path = request.uri().path();
-    let page: Uri = path
-        .strip_suffix("/points")
-        .unwrap_or("/")
-        .parse()
-        .unwrap_or_default();
+    // The form for points is on the page of its board, and the form for a new board on the home page.
+    let form_path = request.uri().path().strip_suffix("/points").unwrap_or("/");
+    let form_page: Uri = form_path.parse().unwrap_or_default();
 
     let response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED {
-        service.access.login_redirect(&page)
+        service.access.login_redirect(&form_page)
     } else {
         response
     }
@@ -358,7 +361,7 @@ pub(super) fn redirect_to_board(service: &Service, name: &str) -> Response {
 
 fn page(service: &Service, title: &str, body: &str) -> Response {
     let body = format!("{}{body}", html::STYLE);
-    let page = response::html(service.access.public_url(), POLICY, title, &body);
+    let page = response::html(service.access.public_url(), CONTENT_SECURITY_POLICY, title, &body);
 
     // The same URL is JSON for programs.
     with_header(page, header::VARY, "accept")

@@ -1,7 +1,7 @@
 //! Reads points from the body of a request, in any of its formats.
 
 use axum::http::StatusCode;
-use service::{Problem, request, table::Errors};
+use service::{Problem, request};
 
 pub(super) use self::csv::Layout;
 use crate::Batch;
@@ -55,9 +55,9 @@ impl Format {
         match self {
             Self::Json => json::read(without_byte_order_mark(body), &mut batch).map_err(invalid)?,
             Self::JsonLines => {
-                json::read_lines(without_byte_order_mark(body), &mut batch).map_err(wrong_lines)?;
+                json::read_lines(without_byte_order_mark(body), &mut batch).map_err(Problem::from)?;
             }
-            Self::Csv => layout = Some(csv::read(body, &mut batch).map_err(wrong_lines)?),
+            Self::Csv => layout = Some(csv::read(body, &mut batch).map_err(Problem::from)?),
             Self::Form => read_form(body, &mut batch)?,
         }
 
@@ -89,8 +89,4 @@ fn invalid(reason: impl std::fmt::Display) -> Problem {
 
     let reason: String = reason.to_string().chars().take(MAX_CHARS).collect();
     Problem::bad_request(format!("these points are not valid: {reason}"))
-}
-
-fn wrong_lines(errors: Errors) -> Problem {
-    errors.into()
 }

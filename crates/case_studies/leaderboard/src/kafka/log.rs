@@ -59,8 +59,8 @@ pub(super) struct Log {
     gap: Option<Gap>,
     /// The bytes of the commands since the beginning, or since the mark of the last complete snapshot.
     command_bytes: u64,
-    /// The offset of the last mark without a complete snapshot, and `command_bytes` at that point.
-    open_mark: Option<(u64, u64)>,
+    /// The last mark, while its snapshot is not complete.
+    open_mark: Option<OpenMark>,
     /// The bytes of the last snapshot.
     snapshot_bytes: u64,
 }
@@ -70,17 +70,38 @@ pub(super) struct Log {
 struct Gap {
     /// The offset of the first record after the gap.
     first: u64,
-    /// The snapshots by the offset of their mark: the number of their parts so far, and their bytes.
-    snapshots: BTreeMap<u64, (u64, Vec<u8>)>,
-    /// The records since the first mark, with their offsets.
-    later: Vec<(u64, Key, Box<[u8]>)>,
+    /// The incomplete snapshots, by the offset of their mark.
+    snapshots: BTreeMap<u64, PartialSnapshot>,
+    /// The commands and marks since the first mark.
+    deferred: Vec<DeferredRecord>,
+}
+
+#[derive(Debug, Default)]
+struct PartialSnapshot {
+    /// The number of parts so far.
+    parts: u64,
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct DeferredRecord {
+    offset: u64,
+    key: Key,
+    value: Box<[u8]>,
+}
+
+#[derive(Debug)]
+struct OpenMark {
+    offset: u64,
+    /// `Log::command_bytes` at the mark.
+    command_bytes: u64,
 }
 
 /// How far the topic has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     /// All records before this offset have been read.
-    pub(super) read: u64,
+    pub(super) next_offset: u64,
     /// The first offset after a gap, if no complete snapshot has followed yet.
     pub(super) gap: Option<u64>,
 }
@@ -95,7 +116,7 @@ const UNREADABLE: &str = "is damaged, or from a later release";
 impl Log {
     pub(super) fn progress(&self) -> Progress {
         Progress {
-            read: self.next_offset,
+            next_offset: self.next_offset,
             gap: self.gap.as_ref().map(|gap| gap.first),
         }
     }
@@ -122,7 +143,7 @@ impl Log {
             self.gap = Some(Gap {
                 first: offset,
                 snapshots: BTreeMap::new(),
-                later: Vec::new(),
+                deferred: Vec::new(),
             });
         }
 
@@ -136,7 +157,7 @@ impl Log {
         };
 
         // A snapshot is complete and ends the gap. The records after its mark are applied on top of it.
-        let later = mem::take(&mut gap.later);
+        let deferred = mem::take(&mut gap.deferred);
         self.gap = None;
         self.boards = State::from_snapshot(&snapshot).ok_or(UNREADABLE)?;
         self.command_bytes = 0;
@@ -144,8 +165,8 @@ impl Log {
         self.snapshot_bytes = snapshot.len() as u64;
 
         let mut needs_snapshot = false;
-        for (offset, key, value) in later.into_iter().filter(|(offset, ..)| *offset > mark) {
-            needs_snapshot |= self.apply(offset, key, &value)?;
+        for record in deferred.into_iter().filter(|record| record.offset > mark) {
+            needs_snapshot |= self.apply(record.offset, record.key, &record.value)?;
         }
         Ok(needs_snapshot)
     }
@@ -153,24 +174,12 @@ impl Log {
     /// Applies a record that follows no gap. Returns whether this process has to make a snapshot.
     fn apply(&mut self, offset: u64, key: Key, value: &[u8]) -> Result<bool, &'static str> {
         match key {
-            Key::Command { call } => {
-                let intervals = self.command_bytes / SNAPSHOT_INTERVAL_BYTES;
-                self.command_bytes += value.len() as u64 + RECORD_OVERHEAD_BYTES;
-                let outcome = self.boards.apply(offset, value).map_err(|_| UNREADABLE)?;
-                // Snapshots have all boards, so the state need not remember removals.
-                self.boards.mark_saved(offset);
-
-                // Only the process that wrote this command has a call waiting for it. So exactly one process
-                // makes the snapshot if the command crosses a multiple of the interval.
-                if let Some(caller) = self.waiting.remove(&call) {
-                    // The caller may be gone.
-                    let _ = caller.send(Response::Outcome(outcome));
-                    return Ok(self.command_bytes / SNAPSHOT_INTERVAL_BYTES > intervals
-                        && self.command_bytes > self.snapshot_bytes);
-                }
-            }
+            Key::Command { call } => return self.apply_command(offset, call, value),
             Key::Mark { call } => {
-                self.open_mark = Some((offset, self.command_bytes));
+                self.open_mark = Some(OpenMark {
+                    offset,
+                    command_bytes: self.command_bytes,
+                });
 
                 if let Some(caller) = self.waiting.remove(&call) {
                     let _ = caller.send(Response::Snapshot {
@@ -180,18 +189,42 @@ impl Log {
                 }
             }
             Key::Part { number, .. } => {
-                let before = if number == 0 { 0 } else { self.snapshot_bytes };
-                self.snapshot_bytes = before + value.len() as u64;
+                if number == 0 {
+                    self.snapshot_bytes = 0;
+                }
+                self.snapshot_bytes += value.len() as u64;
             }
             // The commands before the mark are deleted next, and no longer count.
             Key::Complete { mark, .. } => {
-                if let Some((_, before)) = self.open_mark.take_if(|(last, _)| *last == mark) {
-                    self.command_bytes -= before;
+                if let Some(completed) = self.open_mark.take_if(|open| open.offset == mark) {
+                    self.command_bytes -= completed.command_bytes;
                 }
             }
         }
 
         Ok(false)
+    }
+
+    /// Applies a command, and wakes its call. Returns whether this process has to make a snapshot.
+    fn apply_command(&mut self, offset: u64, call: u64, command: &[u8]) -> Result<bool, &'static str> {
+        let intervals_before = self.command_bytes / SNAPSHOT_INTERVAL_BYTES;
+        self.command_bytes += command.len() as u64 + RECORD_OVERHEAD_BYTES;
+
+        let outcome = self.boards.apply(offset, command).map_err(|_| UNREADABLE)?;
+        // Snapshots have all boards, so the state need not remember removals.
+        self.boards.mark_saved(offset);
+
+        // Only the process that wrote this command has a call waiting for it. So exactly one process makes
+        // the snapshot.
+        let Some(caller) = self.waiting.remove(&call) else {
+            return Ok(false);
+        };
+        // The caller may be gone.
+        let _ = caller.send(Response::Outcome(outcome));
+
+        let ends_interval = self.command_bytes / SNAPSHOT_INTERVAL_BYTES > intervals_before;
+        let snapshot_is_smaller = self.snapshot_bytes < self.command_bytes;
+        Ok(ends_interval && snapshot_is_smaller)
     }
 }
 
@@ -200,43 +233,53 @@ impl Gap {
     fn set_aside(&mut self, offset: u64, key: Key, value: &[u8]) -> Option<(u64, Vec<u8>)> {
         match key {
             Key::Command { .. } => {}
-            Key::Mark { .. } => _ = self.snapshots.insert(offset, (0, Vec::new())),
+            Key::Mark { .. } => {
+                self.snapshots.insert(offset, PartialSnapshot::default());
+            }
             Key::Part { mark, number } => {
-                let (parts, snapshot) = self
-                    .snapshots
-                    .get_mut(&mark)
-                    .filter(|(parts, _)| *parts == number)?;
-                *parts += 1;
-                snapshot.extend_from_slice(value);
+                // Only the next part is taken. So a snapshot that lacks one never becomes complete.
+                let snapshot = self.snapshots.get_mut(&mark)?;
+                if number == snapshot.parts {
+                    snapshot.parts += 1;
+                    snapshot.bytes.extend_from_slice(value);
+                }
                 return None;
             }
             Key::Complete { mark, parts } => {
-                return self
-                    .snapshots
-                    .remove(&mark)
-                    .filter(|snapshot| snapshot.0 == parts)
-                    .map(|(_, snapshot)| (mark, snapshot));
+                let snapshot = self.snapshots.remove(&mark)?;
+                return (snapshot.parts == parts).then_some((mark, snapshot.bytes));
             }
         }
 
         // Commands before the first mark are in every snapshot.
         if !self.snapshots.is_empty() {
-            self.later.push((offset, key, value.into()));
+            self.deferred.push(DeferredRecord {
+                offset,
+                key,
+                value: value.into(),
+            });
         }
         None
     }
 }
 
 impl Key {
+    // The kinds.
+    const COMMAND: u8 = 0;
+    const MARK: u8 = 1;
+    const PART: u8 = 2;
+    const COMPLETE: u8 = 3;
+
     pub(super) fn write(self) -> [u8; 17] {
         let (kind, first, second) = match self {
-            Self::Command { call } => (0, call, 0),
-            Self::Mark { call } => (1, call, 0),
-            Self::Part { mark, number } => (2, mark, number),
-            Self::Complete { mark, parts } => (3, mark, parts),
+            Self::Command { call } => (Self::COMMAND, call, 0),
+            Self::Mark { call } => (Self::MARK, call, 0),
+            Self::Part { mark, number } => (Self::PART, mark, number),
+            Self::Complete { mark, parts } => (Self::COMPLETE, mark, parts),
         };
 
-        let mut key = [kind; 17];
+        let mut key = [0; 17];
+        key[0] = kind;
         key[1..9].copy_from_slice(&first.to_le_bytes());
         key[9..].copy_from_slice(&second.to_le_bytes());
         key
@@ -248,14 +291,14 @@ impl Key {
         let first = u64::from_le_bytes(*first);
         let second = u64::from_le_bytes(second.try_into().ok()?);
 
-        Some(match kind {
-            0 => Self::Command { call: first },
-            1 => Self::Mark { call: first },
-            2 => Self::Part {
+        Some(match *kind {
+            Self::COMMAND => Self::Command { call: first },
+            Self::MARK => Self::Mark { call: first },
+            Self::PART => Self::Part {
                 mark: first,
                 number: second,
             },
-            3 => Self::Complete {
+            Self::COMPLETE => Self::Complete {
                 mark: first,
                 parts: second,
             },

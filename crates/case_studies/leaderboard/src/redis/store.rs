@@ -6,6 +6,9 @@
 //!
 //! The table of a season is a sorted set. Its scores are the negated *merit*, which is the points, or their
 //! negative where the lowest points win. So the leader has the lowest score, and comes first.
+//!
+//! The *index* is a sorted set with the names of all boards. The keys of a board contain its *generation*, a
+//! random number, so that a new board shares none with a removed one of the same name.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -30,7 +33,7 @@ use crate::{
     codec::{Reader, Writer},
     ranking::{Conflict, Ranking},
     requests::RequestId,
-    store::{Capability, Store, check_board},
+    store::{Capability, Store, check_board_name},
     stored_settings::StoredSettings,
 };
 
@@ -131,7 +134,7 @@ impl Store for RedisStore {
         options: &Options,
         now: Time,
     ) -> Result<bool> {
-        check_board(board)?;
+        check_board_name(board)?;
         settings.check(options, now)?;
         let inner = &*self.0;
 
@@ -141,11 +144,12 @@ impl Store for RedisStore {
             let new_settings = StoredSettings::new(old_settings, settings.clone(), options.clone(), now);
             let changes_ranking = old_settings.is_some_and(|old| old.ranking() != new_settings.ranking());
 
+            let generation = match &old {
+                Some(old) => old.keys.generation,
+                None => random_generation(),
+            };
             let mut writer = Writer::default();
-            writer.number(
-                old.as_ref()
-                    .map_or_else(random_generation, |old| old.keys.generation),
-            );
+            writer.number(generation);
             new_settings.write(&mut writer);
 
             // First, so that a board that exists is always listed.
@@ -157,7 +161,7 @@ impl Store for RedisStore {
                 // The settings that the script must still find; empty for a new board.
                 old.map(|old| old.encoded).unwrap_or_default(),
                 writer.bytes,
-                flag(changes_ranking),
+                flag_argument(changes_ranking),
             ];
             let reply = inner
                 .scripts
@@ -175,7 +179,7 @@ impl Store for RedisStore {
     }
 
     async fn remove(&self, board: &str) -> Result<bool> {
-        check_board(board)?;
+        check_board_name(board)?;
         let inner = &*self.0;
         let Some(LoadedBoard { keys, .. }) = inner.load(board).await? else {
             return Ok(false);
@@ -212,20 +216,19 @@ impl Store for RedisStore {
 
         // The index may name boards that do not exist, which must not end the list early.
         while boards.len() < max {
-            let wanted = max - boards.len();
+            let missing = max - boards.len();
             let names = inner
-                .names(&after, wanted)
+                .names(&after, missing)
                 .await
                 .map_err(Error::mark_idempotent)?;
-            boards.extend(
-                inner
-                    .describe(&names, now)
-                    .await
-                    .map_err(Error::mark_idempotent)?,
-            );
+            let details = inner
+                .describe(&names, now)
+                .await
+                .map_err(Error::mark_idempotent)?;
+            boards.extend(details);
 
             match names.last() {
-                Some(last) if names.len() == wanted => after.clone_from(last),
+                Some(last) if names.len() == missing => after.clone_from(last),
                 _ => break,
             }
         }
@@ -253,25 +256,25 @@ impl Store for RedisStore {
         request: Option<&str>,
         now: Time,
     ) -> Result<Reported> {
-        check_board(board)?;
+        check_board_name(board)?;
         let inner = &*self.0;
         let request = request.map(|request| RequestId::new(request, points));
 
         loop {
-            let Some(board) = inner.load(board).await? else {
+            let Some(loaded) = inner.load(board).await? else {
                 return Ok(Reported::NoBoard);
             };
-            let decimals = board.settings.ranking().decimals;
+            let decimals = loaded.settings.ranking().decimals;
             if points.decimals() != decimals {
                 return Err(Conflict::Decimals(decimals).into_error(inner.redis.backend(), "report"));
             }
 
-            let season = board.settings.season(now).number;
-            let mut keys = board.keys.season(season).to_vec();
-            keys.push(board.keys.board.clone());
-            keys.push(board.keys.request(request.map(|request| request.id)));
+            let season = loaded.settings.season(now).number;
+            let mut keys = loaded.keys.season(season).to_vec();
+            keys.push(loaded.keys.board.clone());
+            keys.push(loaded.keys.request(request.map(|request| request.id)));
 
-            let arguments = report_arguments(board, season, request, points);
+            let arguments = report_arguments(loaded, season, request, points);
             let reply = inner.scripts.report.run(&inner.redis, &keys, &arguments).await?;
 
             match inner.parse("report", reply)? {
@@ -285,49 +288,49 @@ impl Store for RedisStore {
     }
 
     async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
-        check_board(board)?;
+        check_board_name(board)?;
         check_id(id)?;
-        let Some(board) = self.0.load(board).await? else {
+        let Some(loaded) = self.0.load(board).await? else {
             return Ok(false);
         };
 
         self.0
-            .remove_from_season(&board, board.settings.season(now).number, id)
+            .remove_from_season(&loaded, loaded.settings.season(now).number, id)
             .await
     }
 
     async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
-        check_board(board)?;
+        check_board_name(board)?;
         check_id(id)?;
-        let Some(board) = self.0.load(board).await? else {
+        let Some(loaded) = self.0.load(board).await? else {
             return Ok(false);
         };
 
         let seasons = match season {
             Some(season) => vec![season],
-            None => self.0.seasons("remove_participant", &board.keys).await?,
+            None => self.0.seasons("remove_participant", &loaded.keys).await?,
         };
 
         let mut existed = false;
         for season in seasons {
-            existed |= self.0.remove_from_season(&board, season, id).await?;
+            existed |= self.0.remove_from_season(&loaded, season, id).await?;
         }
         Ok(existed)
     }
 
     async fn remove_season(&self, board: &str, season: u32) -> Result<bool> {
-        check_board(board)?;
+        check_board_name(board)?;
         let inner = &*self.0;
-        let Some(board) = inner.load(board).await? else {
+        let Some(loaded) = inner.load(board).await? else {
             return Ok(false);
         };
 
-        let mut keys = board.keys.season(season).to_vec();
-        keys.push(board.keys.board);
+        let mut keys = loaded.keys.season(season).to_vec();
+        keys.push(loaded.keys.board);
         let reply = inner
             .scripts
             .remove_season
-            .run(&inner.redis, &keys, &vec![decimal(season)])
+            .run(&inner.redis, &keys, &vec![number_argument(season)])
             .await?;
         inner.parse("remove_season", reply)
     }
@@ -337,10 +340,10 @@ impl Store for RedisStore {
             return Ok(Vec::new());
         }
 
-        let first = offset(after);
+        let first = clamp_offset(after);
         let range = RowRange {
             first,
-            last: first + offset(max as u64) - 1,
+            last: first + clamp_offset(max as u64) - 1,
             around_id: None,
         };
         self.0.read_rows(board, season, range).await
@@ -351,7 +354,7 @@ impl Store for RedisStore {
             return Ok(Vec::new());
         }
 
-        let distance = offset(neighbours as u64);
+        let distance = clamp_offset(neighbours as u64);
         let range = RowRange {
             first: -distance,
             last: distance,
@@ -380,18 +383,18 @@ backends::impl_debug!(RedisStore {
 impl Inner {
     /// Loads the settings of a board, if it exists.
     async fn load(&self, board: &str) -> Result<Option<LoadedBoard>> {
-        let reply = self.query("board", &mut self.get_settings(board)).await;
+        let reply = self.query("board", &mut self.settings_command(board)).await;
         self.parse_board(board, reply.map_err(Error::mark_idempotent)?)
     }
 
-    fn get_settings(&self, board: &str) -> Cmd {
+    fn settings_command(&self, board: &str) -> Cmd {
         cmd("HGET")
             .arg(keys::board(&self.name, board))
             .arg("settings")
             .take()
     }
 
-    /// Parses the reply to [`get_settings`](Self::get_settings).
+    /// Parses the reply to [`settings_command`](Self::settings_command).
     fn parse_board(&self, board: &str, reply: Value) -> Result<Option<LoadedBoard>> {
         let Some(encoded) = self.parse::<Option<Vec<u8>>>("board", reply)? else {
             return Ok(None);
@@ -423,34 +426,38 @@ impl Inner {
 
     /// Up to `max` names in the index that follow `after`.
     async fn names(&self, after: &str, max: usize) -> Result<Vec<String>> {
+        // `(` excludes the lower bound, and `+` stands for no upper bound.
         let mut range = cmd("ZRANGEBYLEX");
         range
             .arg(keys::index(&self.name))
             .arg(format!("({after}"))
             .arg("+");
-        range.arg("LIMIT").arg(0).arg(offset(max as u64));
+        range.arg("LIMIT").arg(0).arg(clamp_offset(max as u64));
         self.query("boards", &mut range).await
     }
 
     /// The details of those of the named boards that exist.
     async fn describe(&self, names: &[String], now: Time) -> Result<Vec<BoardDetails>> {
-        let gets: Vec<Cmd> = names.iter().map(|name| self.get_settings(name)).collect();
+        let gets: Vec<Cmd> = names.iter().map(|name| self.settings_command(name)).collect();
         let replies = self.pipeline("boards", &gets).await?;
 
         let mut boards = Vec::with_capacity(names.len());
-        let mut counts = Vec::with_capacity(names.len());
+        let mut count_commands = Vec::with_capacity(names.len());
         for (name, reply) in names.iter().zip(replies) {
-            let Some(board) = self.parse_board(name, reply)? else {
+            let Some(loaded) = self.parse_board(name, reply)? else {
                 continue;
             };
-            let season = board.settings.season(now);
-            let [points_key, ..] = board.keys.season(season.number);
-            counts.push(cmd("ZCARD").arg(points_key).take());
+            let season = loaded.settings.season(now);
+            let [points_key, ..] = loaded.keys.season(season.number);
+            count_commands.push(cmd("ZCARD").arg(points_key).take());
             // The number of participants is filled in below.
-            boards.push(board.settings.details(name, season, 0));
+            boards.push(loaded.settings.details(name, season, 0));
         }
 
-        for (board, count) in boards.iter_mut().zip(self.pipeline("boards", &counts).await?) {
+        for (board, count) in boards
+            .iter_mut()
+            .zip(self.pipeline("boards", &count_commands).await?)
+        {
             board.info.participants = self.parse("boards", count)?;
         }
         Ok(boards)
@@ -465,9 +472,9 @@ impl Inner {
         Ok(seasons.collect())
     }
 
-    async fn remove_from_season(&self, board: &LoadedBoard, season: u32, id: &str) -> Result<bool> {
-        let keys = board.keys.season(season);
-        let arguments = vec![id.into(), arrivals_flag(board.settings.ranking())];
+    async fn remove_from_season(&self, loaded: &LoadedBoard, season: u32, id: &str) -> Result<bool> {
+        let keys = loaded.keys.season(season);
+        let arguments = vec![id.into(), arrivals_flag(loaded.settings.ranking())];
         let reply = self
             .scripts
             .remove_participant
@@ -477,15 +484,15 @@ impl Inner {
     }
 
     async fn read_rows(&self, board: &str, season: u32, range: RowRange<'_>) -> Result<Vec<Row>> {
-        let Some(board) = self.load(board).await? else {
+        let Some(loaded) = self.load(board).await? else {
             return Ok(Vec::new());
         };
 
-        let ranking = board.settings.ranking();
-        let keys = board.keys.season(season);
+        let ranking = loaded.settings.ranking();
+        let keys = loaded.keys.season(season);
         let arguments = vec![
-            decimal(range.first),
-            decimal(range.last),
+            number_argument(range.first),
+            number_argument(range.last),
             range.around_id.unwrap_or_default().into(),
             arrivals_flag(ranking),
         ];
@@ -499,10 +506,10 @@ impl Inner {
     fn parse_rows(&self, reply: Value, ranking: Ranking) -> Result<Vec<Row>> {
         let op = "rows";
         let mut values = self.parse::<Vec<Value>>(op, reply)?.into_iter();
-        let (Some(offset), Some(better)) = (values.next(), values.next()) else {
+        let (Some(offset), Some(with_more_merit)) = (values.next(), values.next()) else {
             return Ok(Vec::new());
         };
-        let mut numbering = ranking.numbering(self.parse(op, offset)?, self.parse(op, better)?);
+        let mut numbering = ranking.numbering(self.parse(op, offset)?, self.parse(op, with_more_merit)?);
 
         let mut rows = Vec::new();
         while let (Some(id), Some(score), Some(name)) = (values.next(), values.next(), values.next()) {
@@ -571,20 +578,20 @@ impl Inner {
 
 /// The arguments of `report.lua`.
 fn report_arguments(
-    board: LoadedBoard,
+    loaded: LoadedBoard,
     season: u32,
     request: Option<RequestId>,
     points: &Batch,
 ) -> Vec<Vec<u8>> {
-    let ranking = board.settings.ranking();
+    let ranking = loaded.settings.ranking();
     let mut arguments = vec![
-        board.encoded,
-        decimal(season),
-        decimal(MAX_POINTS),
-        flag(board.settings.scoring() == Scoring::Sum),
+        loaded.encoded,
+        number_argument(season),
+        number_argument(MAX_POINTS),
+        flag_argument(loaded.settings.scoring() == Scoring::Sum),
         arrivals_flag(ranking),
-        request.map_or_else(Vec::new, |request| decimal(request.content)),
-        decimal(REQUEST_TTL_SECONDS),
+        request.map_or_else(Vec::new, |request| number_argument(request.content)),
+        number_argument(REQUEST_TTL_SECONDS),
     ];
 
     arguments.reserve(3 * points.len());
@@ -593,7 +600,7 @@ fn report_arguments(
         let score = -ranking.merit(entry.points);
         arguments.extend([
             entry.id.into(),
-            decimal(score),
+            number_argument(score),
             entry.name.unwrap_or_default().into(),
         ]);
     }
@@ -605,21 +612,20 @@ fn random_generation() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-fn offset(count: u64) -> i64 {
+fn clamp_offset(count: u64) -> i64 {
     count.min(MAX_OFFSET).cast_signed()
 }
 
-/// A number as the argument of a script.
-fn decimal(number: impl Into<i128>) -> Vec<u8> {
+fn number_argument(number: impl Into<i128>) -> Vec<u8> {
     number.into().to_string().into_bytes()
 }
 
-fn flag(is_set: bool) -> Vec<u8> {
-    decimal(u8::from(is_set))
+fn flag_argument(is_set: bool) -> Vec<u8> {
+    number_argument(u8::from(is_set))
 }
 
 /// Says whether each member of a table begins with its *arrival*, a sequence number by which the earlier of
 /// equal scores sorts first; see `report.lua`.
 fn arrivals_flag(ranking: Ranking) -> Vec<u8> {
-    flag(ranking.ties == Ties::Earlier)
+    flag_argument(ranking.ties == Ties::Earlier)
 }

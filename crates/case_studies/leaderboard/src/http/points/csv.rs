@@ -12,7 +12,8 @@ use service::{
 use super::entry;
 use crate::{Batch, Entry};
 
-/// The labels by which columns are recognized. Of `id` and `player` in one file, the latter is the name.
+/// The labels by which columns are recognized. Each column has its name, and then other labels for it.
+/// `player` is the id, unless the file has a column `id` too; then it is the name.
 const COLUMNS: &[Column] = &[
     Column::new(
         "id",
@@ -96,10 +97,12 @@ pub(super) fn read_plain(file: &[u8]) -> Option<Batch> {
         if !id.bytes().all(is_id_byte) || points.len() > MAX_PLAIN_DIGITS {
             return None;
         }
+
+        let points = points.parse().ok()?;
         batch
             .push(Entry {
                 id,
-                points: points.parse().ok()?,
+                points,
                 name: None,
             })
             .ok()?;
@@ -109,6 +112,7 @@ pub(super) fn read_plain(file: &[u8]) -> Option<Batch> {
 }
 
 pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Errors> {
+    // `errors.check` records the error of a result, and returns its value if it has one.
     let mut errors = Errors::new();
     let Some(table) = errors.check(open_table(file)) else {
         return Err(errors);
@@ -126,7 +130,8 @@ pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Error
         }
 
         let Some(row) = errors.check(row) else { continue };
-        if has_commas && errors.check(check_split_number(&table, &row)).is_none() {
+        if has_commas && let Err(error) = check_split_number(&table, &row) {
+            errors.push(error);
             continue;
         }
         errors.check(read_row(&table, &row, batch));
@@ -208,8 +213,9 @@ fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError>
     // `1,234` has the form of a group of thousands, and `9,58` that of a decimal comma.
     let could_be_thousands = name.len() == 3 && points.trim_start_matches('-').len() <= 3;
     let could_be_fraction = !table.has_header() && name.len() <= 3;
+    let could_be_one_number = is_digits(name) && (could_be_thousands || could_be_fraction);
 
-    if name_follows_points && is_digits(name) && (could_be_thousands || could_be_fraction) {
+    if name_follows_points && could_be_one_number {
         return Err(row.error(format!(
             "{} may be one number, or points and a name; write the number without a comma, or use the header \
              id,name,points",
@@ -259,7 +265,10 @@ fn is_rounded_number(id: &str) -> bool {
 fn is_total(id: &str, points: i64, batch: &Batch) -> bool {
     let id = id.trim_end_matches(':');
     let has_label = TOTAL_LABELS.iter().any(|label| label.eq_ignore_ascii_case(id));
-    has_label
-        && batch.len() > 1
-        && batch.iter().map(|entry| i128::from(entry.points)).sum::<i128>() == i128::from(points)
+    if !has_label || batch.len() < 2 {
+        return false;
+    }
+
+    let sum: i128 = batch.iter().map(|entry| i128::from(entry.points)).sum();
+    sum == i128::from(points)
 }

@@ -30,11 +30,10 @@ pub(super) fn parse_points(text: &str, decimals: u8) -> Result<i64, String> {
 
 /// The points that a board with this many decimals stores for a number. Nothing is rounded.
 pub(super) fn scale_points(number: Decimal, decimals: u8) -> Result<i64, String> {
-    let text = || number.to_string();
-
+    // Scaling fails if it would drop digits, or overflow.
     match number.scaled(decimals.into()) {
         Some(points) if points.unsigned_abs() <= MAX_POINTS as u128 => Ok(points as i64),
-        None if text().contains('.') => Err(format!(
+        None if number.to_string().contains('.') => Err(format!(
             "{number} has more decimals than the board, which has {decimals}"
         )),
         _ => Err(format!(

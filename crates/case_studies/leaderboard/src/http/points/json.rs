@@ -26,18 +26,18 @@ pub(super) fn read_lines(body: &[u8], batch: &mut Batch) -> Result<(), Errors> {
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
 
     let mut errors = Errors::new();
-    for (index, (number, line)) in lines.enumerate() {
-        if index == Batch::MAX_LEN {
+    for (entry_index, (line_number, line)) in lines.enumerate() {
+        if entry_index == Batch::MAX_LEN {
             errors.push(LineError::new(
-                number,
-                format!("a request has up to {index} entries"),
+                line_number,
+                format!("a request has up to {} entries", Batch::MAX_LEN),
             ));
             break;
         }
 
         let item = serde_json::from_slice::<Item<'_>>(line).map_err(|error| error.to_string());
         if let Err(reason) = item.and_then(|item| item.push_to(batch)) {
-            errors.push(LineError::new(number, reason));
+            errors.push(LineError::new(line_number, reason));
         }
     }
 
