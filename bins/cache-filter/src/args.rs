@@ -52,7 +52,7 @@ pub(crate) struct FilterArgs {
     /// Rebuild the filter from the database at this interval, while it serves
     #[arg(long, value_name = "TIME", value_parser = parse_positive)]
     pub(crate) rebuild_every: Option<Duration>,
-    /// Keep the filter in this folder, with a journal of new keys; the next run continues with it
+    /// Keep the filter in this directory, with a journal of new keys; the next run continues with it
     #[arg(long, value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
     /// Compare every kind of filter on the same keys, without a cache

@@ -30,7 +30,7 @@ Examples:
                                                a request for each participant
   realtime-dashboard bench --url http://10.0.0.7:8090 --token 6fd1c0a8f1e94d0b
 
-The board is new, and is removed after the run. A request without an answer is repeated for up to 30 s, so the service \
+The board is new, and is removed after the run. A request without a response is repeated for up to 30 s, so the service \
 may be restarted during a run.";
 
 #[derive(Debug, clap::Args)]

@@ -49,7 +49,7 @@ Examples of load runs, which need no service:
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Message broker for orders, answers and prices, or memory
+    /// Message broker for orders, responses and prices, or memory
     #[arg(long, default_value = "memory", value_parser = Backend::among(Backend::MESSAGING))]
     pub(crate) backend: Backend,
     /// URL of the server [default: the one that scripts/backends starts]

@@ -20,8 +20,8 @@ use rustix::{
 /// Returns an error if the directory cannot be created or locked.
 pub fn take(directory: &Path) -> anyhow::Result<File> {
     fs::create_dir_all(directory)
-        .with_context(|| format!("the folder {} cannot be created", directory.display()))?;
-    lock(directory).with_context(|| format!("the folder {} cannot be locked", directory.display()))
+        .with_context(|| format!("the directory {} cannot be created", directory.display()))?;
+    lock(directory).with_context(|| format!("the directory {} cannot be locked", directory.display()))
 }
 
 fn lock(directory: &Path) -> io::Result<File> {

@@ -245,7 +245,7 @@ const CQRS: &[Label] = &[
     Label::new("rebuild_error", "rebuild failed"),
     Label::new("rebuilds", "rebuilds while commands went on").shown_as("rebuilds under load"),
     Label::new("bare_table", "balances in a table, without events"),
-    Label::new("disk", "bare rows in the same folder"),
+    Label::new("disk", "bare rows in the same folder").shown_as("bare rows in the same directory"),
     Label::new("server", "bare * on the same server*"),
 ];
 
@@ -282,7 +282,8 @@ const NOTIFICATION: &[Label] = &[
 
 #[rustfmt::skip]
 const STOCK_EXCHANGE: &[Label] = &[
-    Label::new("executed_once", "each order was executed once and has one answer"),
+    Label::new("executed_once", "each order was executed once and has one answer")
+        .shown_as("each order was executed once and has one response"),
     Label::new("executed_once", "each order was carried out once"),
     Label::new("duplicates_ignored", "a repeated order counts once"),
     Label::new("sums_unchanged", "the sums of cash and shares are unchanged"),

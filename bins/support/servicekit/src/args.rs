@@ -23,7 +23,7 @@ pub struct ServiceArgs {
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8090", value_parser = parse_address)]
     pub listen: SocketAddr,
     /// Directory for data, unless --backend is given
-    #[arg(long, value_name = "FOLDER", alias = "folder", conflicts_with = "backend")]
+    #[arg(long, value_name = "DIRECTORY", alias = "folder", conflicts_with = "backend")]
     pub data: Option<PathBuf>,
     /// Storage for data: memory:, or the URL of a server; @FILE and env:NAME read it from a file or a
     /// variable

@@ -1,4 +1,4 @@
-//! The longest possible duration, which is often used to disable a time-out.
+//! The longest possible duration, which is often used to disable a timeout.
 
 use std::time::Duration;
 

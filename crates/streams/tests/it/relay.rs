@@ -135,5 +135,5 @@ async fn copies_are_complete_in_order_and_marked_where_they_may_be_repetitions()
         "{order:?}"
     );
 
-    assert!(repeated > 0, "no answer was lost");
+    assert!(repeated > 0, "no reply was lost");
 }
