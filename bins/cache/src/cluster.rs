@@ -42,6 +42,7 @@ impl Cluster {
         let nodes = builder.start()?;
         nodes.set_node_timeout(NODE_TIMEOUT)?;
 
+        // The masters are the first nodes.
         for master in &nodes.nodes()[..MASTERS] {
             poll(FAILOVER_TIMEOUT, || match master.online_replicas()? {
                 replicas if replicas == replicas_per_master => Ok(()),
@@ -71,6 +72,7 @@ impl Cluster {
             return Ok(false);
         };
 
+        // The replica is disconnected and cannot reconnect, while the master goes on accepting writes.
         if !lag.is_zero() {
             self.nodes.node(master).drop_replicas()?;
             std::thread::sleep(lag);

@@ -1,4 +1,7 @@
 //! Chooses the event store of a run: in memory, in a directory, or on a server.
+//!
+//! Each run first measures a *ceiling* for comparison: the throughput of the bare storage. The last argument
+//! of `measure` and `measure_stored` reports the memory of a server; `Vec::new` reports none.
 
 use backends::Disk;
 use bench::ExitStatus;
@@ -43,6 +46,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return settings.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);
     };
 
+    // Keeps other runs out of the directory, since they would mistake this run's data for their own.
     let _lock = binkit::folder::take(folder)?;
     let disk = settings.runtime.block_on(Disk::open(folder))?;
     let ceiling = disk::ceiling(&settings.runtime, folder, &settings.config)?;

@@ -1,5 +1,5 @@
-//! Runs the benchmark in a temporary keyspace of ScyllaDB or Cassandra, and measures the ceiling of the
-//! server.
+//! Runs the benchmark in a temporary keyspace of ScyllaDB or Cassandra. First measures the *ceiling* of the
+//! server, which the report shows for comparison: the throughput of plain inserts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,9 +27,11 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
         .and_then(|cql| {
             let ceiling = ceiling(settings, &cql)?;
             let store = runtime.block_on(CqlStore::open_with_shards(cql, "shop", shop.shards))?;
+            // The last argument reports the memory of the server, which is not measured here.
             settings.measure_stored(store, ceiling, &Vec::new)
         });
 
+    // The keyspace is removed even if the run has failed.
     runtime.block_on(keyspace.remove())?;
     status
 }

@@ -8,6 +8,8 @@ use notification::{Center, Channels, Content, Faults, Notification, Priority, Re
 use tokio::time::sleep;
 
 /// Failures now and then, so that there are retries and dead letters. The shares are in parts per million.
+/// `later` is a refusal for now, `refused` one for good, and `unknown` a connection that breaks after the
+/// message has arrived.
 pub(crate) const FAULTS: Faults = Faults {
     seed: 1,
     later: 60_000,

@@ -122,6 +122,7 @@ impl LogArgs {
             )));
         }
 
+        // The name is checked against the existing logs, so that a mistyped one is an error.
         let disk = Disk::open(directory).await?;
         let names = DiskLog::names(&disk).await?;
         if !names.contains(&self.log) {
@@ -189,6 +190,7 @@ async fn list(operator: &Operator<Log>, only_parked: bool, limit: u64) -> anyhow
             Phase::Ended => "ended",
         };
 
+        // The times are in microseconds, and `nanos` formats nanoseconds.
         let age = nanos(now.saturating_sub(head.changed) as f64 * 1e3);
         let id = without_control_chars(head.saga.as_str());
         text += &format!("{id:<40} {phase:<9} {:>7}  {age} ago\n", head.length);

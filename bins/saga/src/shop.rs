@@ -1,7 +1,8 @@
 //! The accounts of customers and the stock, which the steps of an order change.
 //!
 //! A step may be called twice, and its compensation may come first. A [`Barrier`] remembers the keys of
-//! calls, so that each has its effect once.
+//! calls, so that each has its effect once: `act` runs a step and keeps its result, and `undo` runs the
+//! compensation with that result, only if the step had an effect.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 

@@ -19,9 +19,11 @@ use crate::{
 pub(crate) struct ResolveWorkload {
     pub(crate) store: StoreAccess,
     pub(crate) ledger: Ledger,
+    /// Chooses the numbers of the links to follow.
     pub(crate) keys: Keys,
     /// The number of links that are followed at once.
     pub(crate) batch: usize,
+    /// The seed from which the URLs of the links were derived.
     pub(crate) seed: u64,
     pub(crate) now: Time,
     /// Counts the clicks, if requested.
@@ -97,9 +99,11 @@ impl Workload for ResolveWorkload {
         visits
     }
 
+    /// Follows a batch of links, and counts those that do not lead to their URL.
     #[inline]
     async fn op(&self, (): &mut (), visits: &Visits) -> Result<usize, Box<str>> {
         let mut wrong = 0;
+        // The store calls this with the index of each code and the URL that it found.
         let check_url = |index: usize, url: Option<&str>| {
             let expected = visits.suffixes.get(index).copied();
             wrong += usize::from(url.and_then(suffix) != expected);

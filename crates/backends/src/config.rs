@@ -426,6 +426,7 @@ impl fmt::Display for Config {
 
         match &self.tls {
             Some(_) if self.scheme == Scheme::Kafka => write!(f, "{scheme}+ssl://")?,
+            // With TLS, `redis` becomes `rediss`. Other schemes stay as they are.
             Some(_) => write!(f, "{}://", scheme.replacen("redis", "rediss", 1))?,
             None => write!(f, "{scheme}://")?,
         }

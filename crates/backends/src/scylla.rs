@@ -39,6 +39,7 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 /// ```
 pub struct Cql {
     config: Config,
+    /// The session that all clones share, which may not be connected yet. `None` once this handle is closed.
     lazy_session: RwLock<Option<Arc<LazySession>>>,
 }
 
@@ -187,6 +188,8 @@ impl Cql {
             }
         }
 
+        // A node lists a new table before it accepts statements on it, and other nodes learn of it later.
+        // `schemas_disagree` remembers a wait for them that has timed out, so that later calls skip it.
         table::wait_until_ready(&session, op, &quoted, &self.lazy_session(op)?.schemas_disagree).await?;
         Ok(quoted)
     }

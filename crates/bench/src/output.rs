@@ -78,6 +78,7 @@ impl Output {
         }
 
         if let Some(path) = &self.hgrm {
+            // Only an open loop has response times, which count from when an operation was due.
             let latency = run.records.response().unwrap_or_else(|| run.records.service());
             write_file(path, |out| write_hgrm(out, &latency, NANOS_PER_MICRO))?;
         }

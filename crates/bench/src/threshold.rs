@@ -62,7 +62,7 @@ impl Threshold {
         }
     }
 
-    /// Whether the threshold concerns the plan of an open loop.
+    /// Whether the threshold limits `rate`: the share of operations that started when they were due.
     pub(crate) fn is_rate(&self) -> bool {
         self.metric == Metric::Rate
     }
@@ -80,6 +80,7 @@ impl Threshold {
 
     fn judge(&self, report: &Report, throughput: f64) -> ThresholdResult {
         let found = self.measured_value(report, throughput);
+        // A threshold on a figure that the run does not have counts as crossed.
         let kept = found.is_some_and(|found| match self.comparison {
             Comparison::Less => found < self.bound,
             Comparison::LessOrEqual => found <= self.bound,
@@ -141,6 +142,7 @@ impl Report {
             }
         }
 
+        // A rate that was not sustained has an exit status of its own, and goes before other thresholds.
         if let Some(Threshold { text, .. }) = crossed.iter().find(|threshold| threshold.is_rate()) {
             return Some((
                 ExitStatus::Rate,

@@ -57,6 +57,7 @@ impl<K: Key> Cooldowns<K> {
         let mut backoff = keys.get(key).map_or(BACKOFF, |cooldown| cooldown.backoff);
         let until = now + backoff.pause_with_random(random);
 
+        // Keys whose pause is over are kept while there is space, so that their next pause is longer.
         if keys.len() >= MAX_KEYS {
             keys.retain(|_, cooldown| now < cooldown.until);
         }

@@ -256,6 +256,7 @@ END $changes$;
             }
         }
 
+        // The key of the call replaces a field of the value with the same name.
         fields.insert(self.table.key.clone(), key.into());
         Ok(fields)
     }
@@ -353,6 +354,7 @@ where
         match &rows.map_err(Error::mark_idempotent)?[..] {
             [] => Ok(Row::ABSENT),
             [row] => {
+                // The columns are the version, and the row as JSON.
                 let value = row::decode(column("load", row, 1)?, &self.table.columns);
                 let value = value.map_err(|error| {
                     corrupt(format!("a row of {} does not suit the type: {error}", self.name))
@@ -397,7 +399,8 @@ fn quote_schema(schema: &str) -> String {
 
 /// Adds the floor to the error of a write.
 fn failed_write(error: Error) -> SourceError {
-    // If the write may have taken effect, its version is unknown, so every version counts as stale.
+    // If the write may have taken effect, its version is unknown, so every version counts as stale. Otherwise
+    // no version does: `Floor::UNKNOWN` casts doubt only on the absence of the row.
     let may_have_applied = error.retry() == Retry::Ambiguous;
     let floor = if may_have_applied {
         Floor::at(Version::MAX)

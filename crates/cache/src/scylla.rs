@@ -85,6 +85,7 @@ pub struct CqlSource<K, V> {
     select: PreparedStatement,
     insert: PreparedStatement,
     delete: PreparedStatement,
+    /// Whether a load is sure to see all earlier writes, given the consistency levels.
     reads: Reads,
     codec: ValueCodec<V>,
     timestamps: Arc<Timestamps>,

@@ -51,6 +51,7 @@ struct Calibration {
 struct LastComparison {
     /// What this clock showed, in nanoseconds; 0 before the first comparison.
     time: u64,
+    /// What the kernel's clock showed, in nanoseconds.
     kernel: u64,
 }
 
@@ -112,7 +113,8 @@ impl Calibration {
     #[inline]
     fn time(&self, sources: &impl TimeSources) -> u64 {
         let ticks = sources.ticks();
-        // Loaded in this order: a thread that sees a new check also sees the matching offset.
+        // `recalibrate` stores the offset and then `checked_ticks`. They are loaded in the opposite order, so
+        // a thread that sees a new comparison also sees its offset.
         let checked_ticks = self.checked_ticks.load(Ordering::Acquire);
         let offset = self.offset.load(Ordering::Relaxed);
 
@@ -137,6 +139,7 @@ impl Calibration {
         let nanos = sources.ticks_to_nanos(ticks);
         let mut time = nanos.wrapping_add(self.offset.load(Ordering::Relaxed));
 
+        // `time` is the time by the counter, and `expected` the time by the kernel's clock.
         let kernel_elapsed = kernel.saturating_sub(last.kernel);
         let expected = last.time.saturating_add(kernel_elapsed);
         let is_first_comparison = last.time == 0;

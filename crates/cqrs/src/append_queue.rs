@@ -64,6 +64,7 @@ pub(crate) fn fail(jobs: Vec<PendingAppend>, backend: &'static str, error: &Erro
     let text = error.to_string();
     for job in jobs {
         let copy = Error::new(error.kind(), backend, "append", &*text).with_retry(error.retry());
+        // A caller that is gone needs no response.
         let _ = job.response.send(Err(copy.into()));
     }
 }

@@ -76,12 +76,14 @@ impl History {
             return Ok(batch);
         };
 
+        // The usual case: the server is the same as before, so there is nothing to compare.
         let remembered = match self.shards.lock().get(&shard) {
             Some(tail) if tail.server == server => return Ok(batch),
             remembered => remembered.cloned(),
         };
 
-        // A reader that resumes from a checkpoint takes the events before it as they are now.
+        // Without remembered events, as after resuming from a checkpoint, there is nothing to compare yet.
+        // The events before `after` are then remembered as they are now.
         let (end, length) = match &remembered {
             Some(tail) => (tail.end, tail.digests.len()),
             None => (after, WINDOW),

@@ -55,6 +55,7 @@ impl Notifier {
     }
 }
 
+/// Ends the count of a waiting caller, also if its future is dropped.
 struct WaitGuard<'a>(&'a AtomicUsize);
 
 impl Drop for WaitGuard<'_> {

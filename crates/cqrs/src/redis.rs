@@ -108,7 +108,8 @@ impl RedisStore {
 
         let mut stored_shards = read_shard_count(&redis, &count_key).await?;
         if stored_shards.is_none() {
-            // If several processes create the store, one of them succeeds.
+            // If several processes create the store, the first one decides the number of shards. So it is
+            // read again.
             let created = query(&redis, "open", cmd("SET").arg(&count_key).arg(shards).arg("NX")).await;
             created.map_err(Error::mark_idempotent)?;
             stored_shards = read_shard_count(&redis, &count_key).await?;
@@ -147,6 +148,7 @@ impl RedisStore {
         let mut scan = inner.redis.scan(format!("{{{}:", inner.name).as_bytes()).await?;
         while let Some(keys) = scan.next().await? {
             let mut unlink = Commands::with_capacity(keys.len());
+            // The scan also finds other stores whose names begin alike, such as `bank:3` for `bank`.
             for key in keys.iter().filter(|key| inner.keys.contains(key)) {
                 unlink.push(cmd("UNLINK").arg(key));
             }
@@ -206,7 +208,8 @@ impl Inner {
         }
     }
 
-    /// Reads like `read_log`, by plain commands, and notes which events are small.
+    /// Reads like `read_log`, by plain commands. Also reads the number of the last large event, and notes
+    /// that those after it are small, so that the next read can use plain commands too.
     async fn read_small_events(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
         let mut read = Commands::with_capacity(3);
@@ -268,8 +271,8 @@ impl Feed for RedisStore {
             return Ok(Batch::empty(shard));
         }
 
-        // By the end that was known before the request, `apply_reply` tells a stale reply from a log that has
-        // shrunk.
+        // A reply may report an earlier end than the known one, because it is stale or because the log has
+        // shrunk. `apply_reply` tells these apart by the end that was known before the request.
         let end_at_request = inner.ends.at(shard);
         let [length, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
         let Some((end, batch)) = reply::log(&length, &entries, shard, after) else {
@@ -283,7 +286,8 @@ impl Feed for RedisStore {
         Ok(batch)
     }
 
-    /// Waits until there are events that `seen` does not cover.
+    /// Waits until there are events that `seen` does not cover. Appends through this handle wake it at once.
+    /// Those of other processes are found by polling the ends of the logs.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
         let is_ready = || {
@@ -348,6 +352,7 @@ impl EventStore for RedisStore {
                 Ok(appended)
             }
             Some(Append::Conflict(version)) => Err(AppendError::Conflict { version }),
+            // The script names a repeated command by its index among the commands of this append.
             Some(Append::Repeated(index, first)) => match events.commands().nth(index) {
                 Some((command, _)) => Err(AppendError::Repeated { command, first }),
                 None => Err(unreadable_reply().into()),
@@ -428,6 +433,7 @@ impl CheckpointStore for RedisStore {
         let saved = reply::saved(&reply)
             .ok_or_else(|| inner.unexpected_reply("save").with_retry(Retry::Ambiguous))?;
 
+        // The script has refused the write if the register is at another revision, `found`.
         saved.map_err(|found| revision_conflict(inner.backend(), name, found))
     }
 }
@@ -451,6 +457,7 @@ impl ToRedisArgs for AppendArguments<'_> {
         out.write_arg_fmt(expected);
         out.write_arg_fmt(events.commands().count());
 
+        // `count` is the number of events up to the last one of the command.
         for (command, count) in events.commands() {
             out.write_arg_fmt(hex_id(command));
             out.write_arg_fmt(count);

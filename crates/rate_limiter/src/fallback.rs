@@ -62,6 +62,7 @@ pub struct Fallback<S, C = PreciseClock> {
     clock: C,
     on_error: OnStoreError,
     deadline: Duration,
+    /// The tokens that each key has taken from its share during outages.
     local: Memory<Vec<u8>, Limit, C>,
     /// A cache of limits, each with its share: the fraction of it that this process enforces.
     shares: Mutex<Vec<(Limit, Limit)>>,
@@ -237,6 +238,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     async fn try_store(&self, key: &[u8], limit: &Limit, request: Request) -> Option<Result<Response>> {
         match tokio::time::timeout(self.deadline, self.store.ask(key, limit, request)).await {
             Ok(Ok(response)) => {
+                // The store responds, which ends an outage.
                 self.next_attempt.store(0, Ordering::Relaxed);
                 self.pause
                     .store(capped_micros(FIRST_PAUSE.as_micros()), Ordering::Relaxed);
@@ -272,6 +274,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         );
     }
 
+    /// Decides without the store, as `on_error` says.
     fn decide_locally(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         let now = self.now();
         self.count_local_decision();
@@ -323,6 +326,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         request: Request,
         response: Response,
     ) -> Result<Response> {
+        // A denial needs no correction.
         let Decision::Allowed {
             delay,
             remaining,
@@ -437,6 +441,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
+        // A refund does not probe a store that is down.
         if self.next_attempt.load(Ordering::Relaxed) != 0 {
             let message = "the store is down: what was taken flows in again by itself";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "refund", message));

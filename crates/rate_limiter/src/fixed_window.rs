@@ -57,8 +57,10 @@ impl FixedWindow {
         debug_assert!(now <= MAX_TIME, "callers check the range");
         let end = self.period.end(now);
         if now < state.end {
-            // The same window, or a later one because a concurrent thread with a later reading came first. If
-            // it is further ahead, the clock was set back: the taken tokens count for the current window.
+            // The stored window has not ended, so its tokens still count. It is one of these:
+            // - The window of `now`.
+            // - The next one: a concurrent thread read the clock later, but came first. Its end stays.
+            // - One further ahead: the clock was set back. Its end becomes that of the window of `now`.
             let is_next_window = state.end > end && state.end - end <= self.period.micros();
             let end = if is_next_window { state.end } else { end };
             return WindowState { end, ..state };
@@ -99,8 +101,8 @@ impl Rule for FixedWindow {
         Decision::allowed(self.tokens - state.taken, until_end)
     }
 
-    /// Fast path: in the same window as the last request, taking a token only adds 1 to the word, whose
-    /// lowest bits are `taken`.
+    /// Takes one token, and returns the new word and whether the request is allowed. Fast path: in the same
+    /// window as the last request, this only adds 1 to the word, whose lowest bits are `taken`.
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         let state = WindowState::unpack(word);
@@ -133,6 +135,7 @@ impl Rule for FixedWindow {
         }
     }
 
+    /// Moves the stored window back if the clock was set back.
     fn mend(&self, state: &mut WindowState, now: u64) {
         let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
@@ -140,6 +143,7 @@ impl Rule for FixedWindow {
         }
     }
 
+    /// Whether the stored window has not begun at `now`.
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         WindowState::unpack(word).end.saturating_sub(now) > self.period.micros()

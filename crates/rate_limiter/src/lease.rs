@@ -255,6 +255,8 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         let (lookup, new_fetch) = with_lease_key(key, limit, |lease_key| {
             shared.leases.lookup(lease_key, now, request)
         })?;
+        // The look-up has decided that this call fetches the next batch. The notifier wakes those who wait
+        // for it.
         if let Some(notifier) = new_fetch {
             Fetch::start(shared, key, limit, request.cost(), notifier);
         }
@@ -278,7 +280,8 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
             Request::TakeUpTo(_) | Request::Peek(_) => false,
         };
 
-        // Other requests may use up a new batch before this one sees it.
+        // Other requests may use up a new batch before this one sees it, so it waits several times. After
+        // that, or after a miss, it goes to the source directly.
         let max_waits = if is_too_large { 0 } else { MAX_BATCH_WAITS };
         for _ in 0..max_waits {
             match self.lookup(key, limit, request)? {

@@ -229,7 +229,8 @@ impl Store for PostgresStore {
 }
 
 impl Job {
-    /// Makes the decision, if `states` has the state of the key.
+    /// Makes the decision, and changes the state of its key in `states`. Returns `None` if `states` has no
+    /// state for that key.
     fn apply(&self, states: &mut BTreeMap<Key, KeyState>) -> Option<Response> {
         let KeyState {
             state,
@@ -391,6 +392,8 @@ impl Inner {
             }
         }
 
+        // The former keys were only read. Their rows stay as they are, since the earlier release may still
+        // use them.
         states.retain(|key, _| keys.contains(key));
         Ok(states)
     }
@@ -408,6 +411,7 @@ impl Inner {
         let mut cache = self.cache.lock();
         let mut conflicts = Vec::new();
 
+        // A full cache starts anew. A missing state only costs a read.
         if cache.len() + changed.len() > CACHE_CAPACITY {
             cache.clear();
         }
@@ -464,6 +468,7 @@ impl Inner {
             return;
         }
 
+        // Only the caller that changes `last_sweep` sweeps.
         let claim = self
             .last_sweep
             .compare_exchange(last_sweep, now, Ordering::Relaxed, Ordering::Relaxed);
@@ -509,6 +514,7 @@ impl Inner {
             Ok(written) => written,
             Err(error) => {
                 for queued in jobs {
+                    // A caller that is gone needs no result.
                     let _ = queued.reply.send(Err(error.clone_without_source()));
                 }
                 return Vec::new();
@@ -542,7 +548,8 @@ impl Inner {
         let mut states = self.cached_states(jobs);
         let mut responses: Vec<_> = jobs.iter().map(|queued| queued.job.apply(&mut states)).collect();
 
-        // A decision that changes nothing is not confirmed by a write, so it needs the stored state.
+        // A cached state may be outdated, which only its conditional write would show. Decisions that change
+        // nothing have no write, so they are made again on the stored state.
         states.retain(|_, state| state.is_changed);
         let keys = jobs.iter().map(|queued| &queued.job.key);
         let unread: BTreeSet<Key> = keys.filter(|key| !states.contains_key(*key)).cloned().collect();

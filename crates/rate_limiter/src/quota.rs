@@ -130,6 +130,7 @@ impl Quota {
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.period_micros.get();
+        // The longest unit that divides the period. A count of 1 is left out: `100/s`, but `5/30s`.
         let (unit_name, unit_micros) = *UNITS
             .iter()
             .find(|(_, unit)| micros.is_multiple_of(*unit))
@@ -231,7 +232,8 @@ fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
         return Ok(Some(tokens));
     }
 
-    // `parse` would also accept a leading plus sign.
+    // `parse_count` refuses very large numbers, so try a plain integer too. The first character has to be a
+    // digit, since `parse` would also accept a plus sign.
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         Ok(text.parse().ok())
     } else {

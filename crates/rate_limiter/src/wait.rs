@@ -46,6 +46,7 @@ impl<S: Store> RateLimiter<S> {
             // `None` if the time is beyond the range of the clock.
             let deadline = Instant::now().checked_add(max_wait);
 
+            // While this call holds the turn, the later callers of the key wait. `None` after a timeout.
             let turn = match deadline {
                 Some(deadline) => timeout_at(deadline, ticket.turn.acquire()).await.ok(),
                 None => Some(ticket.turn.acquire().await),
@@ -57,6 +58,7 @@ impl<S: Store> RateLimiter<S> {
 
             loop {
                 let response = self.decide(key, Request::Take(cost)).await?;
+                // In shadow mode, a denial is only counted, and becomes a grant.
                 match self.apply_shadow(response.decision) {
                     Decision::Denied { retry_after } if ends_in_time(retry_after, deadline) => {
                         sleep(retry_after).await;

@@ -28,6 +28,7 @@ pub fn log(bytes: &[u8]) {
             return;
         }
 
+        // The results do not matter: these calls only must not panic.
         let _ = Cause::of(&event, &plan);
         let _ = state.next(&plan, StepSet::EMPTY);
 

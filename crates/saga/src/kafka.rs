@@ -83,7 +83,7 @@ use topic_log::TopicLog;
 const BACKEND: &str = "kafka";
 /// The only partition of the topic.
 const PARTITION: i32 = 0;
-/// The longest record in bytes. An engine writes none that is longer than 1 MiB and a plan.
+/// The longest record in bytes. The longest that an engine writes has 1 MiB and the plan of the saga's steps.
 const MAX_RECORD_BYTES: usize = 1_100_000;
 /// The longest message that the topic has to accept, in bytes: such a record with its other fields.
 const MAX_MESSAGE_BYTES: usize = 1_200_000;
@@ -155,6 +155,8 @@ impl KafkaLog {
         .open_log("sagas", MAX_MESSAGE_BYTES)
         .await?;
 
+        // `read_all` starts the thread that reads the topic. The handle is made first, so that its `Drop`
+        // stops that thread if this call fails or is dropped.
         let (topic_log, progress) = TopicLog::new(kafka, name, topic)?;
         let log = Self(Arc::new(Handle { topic_log }));
         log.topic_log().read_all(progress).await?;
@@ -236,6 +238,7 @@ impl SagaLog for KafkaLog {
         };
 
         match self.topic_log().send("append", command).await? {
+            // The response says whether a cancel was requested. It is `None` if the append was rejected.
             Response::Appended(is_cancelled) => is_cancelled.ok_or_else(|| taken_over_error(BACKEND, saga)),
             _ => Err(Error::unexpected_reply(BACKEND, "append")),
         }

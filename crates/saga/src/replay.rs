@@ -100,6 +100,7 @@ impl Replay {
             self.value.extend_from_slice(value);
         }
 
+        // The first cause stays: that is the one which turned the saga back.
         if let Some(cause) = Cause::of(event, &self.plan) {
             self.cause.get_or_insert(cause);
         }

@@ -1,8 +1,9 @@
 //! A log in ScyllaDB and Cassandra. Feature `scylla`.
 //!
 //! Each saga has a partition of its own. Each call that changes it is one lightweight transaction there,
-//! conditional on the epoch and the length. Lists and [`forget`](SagaLog::forget) find the sagas through an
-//! index. These are the tables, in the keyspace of the connection:
+//! conditional on the *epoch*, which grows with each new owner, and the *length*, which is the number of
+//! records. Lists and [`forget`](SagaLog::forget) find the sagas through an index. These are the tables, in
+//! the keyspace of the connection:
 //!
 //! | `sagas1` | |
 //! |---|---|
@@ -205,6 +206,7 @@ impl Inner {
         let log = &*self.name;
         let saga = saga.as_str();
         let phase = append.resulting_phase(is_cancelled).number().cast_signed();
+        // An unset value leaves the end of the lease as it is.
         let until = append
             .until
             .map_or(MaybeUnset::Unset, |until| MaybeUnset::Set(until.cast_signed()));
@@ -214,14 +216,17 @@ impl Inner {
             let new_length = index + 1;
             let expected_length = index;
             let values = (
+                // The new values.
                 record,
                 new_length,
                 phase,
                 at,
                 until,
+                // The key.
                 log,
                 saga,
                 index,
+                // The conditions.
                 epoch,
                 expected_length,
                 is_cancelled,
@@ -232,6 +237,7 @@ impl Inner {
                 .execute_unpaged(&context.statements.append, values)
                 .await
         } else {
+            // Only the head changes: three new values, the key, and the expected epoch, length and flag.
             let values = (phase, at, until, log, saga, epoch, index, is_cancelled);
             context
                 .session
@@ -316,6 +322,8 @@ impl SagaLog for CqlLog {
             let found = inner
                 .read_head(&context, &context.statements.head_serial, saga)
                 .await?;
+            // The transaction was refused, and the head shows why: the saga has another owner, this append
+            // was applied before, the saga has moved on, or the cancel flag was not the assumed one.
             let head = match found {
                 Some(found) if found.head.epoch == append.epoch => found.head,
                 _ => return Err(taken_over_error(BACKEND, saga)),

@@ -24,7 +24,8 @@ struct CaseState<'a> {
     fault: Option<Outcome>,
 }
 
-/// The started sources of a case.
+/// The servers or directories that were started for a case: that of its backend, and that of a cache if it
+/// has one.
 struct CaseStorage {
     backend: Storage,
     cache: Option<Storage>,
@@ -93,7 +94,8 @@ impl<'a> CaseState<'a> {
         }
     }
 
-    /// Starts the storage before the first run, and returns where it is.
+    /// Starts the storage before the first run, and returns where it is. On disk, each `round` gets a new
+    /// directory.
     fn ensure_storage(&mut self, round: u32) -> anyhow::Result<Addresses> {
         let storage = match &self.storage {
             Some(storage) => storage,
@@ -103,6 +105,7 @@ impl<'a> CaseState<'a> {
         Ok(Addresses::new(&storage.backend, storage.cache.as_ref(), round))
     }
 
+    /// The row of the result table. After a fault, it shows no figures, not even those of earlier runs.
     fn into_row(self, plan: &Plan) -> Row {
         let case = self.case;
         let outcome = match (self.fault, Figures::from_reports(&self.reports)) {
@@ -125,6 +128,7 @@ impl<'a> CaseState<'a> {
 
 impl CaseStorage {
     fn start(case: &Case) -> anyhow::Result<Self> {
+        // With `fsync`, a private Redis writes each change to disk before it replies.
         let cache_needs_fsync = false;
         let cache = case
             .cache

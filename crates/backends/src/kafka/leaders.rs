@@ -43,6 +43,7 @@ pub(super) fn wait(producer: &FutureProducer, topics: &[(String, i32)], max_wait
     for (topic, count) in topics {
         // Only the leader of a partition can return the end of its log.
         for partition in 0..*count {
+            // This fails only for an invalid offset, which `End` is not.
             let _ = partitions.add_partition_offset(topic, partition, Offset::End);
         }
     }

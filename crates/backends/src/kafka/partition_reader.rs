@@ -86,7 +86,8 @@ impl PartitionReader {
         })
     }
 
-    /// Moves past `record`. That corrects the position of the driver, too.
+    /// Moves past `record`. This also clears a failure, because taking a record corrects the position of the
+    /// driver.
     #[inline]
     pub fn advance(&mut self, record: &Record) {
         *self = Self::new(record.offset() + 1, record.leader_epoch());
@@ -130,6 +131,7 @@ impl PartitionReader {
                 set_leader_epochs(&mut position, &[self.leader_epoch]);
                 consumer.seek_partitions(position, Duration::ZERO)
             });
+        // After an error, the next call tries again.
         self.has_failed = result.is_err();
     }
 

@@ -27,7 +27,8 @@ use super::multiplexed::MAX_PENDING_REPLIES;
 
 /// With fewer other requests in progress, a group costs more than it saves.
 const MIN_CONCURRENCY: usize = 8;
-/// Further requests go to the connection one by one, so that its limit applies to them.
+/// With this many requests in progress, further ones are sent alone. The connection's limit on pending
+/// replies then applies to each of them.
 const MAX_CONCURRENCY: usize = MAX_PENDING_REPLIES;
 /// A longer key gets a call of its own, so that it is not copied and does not delay others.
 const MAX_KEY_LEN: usize = 1_024;
@@ -170,8 +171,8 @@ impl<C: SharedCall> RequestGuard<'_, C> {
 
     /// The number of keys at which a group is sent at once.
     ///
-    /// With all requests in one group, this process and the server would take turns at being idle. With two
-    /// groups, each of them works on one.
+    /// It is half of the requests in progress. With all of them in one group, this process and the server
+    /// would take turns at being idle. With two groups, each of them works on one.
     fn full_group_len(&self) -> usize {
         let half = self.concurrency.div_ceil(2);
         half.max(MIN_FULL_GROUP).min(C::MAX_KEYS)
@@ -227,6 +228,7 @@ impl<C: SharedCall> GroupOwner<C> {
 
 impl<C: SharedCall> Drop for GroupOwner<C> {
     fn drop(&mut self) {
+        // If the group was not sent, this drops the senders of its callers, which wakes them.
         drop(self.close());
     }
 }

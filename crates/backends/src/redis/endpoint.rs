@@ -125,7 +125,7 @@ impl Settings {
             .map_err(|failure| greeting_failure(failure, address))?;
 
         if self.sentinels.is_some() {
-            // The sentinels may learn about a failover later than the server.
+            // The sentinels may still name a former master that is now a replica, so ask the server itself.
             let reply = round_trip(&connection, &cmd("ROLE"), deadline)
                 .await
                 .map_err(|failure| greeting_failure(failure, address))?;
@@ -158,7 +158,8 @@ impl Settings {
         }
     }
 
-    /// Opens a connection, with TLS if configured. Nothing was sent on it yet.
+    /// Opens a connection, with TLS if configured, and sends nothing on it. With sentinels, it leads to the
+    /// master that they name, and `address` is not used.
     pub(super) async fn dial(&self, address: &Address, deadline: Instant) -> Result<Stream, Failure> {
         match &self.sentinels {
             Some(sentinels) => {
@@ -292,7 +293,7 @@ pub(super) async fn round_trip(
     connection.wait(pending, deadline).await.map(last_value)
 }
 
-/// Checks a reply to the greeting.
+/// Fails if the reply to a step of the greeting is an error that makes the connection unusable.
 pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(), Failure> {
     let Value::ServerError(error) = reply else {
         return Ok(());
@@ -315,7 +316,8 @@ pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(
     }
 }
 
-/// Converts the failure of a connection that did not become ready. No request was sent yet.
+/// Converts the failure of a connection that did not become ready. No request of the user was sent on it, so
+/// an ambiguous failure becomes one that is safe to retry.
 pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
     match failure.retry() {
         Retry::Ambiguous if failure.kind() == ErrorKind::Timeout => not_reachable(address, NO_REPLY),

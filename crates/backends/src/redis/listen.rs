@@ -67,8 +67,7 @@ pub struct Channels {
 }
 
 struct CommandQueue {
-    /// Each command is a call of a method of [`Channels`], which the task processes as soon as it runs.
-    /// `None` once the task has ended.
+    /// The commands that the task has not taken yet, in order. `None` once the task has ended.
     queue: Mutex<Option<Vec<Command>>>,
     command_added: Notify,
 }
@@ -176,6 +175,7 @@ impl Channels {
         self.task.abort();
     }
 
+    /// Passes a command to the task. If that has ended, the command is dropped, and its caller gets `Closed`.
     fn enqueue(&self, command: Command) {
         if let Some(queue) = &mut *self.commands.queue() {
             queue.push(command);
@@ -200,7 +200,8 @@ impl CommandReceiver {
     }
 }
 
-/// Callers that wait for a reply are informed that there will be none.
+/// Runs when the task ends. It drops the queued commands with their senders, so that waiting calls of
+/// `subscribe` return `Closed`.
 impl Drop for CommandReceiver {
     fn drop(&mut self) {
         *self.commands.queue() = None;

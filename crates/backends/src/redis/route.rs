@@ -83,6 +83,7 @@ pub(super) fn route_of<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Rou
 
     // Scripts come first, because they are the most frequent.
     let key = if is_one_of(name, &KEY_COUNT_AFTER_SCRIPT) {
+        // Skips the script, and reads the number of keys.
         match arguments.nth(1) {
             None | Some(b"0") => None,
             Some(_key_count) => arguments.next(),

@@ -157,6 +157,7 @@ where
         Ok(())
     }
 
+    /// Invalidates the entries of all rows in `changes`, in concurrent tasks.
     async fn invalidate_all(&self, changes: &[Change]) -> Result<()> {
         // A row that is written often is invalidated once.
         let mut latest: BTreeMap<&str, &Change> = BTreeMap::new();
@@ -305,6 +306,7 @@ impl Progress {
         self.last_version = Some(last.version);
     }
 
+    /// The changes of all transactions below this id are handled.
     fn oldest_unhandled(&self) -> i64 {
         let oldest_running = self.seen.oldest_running();
         self.pending
@@ -323,6 +325,7 @@ impl<K, V> PostgresSource<K, V> {
         Snapshot::parse(text, is_on_standby).ok_or_else(|| Error::unexpected_reply(BACKEND, OP))
     }
 
+    /// Reads the next page of changes of the pending transactions.
     async fn read_changes(&self, progress: &Progress) -> Result<Vec<Change>> {
         let (starts, ends): (Vec<i64>, Vec<i64>) = progress
             .pending

@@ -112,9 +112,12 @@ where
         let key = leader.key();
         // The token is the id of the flight plus 1, because a token cannot be 0.
         let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
+        // The step begins before the read. An entry that the read finds is then current for all callers that
+        // have joined the flight so far.
         let step = leader.begin_step();
 
-        // Each key has one flight. If the lease is held, then by an earlier one that was replaced.
+        // Each key has one flight, so a lease that is held belongs to a detached flight, and may be taken
+        // over. The call returns the entry instead, if the key was filled since the miss.
         let outcome = match self.shared.memory.take_over_lease(key, token) {
             Some(entry) => LeaseOutcome::Filled(entry.value, step),
             None => {
@@ -182,6 +185,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
             return;
         }
 
+        // The result is not needed: if the key has an entry now, no lease is taken, and the fill is refused.
         memory.take_over_lease(key, self.token);
 
         // A change since the first check may have come too early to revoke the new lease.

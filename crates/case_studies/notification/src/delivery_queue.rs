@@ -173,9 +173,11 @@ impl DeliveryQueue {
     pub(crate) fn admit(&mut self, now: Time, entry: Entry) {
         let due = entry.starts_at;
         let deliveries = entry.deliveries;
+        // The start of a recurring notification or of a digest affects other entries. It waits for a timer
+        // even if it is due, so that all entries are loaded first after a restart.
         let starts_by_timer = entry.starts_by_timer();
 
-        // An entry with a higher version has changed before, and was counted then.
+        // `version` counts the changes of an entry. One that has changed was counted as accepted before.
         let is_new = entry.version == 0;
         if is_new {
             self.counts.accepted += 1;
@@ -202,6 +204,7 @@ impl DeliveryQueue {
         self.finish_if_done(slot);
     }
 
+    /// Puts an entry into a free slot, with a new generation.
     fn allocate_slot(&mut self, mut entry: Entry) -> u32 {
         entry.generation = self.next_generation;
         self.next_generation = self.next_generation.wrapping_add(1);
@@ -285,6 +288,7 @@ impl DeliveryQueue {
         counts.sending[channel as usize] += taken as u64;
 
         if self.journal.is_some() {
+            // The state `Sending` is stored, so that `resume` knows after a crash what may have arrived.
             for message in &batch[batch.len() - taken..] {
                 self.journal_progress(Handle::from_bits(message.handle).slot);
             }
@@ -343,6 +347,8 @@ impl DeliveryQueue {
     pub(crate) fn advance(&mut self, now: Time, max: usize) -> Option<Time> {
         for _ in 0..max {
             let Some(timer) = self.timers.pop_expired(now) else {
+                // `arm` returns the next expiry. It also notes that the caller sleeps until then, so that an
+                // earlier timer wakes it.
                 return self.timers.arm();
             };
 
@@ -374,6 +380,7 @@ impl DeliveryQueue {
         let held = entry.channels_in(State::Held);
         let mut untried = route.order().filter(|channel| held.contains(*channel));
 
+        // A route without a fallback uses all its channels at once.
         let Some(fallback_after) = route.fallback_after() else {
             for channel in untried {
                 self.enqueue(due, slot, channel);
@@ -398,7 +405,7 @@ impl DeliveryQueue {
         let entry = &mut self.entries[slot as usize];
         entry.deliveries[channel as usize].state = State::Queued;
 
-        // Workers sleep only if there was nothing for them.
+        // Workers sleep only while there is nothing for them, so only the first message has to wake them.
         let queued_by_priority = &mut self.counts.queued[channel as usize];
         if queued_by_priority.iter().all(|count| *count == 0) {
             self.wakeups.general = self.wakeups.general.with(channel);

@@ -18,10 +18,9 @@ use crate::notification::Priority;
 const MESSAGES_PER_TURN: usize = 16;
 /// The largest batch of CRITICAL messages. It is small, so that none of them waits behind many others.
 const MAX_CRITICAL_BATCH: usize = 16;
-/// While there are always critical messages, one other message that has waited for long may go after this
-/// many of them.
+/// While critical messages keep coming, this many of them earn the other lanes a *share* of one message.
 const CRITICAL_PER_OTHER: usize = 16;
-/// The smallest share that is worth a batch.
+/// The other lanes use their share only once it has this many messages, enough for a batch.
 const MIN_SHARE: usize = 8;
 
 /// A message in a lane. `slot` and `generation` identify its entry in the delivery queue.
@@ -64,8 +63,9 @@ impl PriorityQueue {
         self.lanes[priority as usize].push(tenant, queued);
     }
 
-    /// Takes up to `max` messages from the lane whose turn it is, and passes them to `accept`, which returns
-    /// whether they are still wanted. Returns how many were.
+    /// Passes messages of the lane whose turn it is to `accept`, until it has accepted `max`, and returns how
+    /// many it has accepted. A message that it rejects, such as a cancelled one, is dropped. With
+    /// `only_critical`, the other lanes are left alone.
     pub(super) fn take(
         &mut self,
         now: Time,
@@ -166,6 +166,7 @@ impl Lane {
                 break;
             };
 
+            // Each tenant in `turns` has a queue, so this always finds one.
             let Some(queue) = self.tenants.get_mut(&tenant) else {
                 continue;
             };

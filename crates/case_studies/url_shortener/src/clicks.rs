@@ -236,8 +236,8 @@ impl ClickQueue {
         totals
     }
 
-    /// Returns the unconfirmed batches for repetition, or else a batch of the new clicks. It is empty if
-    /// there is nothing to report.
+    /// Returns the batches to send: the unconfirmed ones again, or else one of the new clicks. There are none
+    /// if there is nothing to report. `is_last` marks a new batch as the last of this writer.
     pub(super) fn take(&self, is_last: bool) -> InFlight<'_> {
         let mut batches = mem::take(&mut *self.unconfirmed.lock());
         if batches.is_empty() {
@@ -269,6 +269,7 @@ impl ClickQueue {
 
         let number = self.next_batch.fetch_add(1, Ordering::Relaxed);
         let mut clicks: Vec<_> = clicks.into_iter().collect();
+        // A hash map has no fixed order. Sorting puts the clicks on a link next to each other.
         clicks.sort_unstable();
 
         Some(Batch {

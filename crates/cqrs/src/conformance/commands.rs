@@ -1,7 +1,9 @@
 //! A command with an id is stored only once, for ever.
 //!
 //! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
-//! processes would have them.
+//! processes would have them. The number in a call of `append` is the expected version of the stream.
+//! `expect_repeated` returns the repeated command with its first result, and `expect_conflict` the actual
+//! version of the stream.
 
 use std::sync::Arc;
 
@@ -115,6 +117,7 @@ async fn commands_of_one_append_are_told_apart(fixture: Fixture) {
     let mut events = new_events(&["1", "2"], Some(CommandId(1)));
     expect_ok(events.add(&[Text("3".to_owned())], None));
     expect_ok(events.add(&[Text("4".to_owned())], Some(CommandId(2))));
+    // One append cannot have the same command twice.
     assert!(events.add(&[Text("5".to_owned())], Some(CommandId(1))).is_err());
 
     let last = expect_ok(fixture.store.append(&stream_id("a"), 0, &events).await);
@@ -122,6 +125,7 @@ async fn commands_of_one_append_are_told_apart(fixture: Fixture) {
         .expect("the first command is known");
     let two = expect_ok(fixture.store.find(&stream_id("a"), CommandId(2)).await)
         .expect("the second command is known");
+    // `find` returns the last event of a command: the second event of the append, and the fourth.
     assert_eq!((one.version, two), (2, last));
     assert_eq!(one.position.number + 2, two.position.number);
 }
@@ -180,7 +184,7 @@ async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
         tokio::spawn(async move { aggregates.execute("a", text).await.map(|result| result.version) })
     };
 
-    // The second command is sent together with valid ones, which succeed.
+    // `apply` panics on the second command. The valid ones, which are sent at the same time, still succeed.
     let sent = [send("1"), send("too long"), send("2")];
     let mut versions = Vec::new();
     for sent in sent {
@@ -196,7 +200,8 @@ async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
     assert!(send("3").await.is_ok_and(|version| matches!(version, Ok(3))));
     assert_eq!(expect_ok(aggregates.current("a").await).state.0.len(), 3);
 
-    // An event that cannot be applied causes an error that names it, not a panic.
+    // Such an event is now stored directly. Each load of its stream then fails with an error that names the
+    // stream, and does not panic.
     fixture.append("b", 0, &["1", "too long"]).await;
     let other = Aggregates::<BoundedText, Arc<_>>::new(&fixture.other);
 

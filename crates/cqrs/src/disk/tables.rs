@@ -3,6 +3,9 @@
 //! The *progress* is the last event that was seen, and the *parked* streams: those whose event failed, and
 //! whose later events wait. It is stored in a *register*, a named value with a revision, in the same
 //! transaction as the changes to the tables.
+//!
+//! A `Follower` reads the events, and offers them in batches. The *pass* of a batch says why: its events are
+//! new, or they are read again for streams that were parked.
 
 use std::{
     error, fmt,
@@ -62,10 +65,12 @@ pub struct Tables {
     follower: Follower,
 }
 
+/// Applies the batches of a follower to the tables.
 struct TableSink<P> {
     projection: Arc<P>,
     store: DiskStore,
     register: String,
+    /// A copy of the stored progress, as of the last transaction.
     progress: Mutex<Progress>,
 }
 
@@ -106,6 +111,7 @@ impl Tables {
         };
 
         Ok(Self {
+            // The last argument is the delay before parked streams are retried once.
             follower: Follower::start(P::NAME, Arc::new(store.clone()), Arc::new(sink), Duration::ZERO),
         })
     }
@@ -189,6 +195,7 @@ fn apply_batch<P: TableProjection>(
 
     let mut is_parking_full = false;
     for event in batch.iter() {
+        // Skips events that were applied already, and those that wait in a parked stream.
         if !progress.admits(pass, &event) {
             continue;
         }
@@ -196,6 +203,7 @@ fn apply_batch<P: TableProjection>(
         match apply_event(projection, connection, &event)? {
             Ok(()) => progress.record_applied(pass, &event),
             Err(reason) => {
+                // 1 is the number of the attempt.
                 telemetry::parked(P::NAME, &event, 1, &reason);
                 if let Err(TooManyParked) = progress.park(pass, &event, &reason) {
                     is_parking_full = true;

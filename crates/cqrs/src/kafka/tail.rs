@@ -1,7 +1,8 @@
 //! The newest events of all shards. A single consumer reads them for all readers.
 //!
-//! A `KafkaFeed` serves readers that are up to date from this cache; `history.rs` reads older events.
-//! Relays may write an event repeatedly, and only its first copy is kept.
+//! A `KafkaFeed` serves readers that are up to date from this cache; `history.rs` reads older events. Each
+//! shard is a partition of the topic, and its events are numbered from 1. The *relays*, which copy events
+//! from the store to the topic, may write an event repeatedly. Only its first copy is kept.
 
 use std::collections::VecDeque;
 
@@ -106,7 +107,8 @@ impl Tail {
             return;
         }
 
-        // This is the first record, or the brokers have deleted the ones before it.
+        // Events are missing before this record: it is the first one, or the brokers have deleted those
+        // before it. The cached events must be consecutive, so the older ones are dropped.
         if first_number(&batch) > recent.end + 1 {
             recent.batches.clear();
             recent.bytes = 0;
@@ -179,6 +181,7 @@ impl Tail {
             }
         }
 
+        // The argument says whether the batch reaches the end of the log.
         Ok(Lookup::Cached(events.build(last_read == recent.end)))
     }
 }

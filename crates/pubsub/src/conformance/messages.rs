@@ -139,6 +139,7 @@ async fn a_header_may_have_any_name(fixture: Fixture) {
         (sent.topic(), 1, sent.headers())
     );
 
+    // A header of the user survives even if it has both a name and a value that a backend uses.
     let sent = message("a.b", "").with_header("ce_source", "pubsub");
     done(fixture.bus.publish(sent.clone()).await);
     assert_eq!(next_message(&mut subscription).await.headers(), sent.headers());

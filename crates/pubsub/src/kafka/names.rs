@@ -115,6 +115,7 @@ impl Names {
         let mut names = BTreeSet::from([self.kafka_topic(pattern.first_token())?]);
         let mut name = format!("{}{}", self.prefix, pattern.first_token());
         for token in pattern.tokens().skip(1) {
+            // From a wildcard on, the names cannot be spelled out, and have to be found by listing.
             if matches!(token, "*" | ">") {
                 return Ok(TopicSelection {
                     names,

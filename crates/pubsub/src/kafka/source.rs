@@ -24,7 +24,7 @@ use crate::{
 /// How many topics are cached for each Kafka topic.
 const MAX_CACHED_TOPICS: usize = 10_000;
 
-/// The leader epoch before the first record has arrived.
+/// The leader epoch, which counts the leaders that a partition has had, before the first record has arrived.
 const NO_EPOCH: i32 = -1;
 
 /// The id of a topic that was not listed yet, or whose brokers have no topic ids.
@@ -61,7 +61,8 @@ pub(super) struct Partition {
     pub(super) is_assigned: bool,
     /// Tracks the next offset, and detects records that do not continue the partition.
     pub(super) reader: PartitionReader,
-    /// Whether the reader is at the committed offset of the group, and no record has arrived yet.
+    /// Whether reading has resumed at the offset that the consumer group has committed, and no record has
+    /// arrived since.
     pub(super) is_resumed: bool,
     /// `None` if the acknowledgements of its messages are not tracked.
     pub(super) ack_log: Option<Arc<AckLog>>,
@@ -85,6 +86,7 @@ pub(super) struct AckLog {
     pub(super) partition: i32,
     /// The id of the topic, or [`UNKNOWN_TOPIC_ID`].
     pub(super) topic_id: u128,
+    /// The delivered messages, and which of them a subscriber holds or has acknowledged.
     pub(super) offsets: Mutex<Offsets>,
     /// The leader epoch of the last record.
     pub(super) leader_epoch: AtomicI32,
@@ -175,7 +177,7 @@ impl Partition {
         self.is_resumed = true;
     }
 
-    /// Returns whether reading continues after the first record.
+    /// Returns whether the next record to read has an offset above 0.
     pub(super) fn is_past_start(&self) -> bool {
         self.reader.next_offset() > 0
     }
@@ -245,6 +247,7 @@ impl AckLog {
 }
 
 impl Acknowledge for AckLog {
+    /// Marks a message as held by a subscriber. Returns `false` if the partition was revoked meanwhile.
     fn take(&self, position: u64) -> bool {
         self.offsets.lock().claim(offset_of(position))
     }

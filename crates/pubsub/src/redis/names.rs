@@ -115,7 +115,8 @@ impl ChannelNames {
         }
     }
 
-    /// Returns whether messages of the topic are published on this channel.
+    /// Returns whether messages of the topic are published on this channel. On a cluster, where topics share
+    /// channels, this is not checked.
     pub(super) fn is_channel_of(&self, channel: &[u8], topic: &Topic) -> bool {
         self.is_cluster() || channel.strip_prefix(self.prefix.as_bytes()) == Some(topic.as_str().as_bytes())
     }

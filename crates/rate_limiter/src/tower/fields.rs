@@ -38,11 +38,12 @@ pub(super) struct Policies {
 #[derive(Clone, Debug)]
 struct Policy {
     name: Box<str>,
-    /// `"name";r=`
+    /// The beginning of its `RateLimit` field: `"name";r=`.
     prefix: Box<[u8]>,
     tokens: u64,
     period_micros: u64,
     burst: u64,
+    /// Whether the algorithm counts in windows. Otherwise it is a bucket, into which tokens flow steadily.
     is_windowed: bool,
 }
 
@@ -73,6 +74,7 @@ impl Policies {
         let mut policies = Vec::new();
         for part in limit.parts() {
             let quota = part.quota();
+            // Several policies are told apart by their rates, as in `api-10/s`.
             let name = if has_one_part {
                 name.to_owned()
             } else {
@@ -135,6 +137,7 @@ impl Policies {
                 seconds,
                 field: policy.field(0, seconds),
             },
+            // Only for a limit without parts.
             None => Exceeded {
                 policy: "",
                 seconds,
@@ -156,7 +159,7 @@ impl Policies {
             .or_else(|| self.policies.iter().max_by_key(max_wait))
     }
 
-    /// The name of the policy with this burst.
+    /// The name of the policy with this burst, or else of the first one.
     pub(super) fn name_by_burst(&self, burst: u64) -> &str {
         let policy = self
             .policies

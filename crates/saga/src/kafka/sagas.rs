@@ -54,6 +54,7 @@ impl Sagas {
                 at,
                 record,
             } => {
+                // A begin with the same first record is a repetition, and succeeds again.
                 if let Some(existing) = self.all.get(saga) {
                     return Response::Flag(existing.began_with(record));
                 }
@@ -144,6 +145,7 @@ impl Sagas {
         let stored = self.all.get_mut(saga)?;
         let old_list = SagaList::of(stored);
         let old_size = size_in_snapshot(stored);
+        // The saga is copied if it is shared, so a snapshot or a response keeps the state that it has.
         let response = change(Arc::make_mut(stored));
         let new_list = SagaList::of(stored);
         let saga = stored.head().saga.clone();

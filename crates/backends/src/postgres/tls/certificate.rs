@@ -43,7 +43,7 @@ impl<'a> Certificate<'a> {
         let signature_algorithm = parts.next_with_tag(SEQUENCE)?.content;
         let signature = parts.next_bit_string()?;
 
-        // The serial number comes first, or after the version.
+        // Skips the version, which a certificate of version 1 lacks, and the serial number after it.
         let mut fields = Elements(signed.content);
         let is_version_1 = fields.next()?.tag != VERSION;
         if !is_version_1 {

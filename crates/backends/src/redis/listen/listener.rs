@@ -5,7 +5,9 @@
 //! server has not yet replied to all that were sent with it) and `Live`. It starts again when its connection
 //! breaks, or when a cluster moves its channel to another node.
 //!
-//! The [`FENCE`] is a dummy request. Its reply proves that the server has processed all earlier ones.
+//! A change of subscriptions is sent in this order: the unsubscriptions, a *fence* if one is needed, and the
+//! subscriptions. The fence unsubscribes from [`FENCE`], a pattern that is never subscribed to. Its reply
+//! proves that the server has processed all earlier requests.
 
 use std::{
     future::poll_fn,
@@ -44,7 +46,7 @@ const MAX_REDIRECTS: usize = 5;
 /// The pauses before unserved channels are retried on a cluster. It elects a new master by itself, so they
 /// can be short.
 const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
-/// The task deadlines up after this time at the latest.
+/// How long the task sleeps if nothing is scheduled.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 pub(super) struct Listener {
@@ -108,6 +110,7 @@ impl Listener {
 
             select! {
                 biased;
+                // Joining fails only if the attempt has panicked or was cancelled.
                 Some(opened) = self.connect_attempts.join_next() => if let Ok((id, socket)) = opened {
                     self.handle_opened(id, socket);
                 },
@@ -135,6 +138,8 @@ impl Listener {
         }
     }
 
+    /// Adds a subscription. `waiter` stands for a call of `Channels::subscribe`, which returns once all its
+    /// channels are marked as live.
     fn subscribe(&mut self, channel: Channel, number: u64, waiter: Option<&Arc<ActivationWaiter>>) {
         let subscription = self.subscriptions.add(channel.clone(), number);
 
@@ -182,6 +187,7 @@ impl Listener {
 
     /// Requests a channel from the server at `address`, and connects to it if necessary.
     fn assign_to(&mut self, channel: Channel, address: Address) {
+        // The channel may have been unsubscribed meanwhile.
         if self.subscriptions.get(channel.kind, &channel.name).is_none() {
             return;
         }
@@ -220,6 +226,7 @@ impl Listener {
         self.connections.len() - 1
     }
 
+    /// Handles the result of an attempt to connect. It is dropped if the connection was given up meanwhile.
     fn handle_opened(&mut self, id: ConnectionId, socket: Result<BufferedSocket, Failure>) {
         let Some(index) = self.index_of(id) else {
             return;
@@ -336,6 +343,7 @@ impl Listener {
                     channel,
                     payload,
                 } => {
+                    // The sink gets messages only after `linked`, and only from the current connection.
                     if let Some(subscription) = self.subscriptions.get(kind, &bytes[name])
                         && subscription.stage == Stage::Live(id)
                     {

@@ -163,7 +163,8 @@ impl BufferedSocket {
 
     /// Reserves space for the missing part of the current message.
     fn reserve_input(&mut self) {
-        // Its length comes from the server and may be wrong, so the buffer at most doubles for it.
+        // The length of the message comes from the server and may be wrong. So the buffer grows by at most
+        // what it already holds.
         let missing_len = self.needed_len.saturating_sub(self.input.len());
         let wanted_len = missing_len.min(self.input.len());
 
@@ -184,6 +185,8 @@ impl BufferedSocket {
                     offset = end;
                     self.needed_len = 1;
                 }
+                // `needed_len` counts from the beginning of this message, since the earlier ones are removed
+                // below. It now exceeds what has arrived, which ends the loop.
                 Err(ParseError::Incomplete(end)) => self.needed_len = end - offset,
                 Err(ParseError::Invalid) => return Err(Failure::invalid_protocol()),
             }

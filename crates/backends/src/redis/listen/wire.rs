@@ -49,12 +49,12 @@ pub(crate) enum Frame {
 /// Why nothing could be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ParseError {
-    /// The buffer needs at least this many bytes.
+    /// The frame has not fully arrived. The buffer needs at least this length, counted from its beginning.
     Incomplete(usize),
     Invalid,
 }
 
-/// Parses the message at `start`, and returns its end.
+/// Parses the frame that begins at the offset `start`, and returns it with the offset after it.
 pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseError> {
     let mut reader = Reader { bytes, offset: start };
     if bytes.get(start) != Some(&b'>') {
@@ -62,6 +62,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
         return Ok((Frame::Reply(start..reader.offset), reader.offset));
     }
 
+    // The type of a push determines its items, so their count is not needed.
     let _item_count = reader.read_number(b'>')?;
     let push_type = reader.read_string()?;
     let name = reader.read_string()?;
@@ -80,6 +81,7 @@ pub(crate) fn parse(bytes: &[u8], start: usize) -> Result<(Frame, usize), ParseE
                 payload,
             }
         }
+        // Any other push reports a change of subscriptions, and ends with how many there are now.
         change => {
             let _subscription_count = reader.read_number(b':')?;
 

@@ -128,6 +128,7 @@ impl ChannelSink for InboxWriter {
     fn lost(&mut self, numbers: &[u64], cause: Option<Error>) {
         self.mark_channels(numbers, false);
 
+        // A loss has no cause if the slot of the channel has moved to another master of a cluster.
         let moved = || {
             Error::new(
                 ErrorKind::Unavailable,
@@ -148,7 +149,8 @@ impl ChannelSink for InboxWriter {
     }
 }
 
-/// If the runtime ends first, no more events arrive.
+/// The writer is dropped with the task that reads the connection, for example when its runtime ends. This
+/// wakes the reader, which would otherwise wait for ever.
 impl Drop for InboxWriter {
     fn drop(&mut self) {
         self.inbox.queue().has_ended = true;
@@ -170,6 +172,7 @@ impl Inbox {
         let mut queue = self.queue();
         queue.is_linked = true;
 
+        // After an overflow, messages are still dropped. `pop` queues `Linked` once the reader has caught up.
         if !queue.is_full {
             queue.events.push_back(SubscriptionEvent::Linked);
         }

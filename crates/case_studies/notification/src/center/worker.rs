@@ -26,8 +26,11 @@ use crate::{
     telemetry,
 };
 
-/// Starts the workers of all channels, one for each gate, and the task that runs the timers of the queue.
-/// They end when the returned sender is dropped.
+/// Starts the workers of all channels, and the task that runs the timers of the queue. They end when the
+/// returned sender is dropped.
+///
+/// `gates` has a gate for each worker, in the order of the channels. In each channel, the *general* workers
+/// come first, and then the *reserved* ones, which take only critical messages.
 pub(super) fn start(
     dispatcher: &Arc<Dispatcher>,
     configs: [WorkerConfig; 3],
@@ -154,8 +157,8 @@ impl Worker {
         verdicts
     }
 
-    /// Tries the providers of the channel in their order. If the guards of all of them request a short wait,
-    /// it waits and starts over.
+    /// Tries the providers of the channel in their order. The *guard* of a provider may defer a message. If
+    /// all of them defer it for a short time, this waits and starts over. `now` is updated after a wait.
     async fn send(&self, message: &OutgoingMessage, now: &mut Time) -> Verdict {
         /// For a longer wait, the message goes back to the queue.
         const MAX_WAIT: Duration = Duration::from_secs(1);
@@ -174,6 +177,7 @@ impl Worker {
             let mut last_failure = None;
             for provider in &dispatcher.providers[self.channel as usize] {
                 match dispatcher.attempt(provider, message, now, gate).await {
+                    // The message must not be sent now, by any provider.
                     Attempt::Skipped(verdict) => {
                         self.log_if_lost(message, &verdict);
                         return verdict;
@@ -197,6 +201,7 @@ impl Worker {
         }
     }
 
+    /// Logs a message that is dropped although its recipient has not opted out.
     fn log_if_lost(&self, message: &OutgoingMessage, verdict: &Verdict) {
         let reason = match verdict {
             Verdict::Dropped(DropReason::Expired) => "it has expired",

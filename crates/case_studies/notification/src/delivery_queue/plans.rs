@@ -88,6 +88,7 @@ impl DeliveryQueue {
         let id = entry.id;
         self.admit(now, entry);
 
+        // The entry was stored with its earlier time, so the new one has to be stored too.
         if is_rescheduled && let Some(&slot) = self.slots.get(&id) {
             self.journal_progress(slot);
         }
@@ -224,6 +225,7 @@ impl DeliveryQueue {
             let content = self.entries[slot as usize].content.clone();
             let bytes = content.as_deref().map_or(0, Content::text_bytes);
 
+            // An item that does not fit moves to the next digest.
             if slot != digest_slot && total_bytes + bytes > MAX_DIGEST_BYTES {
                 let next_digest = self.join_digest(now, key, now);
                 self.move_start(slot, next_digest);
@@ -259,6 +261,7 @@ impl DeliveryQueue {
             item.deliveries[channel as usize].retry_at = Time::from_nanos(digest_id);
         }
 
+        // The status of the item follows that of the digest, if the queue remembers ended notifications.
         if self.settings.remembered > 0 {
             self.merged_into.insert(item.id, digest_id);
         }

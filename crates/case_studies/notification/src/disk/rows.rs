@@ -57,6 +57,7 @@ pub(super) const STEPS: &[&str] = &["
 
 /// Reads everything but the recipients.
 pub(super) fn load(connection: &Connection) -> Result<StoredQueue> {
+    // SQLite keeps the highest id that the table has ever had, also after that row was deleted.
     let last_id = "SELECT seq FROM sqlite_sequence WHERE name = 'notification_queue'";
     let last_id = connection.query_row(last_id, [], |row| row.get(0)).optional()?;
 
@@ -132,6 +133,7 @@ pub(super) fn insert(
     now: Time,
     key_lifetime: Duration,
 ) -> Result<Vec<Receipt>> {
+    // Expired keys are deleted first, so that `claim_key` finds only valid ones.
     if entries.iter().any(|new| new.idempotency_key.is_some()) {
         let max_age = i64::try_from(key_lifetime.as_nanos()).unwrap_or(i64::MAX);
         let sql = "DELETE FROM notification_keys WHERE at < ?1";
@@ -183,8 +185,8 @@ fn claim_key(connection: &Connection, key: &str, id: u64, now: Time) -> Result<O
     Ok(None)
 }
 
-/// Replaces a notification. If a worker has taken the new one since, the row has a version at least as high,
-/// and its progress (`at`, `expires`, `legs`) stays as it is.
+/// Replaces a notification. A worker may have taken the replacement and stored its progress before this
+/// write. The row then has a version at least as high, and keeps its progress (`at`, `expires`, `legs`).
 pub(super) fn replace(connection: &Connection, entry: &Entry) -> Result<()> {
     let mut replace = connection.prepare_cached(
         "UPDATE notification_queue SET
@@ -361,6 +363,7 @@ fn read_recipient(row: &Row<'_>) -> Result<RecipientRecord> {
         person: RecipientId(row.get("person")?),
         name: row.get::<_, String>("name")?.into(),
         profile: stored_profile::decode(texts),
+        // The opt-outs and the addresses that are gone, as bits.
         choices: unsigned(row.get("choices")?),
     })
 }
@@ -421,6 +424,7 @@ fn variant_at<T: Copy>(all: &[T], index: u8) -> Option<T> {
     all.get(usize::from(index)).copied()
 }
 
+/// The error for a value of `column` that cannot be decoded.
 fn damaged(row: &Row<'_>, column: &str) -> Error {
     let index = row.as_ref().column_index(column).unwrap_or_default();
     Error::FromSqlConversionFailure(index, Type::Blob, "this release cannot read the value".into())

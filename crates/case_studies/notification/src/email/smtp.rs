@@ -102,6 +102,7 @@ impl Server {
             .filter(|url| url.fragment().is_none())
             .ok_or(NOT_A_URL)?;
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or(NOT_A_URL)?;
+        // An IPv6 address has brackets in a URL, but not for connecting.
         let host = host.trim_start_matches('[').trim_end_matches(']');
 
         let credentials = parse_credentials(&url)?;
@@ -139,7 +140,8 @@ impl Server {
                 return result;
             };
 
-            // The server may have closed the connection while it was idle, with or without a reply.
+            // The server may have closed the connection while it was idle, with or without a reply. If the
+            // first command shows that, nothing of the mail was sent, so it is safe to try again.
             let is_closed = matches!(*code, None | Some(CLOSING_CONNECTION));
             let is_first_command = *stage == Stage::Sender;
             if was_idle && is_first_command && is_closed {
@@ -240,6 +242,7 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
         ("smtps", _) => return Err("smtps:// is always encrypted, and takes no parameters"),
         ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
         ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
+        // By default, a password leaves this machine only encrypted.
         ("smtp", "") if has_password && is_this_machine => (25, Tls::Opportunistic(unverified_tls(host)?)),
         ("smtp", "") if has_password => (25, Tls::Required(parameters()?)),
         ("smtp", "" | "tls=none") => (25, Tls::None),

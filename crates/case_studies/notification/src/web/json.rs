@@ -115,6 +115,7 @@ pub(super) async fn as_problem(response: Response) -> Response {
     }
 
     let (mut head, body) = response.into_parts();
+    // A body that cannot be read, or is no JSON object, gives no members.
     let body = to_bytes(body, MAX_BODY_BYTES).await.unwrap_or_default();
     let mut members: Map<String, Value> = serde_json::from_slice(&body).unwrap_or_default();
     let title = status.canonical_reason().unwrap_or("Error");
@@ -136,6 +137,7 @@ pub(super) async fn as_problem(response: Response) -> Response {
         members.insert(name.to_owned(), value);
     }
 
+    // The length is that of the old body.
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(
         header::CONTENT_TYPE,

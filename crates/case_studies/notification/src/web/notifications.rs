@@ -28,6 +28,7 @@ const TOO_LATE: &str = "the notification has been sent, or does not exist";
 /// `POST /notifications`. The notifications of a list of recipients are accepted together or not at all.
 pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body: Bytes) -> HandlerResult {
     let mut posted = Posted::parse(&body)?;
+    // An idempotency key in the body goes before one in the header.
     if posted.members.key.is_none() {
         posted.members.key = idempotency_key(&headers)?;
     }
@@ -39,6 +40,7 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
     } else {
         None
     };
+    // One notification for each recipient, without a limit on their number. New recipients are added.
     let addressed = posted.to_notifications(&app, usize::MAX).await?;
     let notifications: Vec<_> = addressed
         .iter()
@@ -72,6 +74,8 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<Box<str>>> {
     Ok(key.map(Box::from))
 }
 
+/// A receipt as JSON. `known` says that the idempotency key was accepted before, and `unreachable` that the
+/// recipient has no address for the notification yet.
 fn describe_receipt(receipt: Receipt, is_unreachable: bool) -> Value {
     let mut described = json!({ "id": receipt.id, "known": receipt.known });
     if is_unreachable {

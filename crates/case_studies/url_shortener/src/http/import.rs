@@ -159,6 +159,7 @@ impl Service {
         }
 
         for batch in plan.links.chunks(BATCH_SIZE) {
+            // The links of an own export keep their exact order.
             let codes = self.create_batch(batch, plan.is_own_export).await?;
             self.add_missing_details_and_clicks(batch, &codes, plan.is_own_export)
                 .await?;
@@ -184,6 +185,7 @@ impl Service {
                 let name = stored.code;
 
                 let is_same_link = *stored.owner == *link.owner && *stored.url == *link.url;
+                // The name belongs to another link, or to a removed one.
                 if stored.is_removed || !is_same_link {
                     // A line with several names gets one error.
                     let is_first_error = wrong_lines.insert(link.line);
@@ -248,6 +250,7 @@ impl Service {
         unconstrained(try_join_all(batch.iter().map(|link| self.create_planned(link)))).await
     }
 
+    /// Returns the code of a link, and creates the link unless it exists.
     async fn create_planned(&self, link: &PlannedLink) -> Result<Code, Problem> {
         if let Some(code) = link.existing {
             return Ok(code);

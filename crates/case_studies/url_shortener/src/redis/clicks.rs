@@ -16,6 +16,7 @@ const ROWS_PER_PART: usize = 1_000;
 
 impl Client {
     pub(super) async fn add_clicks(&self, batch: &Batch) -> Result<()> {
+        // A batch without clicks has one part, too: it still reports the writer and its totals.
         let parts = batch.clicks.len().div_ceil(ROWS_PER_PART).max(1);
         for part in 0..parts {
             let is_last_part = part + 1 == parts;
@@ -24,6 +25,8 @@ impl Client {
         Ok(())
     }
 
+    /// Adds one part of a batch by `clicks.lua`. The script takes three keys and ten arguments for the batch,
+    /// and then two keys and four arguments for each row.
     async fn add_part(&self, batch: &Batch, part: usize, is_last_part: bool) -> Result<()> {
         self.check_open("add clicks")?;
 

@@ -30,6 +30,7 @@ impl Client {
         } else {
             self.put(new, now, self.take_number().await?).await?
         };
+        // An outcome without a code is a refusal, such as an alias that is taken.
         let Some(code) = created.code() else {
             return Ok(created);
         };
@@ -74,6 +75,7 @@ impl Client {
             };
 
             if new.alias.is_some() {
+                // The alias has a link already. If that is the requested one, the request is a repetition.
                 let outcome = if new.is_satisfied_by(&existing.link, now) {
                     Created::Same(code)
                 } else {
@@ -95,6 +97,8 @@ impl Client {
         new: &NewLink<'_>,
         now: Time,
     ) -> Result<Option<StoredLink>> {
+        // The script stores the link in a hash, or replies with the fields of the existing one. An empty
+        // expiry means none.
         let expires = match new.expires {
             Some(time) => seconds(time).to_string(),
             None => String::new(),
@@ -130,6 +134,7 @@ impl Client {
         };
 
         let commands = [
+            // Claims the URL. The `GET` reads the winner in the same round trip.
             cmd("SETNX")
                 .arg(&claim_key)
                 .arg(format!("{code} {number}"))
@@ -177,7 +182,9 @@ impl Client {
         self.get_or_store_response(owner, request, now, None).await
     }
 
-    /// Returns the earlier response to a request. If there is none, stores `response`.
+    /// Returns the earlier response to a request. If there is none, stores `response`, if one is given.
+    ///
+    /// The *digest* identifies the contents of a request. It shows whether a key was reused for another one.
     async fn get_or_store_response(
         &self,
         owner: &str,
@@ -200,6 +207,7 @@ impl Client {
         let earlier: Vec<String> = self
             .run_script("create", &self.scripts.request, key, &arguments)
             .await?;
+        // The reply is empty if there is no earlier response.
         let [digest, code, is_new] = &earlier[..] else {
             return Ok(None);
         };

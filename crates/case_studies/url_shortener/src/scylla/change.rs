@@ -16,6 +16,8 @@ use super::{
 use crate::{Change, Code, Link, Target};
 
 impl Client {
+    /// Changes the URL or the details of a link. Returns `false` if the owner has no such link, or it was
+    /// removed.
     pub(super) async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         let found = self.find_owned(code, owner).await?.map(|stored| stored.link);
         let Some(link) = found.filter(|link| !link.is_removed) else {
@@ -52,6 +54,8 @@ impl Client {
         Ok(true)
     }
 
+    /// Marks a link as removed, and deletes its list entry, details and clicks. Returns whether this call has
+    /// marked it.
     pub(super) async fn remove(self: &Arc<Self>, code: &Code, owner: &str) -> Result<bool> {
         let name = &*self.name;
         let Some(StoredLink { link, number }) = self.find_owned(code, owner).await? else {
@@ -91,6 +95,7 @@ impl Client {
         Ok(is_removed)
     }
 
+    /// Deletes the row of a removed link, so that its alias can be given to another. Returns whether it did.
     pub(super) async fn free(self: &Arc<Self>, alias: &Code, owner: &str) -> Result<bool> {
         let Some(StoredLink { link, number }) = self.find_owned(alias, owner).await? else {
             return Ok(false);
@@ -134,7 +139,8 @@ impl Client {
         }
     }
 
-    /// Releases the claim of a link to its URL, if it has one.
+    /// Releases the claim of a link to its URL. The transaction is not applied if the link has none, which is
+    /// no error.
     async fn release_claim(&self, op: &'static str, link: &Link) -> Result<()> {
         let claim = (&*self.name, &*link.owner, &*link.url, link.code.as_str());
         self.transact(op, &self.statements.delete_claim, claim)

@@ -50,8 +50,8 @@ const TABLES: [(&str, &str); 8] = [
         "(name text, owner text, key text, digest bigint, code text, is_new boolean, at bigint, \
          PRIMARY KEY ((name, owner, key)))",
     ),
-    // Reads scan tombstones until they are dropped, so drop them after an hour. If a deleted row comes back,
-    // its link shows that it was removed.
+    // Reads scan tombstones until they are dropped, so drop them after an hour. A deleted row may then come
+    // back. That does no harm, since its link is marked as removed in `short1_links`.
     (
         "short1_owners",
         "(name text, owner text, part bigint, number bigint, code text, PRIMARY KEY ((name, owner, part), number)) \
@@ -93,6 +93,7 @@ pub(super) struct DetailsStatements {
 
 /// The prepared statements. All reads and writes use a majority of the replicas.
 pub(super) struct Statements {
+    // `short1_stores`. The key is the secret that turns the numbers of links into codes.
     pub(super) select_key: PreparedStatement,
     pub(super) insert_store: PreparedStatement,
     pub(super) select_next_number: PreparedStatement,
@@ -109,13 +110,16 @@ pub(super) struct Statements {
     /// `None` if the user may not create the table.
     pub(super) details: Option<DetailsStatements>,
 
+    // `short1_urls`.
     pub(super) select_claim: PreparedStatement,
     pub(super) insert_claim: PreparedStatement,
     pub(super) delete_claim: PreparedStatement,
 
+    // `short1_requests`. `at` is when a response was stored; a transaction that replaces it compares that.
     pub(super) select_response: PreparedStatement,
     pub(super) store_response: PreparedStatement,
 
+    // `short1_owners`. An insert has the timestamp 1 and a delete 2, so the delete wins in any order.
     pub(super) select_list: PreparedStatement,
     pub(super) insert_list_entry: PreparedStatement,
     pub(super) delete_list_entry: PreparedStatement,
@@ -126,6 +130,7 @@ pub(super) struct Statements {
     pub(super) select_part_keys: PreparedStatement,
     pub(super) delete_parts: PreparedStatement,
 
+    // `short1_clicks`. A later batch has a higher timestamp, so a late write never replaces a newer one.
     pub(super) select_click_row: PreparedStatement,
     pub(super) insert_click_row: PreparedStatement,
     pub(super) select_clicks: PreparedStatement,
@@ -159,6 +164,8 @@ impl Statements {
         let plain = |statement| prepare(session, statement, Kind::Plain);
         let transaction = |statement| prepare(session, statement, Kind::Transaction);
 
+        // To *fold* an ended writer is to add its totals to the static sums, and to delete its row. Both
+        // statements are in one partition, so the condition of the first decides for the whole batch.
         let mut fold = Batch::new(BatchType::Unlogged);
         fold.set_consistency(Consistency::Quorum);
         fold.set_serial_consistency(Some(SerialConsistency::Serial));

@@ -43,6 +43,8 @@ struct RefusedImport<'a> {
     report: &'a ImportReport,
 }
 
+/// Imports the CSV file in the body, and responds with the report. With `scope.is_all`, the file is one of
+/// all owners, and each link keeps its own.
 pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
     require_content_type(&request, "text/csv")?;
@@ -93,6 +95,7 @@ fn refusal(report: &ImportReport) -> Response {
     )
 }
 
+/// Streams the links of the caller as CSV, or with `scope.is_all` those of all owners.
 pub(super) async fn export(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
     let mut export = if scope.is_all {

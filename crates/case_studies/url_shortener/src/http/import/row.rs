@@ -1,5 +1,7 @@
 //! Reads and checks one row of an imported CSV file. Its cells are found by the role of their column, such as
 //! `TARGET` for the URL. A *name* is a path that the row wants for its short URL.
+//!
+//! `Row::get` returns the text of a cell. `Row::value` returns `None` instead if that is empty or `NULL`.
 
 use clock::Time;
 use jiff::Timestamp;
@@ -81,6 +83,7 @@ impl RowReader<'_> {
         let names = self.names(row)?;
         self.check_restrictions(row)?;
 
+        // A status that means "inactive" was refused above. One that is in neither list is only a warning.
         if let Some(status) = row.value(STATUS)
             && !ACTIVE_STATUSES.contains(&&*status.to_lowercase())
         {
@@ -142,6 +145,7 @@ impl RowReader<'_> {
         }
 
         let to_line_error = |error: CreateError| row.error(error.to_string());
+        // A link to this service itself could form a loop.
         self.service.refuse_own_url(url).map_err(to_line_error)?;
         let target = self.service.shortener.target(url).map_err(to_line_error)?;
         Ok(target.as_str().to_owned())
