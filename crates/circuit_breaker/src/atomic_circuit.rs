@@ -287,11 +287,16 @@ impl<C: Clock> AtomicCircuit<C> {
         }
     }
 
-    /// Counts and returns a rejection that may be retried at once, for a call that came just before the open
-    /// interval ended.
+    /// Rejects a call in any state. If the circuit would admit it by now, it may be retried at once.
     #[cfg(feature = "tower")]
     pub(crate) fn reject_now(&self) -> Rejection {
-        self.reject(self.state(), 0)
+        let word = self.word.load(Ordering::Acquire);
+        let remaining = match word & CODE_MASK {
+            FORCED_OPEN => self.settings.timing.open,
+            OPEN | FULL => self.remaining().unwrap_or(0),
+            _ => 0,
+        };
+        self.reject(state_of(word), remaining)
     }
 
     /// Whether a call would be rejected. Does not count as a call.

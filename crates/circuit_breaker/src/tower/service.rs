@@ -134,9 +134,9 @@ where
         let was_skipped = self.readiness == Readiness::Skipped;
         self.set_readiness(Readiness::Unknown);
 
-        if was_skipped && !self.breaker.circuit.is_open() {
-            // The open interval has just ended, but a service that was not polled for readiness must not be
-            // called.
+        if was_skipped {
+            // The inner service was not polled for readiness, so it must not be called, even if the circuit
+            // is no longer open.
             let rejection = self.breaker.circuit.reject_now();
             return ResponseFuture::rejected(self.on_open.reject(rejection));
         }

@@ -20,7 +20,7 @@ use circuit_breaker::{
         RetryLayer,
     },
 };
-use clock::ManualClock;
+use clock::{Clock, ManualClock, Time};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -123,6 +123,36 @@ async fn an_open_circuit_neither_calls_nor_awaits_the_service() {
     clock.advance(30 * SECOND);
     assert_eq!(ask(&mut service, 7).await, Ok(7));
     assert_eq!(service.breaker().state(), State::Closed);
+}
+
+/// Advances by a second whenever it is read.
+#[derive(Debug)]
+struct TickingClock(ManualClock);
+
+impl Clock for TickingClock {
+    fn now(&self) -> Time {
+        self.0.advance(SECOND);
+        self.0.now()
+    }
+}
+
+#[test]
+fn a_service_that_is_not_ready_is_not_called_when_the_open_interval_ends() {
+    // With these lengths, the interval ends at each reading of the clock in `poll_ready` and `call` in turn.
+    for seconds in 1..=6 {
+        let breaker = CircuitBreaker::builder()
+            .consecutive_failures(1)
+            .open_for(seconds * SECOND)
+            .build_with(TickingClock(ManualClock::new()))
+            .unwrap();
+        let mock = Mock::default();
+        mock.shared.is_busy.store(true, Ordering::SeqCst);
+        let mut service = CircuitBreakerLayer::new(breaker.clone()).layer(mock.clone());
+        breaker.try_acquire().unwrap().failure();
+
+        let result = poll_once(pin!(ask(&mut service, 1)));
+        assert_eq!(mock.calls(), 0, "open for {seconds} s: {result:?}");
+    }
 }
 
 #[tokio::test]
