@@ -1,18 +1,17 @@
-//! A circuit as shared by its callers: one word that all of them read, separate counters for each thread, and
+//! The state of a circuit that all its callers share. Most calls take no lock.
 //!
-//! The *word* is `epoch << CODE_BITS | code`, where the code says how calls are handled. The *epoch* is a
-//! number that grows when the circuit changes its state or mode. A call carries the epoch in which it was
-//! admitted, in its `Ticket`, and its outcome is ignored in any other. A *stripe* is the counters of one
-//! thread. A *probe* is a trial call through a half-open circuit.
+//! Callers read one atomic *word*, `epoch << CODE_BITS | code`. The code says how calls are handled. The *epoch*
+//! grows when the circuit changes its state or mode. A call carries the epoch in which it was admitted in its
+//! `Ticket`, and its outcome is ignored in any other.
 //!
-//! While the circuit is closed, a successful call reads the word twice and counts itself in its stripe. While
-//! it is open, a call reads the word and the end of the open interval. All other cases take the lock, apply
-//! the state machine of `rule.rs`, and write a new word.
+//! - Closed: a successful call reads the word twice, and counts itself in `Stripes`, the per-thread counters.
+//! - Open: a call reads the word and the end of the open interval.
+//! - All other cases take the lock, apply the state machine of `rule.rs`, and write a new word.
 //!
-//! In the names `admit_slow` and `finish_slow`, "slow" means the slow path. Elsewhere, a *slow* call is one
-//! that took longer than the setting `slow_after`. A *bad* call is one that failed or was slow.
+//! A *probe* is a trial call through a half-open circuit. A *bad* call failed, or took longer than the
+//! setting `slow_after`.
 
-use std::{hash::BuildHasher, time::Duration};
+use std::{hash::BuildHasher, ops::Deref, time::Duration};
 
 use clock::{Clock, Time};
 
@@ -26,7 +25,7 @@ use crate::{
     settings::Settings,
     stripes::Stripes,
     sync::{AtomicU64, Mutex, Ordering},
-    telemetry::{Ended, Telemetry},
+    telemetry::{CallEnd, Telemetry},
 };
 
 #[cfg(feature = "fleet")]
@@ -36,15 +35,17 @@ mod follow;
 pub(crate) struct AtomicCircuit<C> {
     /// The epoch of the circuit, and in the lowest bits how calls are handled.
     word: AtomicU64,
-    /// When the current state may end by itself: the value of [`Circuit::due`]. It is written after the word.
-    due: AtomicU64,
+    /// When the current state may end by itself: the value of [`Circuit::deadline`]. It is written after the
+    /// word.
+    deadline: AtomicU64,
     pub(crate) settings: Settings,
     clock: C,
     stripes: Stripes,
     locked: CachePadded<Mutex<LockedState>>,
     telemetry: Telemetry,
+    /// The callers to wake when the circuit opens.
     #[cfg(feature = "tower")]
-    pub(crate) waiting: crate::tower::ReadinessWaiters,
+    pub(crate) readiness_waiters: crate::tower::ReadinessWaiters,
     /// Notifies the task of a fleet member of changes.
     #[cfg(feature = "fleet")]
     pub(crate) changed: tokio::sync::Notify,
@@ -54,6 +55,15 @@ pub(crate) struct AtomicCircuit<C> {
 #[derive(Debug)]
 #[repr(align(128))]
 struct CachePadded<T>(T);
+
+impl<T> Deref for CachePadded<T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
 
 /// The state behind the lock.
 #[derive(Debug)]
@@ -72,7 +82,7 @@ struct LockedState {
     history: EventLog,
 }
 
-/// How calls are handled, as the lowest bits of the word.
+/// The width of the code in the word. The codes follow.
 const CODE_BITS: u32 = 3;
 const CODE_MASK: u64 = (1 << CODE_BITS) - 1;
 const CLOSED: u64 = 0;
@@ -80,9 +90,9 @@ const CLOSED: u64 = 0;
 const RAMPING: u64 = 1;
 const OPEN: u64 = 2;
 /// Half-open, and another probe may start.
-const PROBING: u64 = 3;
+const PROBE_AVAILABLE: u64 = 3;
 /// Half-open, with all probes in progress.
-const FULL: u64 = 4;
+const PROBES_EXHAUSTED: u64 = 4;
 const FORCED_OPEN: u64 = 5;
 const DISABLED: u64 = 6;
 const METRICS_ONLY: u64 = 7;
@@ -92,12 +102,12 @@ const METRICS_ONLY: u64 = 7;
 pub(crate) struct Ticket {
     epoch: u64,
     /// The start of the call; [`Time::ZERO`] if it is not needed.
-    began: Time,
-    kind: Kind,
+    started_at: Time,
+    kind: CallKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum CallKind {
     /// An ordinary call, whose outcome goes into the window.
     Counted,
     Probe,
@@ -105,128 +115,61 @@ enum Kind {
     Uncounted,
 }
 
-impl LockedState {
-    fn new(settings: &Settings) -> Self {
-        Self {
-            circuit: Circuit::default(),
-            mode: Mode::Automatic,
-            window: settings.over.window(),
-            streak: Streak::default(),
-            slow_successes: 0,
-            would_be_open: false,
-            stats: Stats::default(),
-            history: EventLog::default(),
-        }
-    }
-
-    const fn word(&self, settings: &Settings) -> u64 {
-        let code = match (self.mode, self.circuit.state) {
-            (Mode::ForcedOpen, _) => FORCED_OPEN,
-            (Mode::Disabled, _) => DISABLED,
-            (Mode::MetricsOnly, _) => METRICS_ONLY,
-            // In a closed circuit, `due` is the end of the ramp-up, or 0 without one.
-            (Mode::Automatic, State::Closed) if self.circuit.due == 0 => CLOSED,
-            (Mode::Automatic, State::Closed) => RAMPING,
-            (Mode::Automatic, State::Open) => OPEN,
-            (Mode::Automatic, State::HalfOpen) if self.circuit.can_probe(&settings.timing) => PROBING,
-            (Mode::Automatic, State::HalfOpen) => FULL,
-        };
-
-        self.circuit.epoch << CODE_BITS | code
-    }
-
-    /// The state that callers see.
-    const fn state(&self) -> State {
-        match self.mode {
-            Mode::Automatic => self.circuit.state,
-            Mode::ForcedOpen => State::Open,
-            Mode::Disabled | Mode::MetricsOnly => State::Closed,
-        }
-    }
-
-    fn clear_calls(&mut self, settings: &Settings) {
-        self.window = settings.over.window();
-        self.streak = Streak::default();
-        self.slow_successes = 0;
-        self.would_be_open = false;
-    }
-}
-
-impl Ticket {
-    pub(crate) fn is_probe(&self) -> bool {
-        self.kind == Kind::Probe
-    }
-
-    pub(crate) const fn epoch(&self) -> u64 {
-        self.epoch
-    }
-}
-
 impl<C: Clock> AtomicCircuit<C> {
     pub(crate) fn new(settings: Settings, clock: C) -> Self {
         let locked = LockedState::new(&settings);
         Self {
             word: AtomicU64::new(locked.word(&settings)),
-            due: AtomicU64::new(0),
+            deadline: AtomicU64::new(0),
             telemetry: Telemetry::new(&settings.name),
             settings,
             clock,
             stripes: Stripes::new(),
             locked: CachePadded(Mutex::new(locked)),
             #[cfg(feature = "tower")]
-            waiting: crate::tower::ReadinessWaiters::default(),
+            readiness_waiters: crate::tower::ReadinessWaiters::default(),
             #[cfg(feature = "fleet")]
             changed: tokio::sync::Notify::new(),
         }
     }
 
-    /// Whether a call may be made now.
+    /// Admits or rejects a call.
     #[inline]
     pub(crate) fn admit(&self) -> Result<Ticket, Rejection> {
         let word = self.word.load(Ordering::Acquire);
-        if word & CODE_MASK == CLOSED {
-            Ok(self.ticket(word, Kind::Counted))
+        if code_of(word) == CLOSED {
+            Ok(self.ticket(word, CallKind::Counted))
         } else {
-            self.admit_slow(word)
+            self.admit_not_closed(word)
         }
     }
 
     #[inline]
-    fn ticket(&self, word: u64, kind: Kind) -> Ticket {
-        let began = if self.settings.slow_after.is_some() {
+    fn ticket(&self, word: u64, kind: CallKind) -> Ticket {
+        let started_at = if self.settings.slow_after.is_some() {
             self.clock.now()
         } else {
             Time::ZERO
         };
 
         Ticket {
-            epoch: word >> CODE_BITS,
-            began,
+            epoch: epoch_of(word),
+            started_at,
             kind,
         }
     }
 
     /// Decides on a call through a circuit that is not simply closed.
     #[inline(never)]
-    fn admit_slow(&self, word: u64) -> Result<Ticket, Rejection> {
-        match word & CODE_MASK {
-            DISABLED => return Ok(self.ticket(word, Kind::Uncounted)),
-            METRICS_ONLY => return Ok(self.ticket(word, Kind::Counted)),
-            FORCED_OPEN => return Err(self.reject(State::Open, self.settings.timing.open)),
-            OPEN | FULL => {
+    fn admit_not_closed(&self, word: u64) -> Result<Ticket, Rejection> {
+        match code_of(word) {
+            DISABLED => return Ok(self.ticket(word, CallKind::Uncounted)),
+            METRICS_ONLY => return Ok(self.ticket(word, CallKind::Counted)),
+            FORCED_OPEN => return Err(self.reject(State::Open, self.settings.timing.first_interval)),
+            OPEN | PROBES_EXHAUSTED => {
                 // While the interval lasts, the call is rejected without the lock.
                 if let Some(remaining) = self.remaining() {
-                    // `due` may already belong to a newer state, so the word is read again.
-                    let current = self.word.load(Ordering::Acquire);
-                    if current != word {
-                        return if current & CODE_MASK == CLOSED {
-                            Ok(self.ticket(current, Kind::Counted))
-                        } else {
-                            self.admit_slow(current)
-                        };
-                    }
-
-                    return Err(self.reject(state_of(word), remaining));
+                    return self.reject_if_unchanged(word, remaining);
                 }
             }
             _ => {}
@@ -235,33 +178,43 @@ impl<C: Clock> AtomicCircuit<C> {
         self.admit_locked()
     }
 
+    /// Rejects a call for `remaining` microseconds, unless the word has changed since it was read. The time
+    /// may then belong to a newer state, so the call is decided anew.
+    #[inline]
+    fn reject_if_unchanged(&self, word: u64, remaining: u64) -> Result<Ticket, Rejection> {
+        let current = self.word.load(Ordering::Acquire);
+        if current == word {
+            Err(self.reject(state_of(word), remaining))
+        } else if code_of(current) == CLOSED {
+            Ok(self.ticket(current, CallKind::Counted))
+        } else {
+            self.admit_not_closed(current)
+        }
+    }
+
     /// Decides on a call that may change the circuit.
     fn admit_locked(&self) -> Result<Ticket, Rejection> {
-        let mut event = None;
-        let (word, admission, state) = {
-            let mut locked = self.locked.0.lock();
-            if locked.mode != Mode::Automatic {
-                // The mode was changed after the word was read.
-                let word = locked.word(&self.settings);
-                drop(locked);
-                return self.admit_slow(word);
-            }
+        let mut locked = self.locked.lock();
+        if locked.mode != Mode::Automatic {
+            // The mode was changed after the word was read.
+            let word = locked.word(&self.settings);
+            drop(locked);
+            return self.admit_not_closed(word);
+        }
 
-            let now = self.clock.now();
-            let from = locked.state();
-
-            let (admission, cause) = locked.circuit.admit(now.as_micros(), &self.settings.timing);
-            if let Some(cause) = cause {
-                event = Some(self.record_change(&mut locked, from, cause, now));
-            }
-            (self.publish(&locked), admission, locked.circuit.state)
-        };
+        let now = self.clock.now();
+        let from = locked.state();
+        let (admission, cause) = locked.circuit.admit(now.as_micros(), &self.settings.timing);
+        let event = cause.map(|cause| self.record_change(&mut locked, from, cause, now));
+        let word = self.publish(&locked);
+        let state = locked.circuit.state;
+        drop(locked);
 
         self.emit(event);
 
         match admission {
-            Admission::Pass => Ok(self.ticket(word, Kind::Counted)),
-            Admission::Probe => Ok(self.ticket(word, Kind::Probe)),
+            Admission::Pass => Ok(self.ticket(word, CallKind::Counted)),
+            Admission::Probe => Ok(self.ticket(word, CallKind::Probe)),
             Admission::Reject(remaining) => Err(self.reject(state, remaining)),
         }
     }
@@ -269,18 +222,18 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Microseconds until the state may end by itself. `None` if it may end now, or if that time is too far
     /// ahead because the clock was set back. The caller must then take the lock.
     fn remaining(&self) -> Option<u64> {
-        let remaining = self
-            .due
-            .load(Ordering::Acquire)
-            .saturating_sub(self.clock.now().as_micros());
-        (1..=self.settings.timing.longest())
-            .contains(&remaining)
-            .then_some(remaining)
+        let deadline = self.deadline.load(Ordering::Acquire);
+        let remaining = deadline.saturating_sub(self.clock.now().as_micros());
+        if remaining == 0 || remaining > self.settings.timing.longest() {
+            return None;
+        }
+        Some(remaining)
     }
 
+    /// Counts a rejection, and returns it. `remaining` is in microseconds.
     fn reject(&self, state: State, remaining: u64) -> Rejection {
-        self.stripes.reject();
-        self.telemetry.count(Ended::Rejected);
+        self.stripes.count_rejection();
+        self.telemetry.count(CallEnd::Rejected);
         Rejection {
             state,
             retry_after: Duration::from_micros(remaining),
@@ -291,9 +244,9 @@ impl<C: Clock> AtomicCircuit<C> {
     #[cfg(feature = "tower")]
     pub(crate) fn reject_now(&self) -> Rejection {
         let word = self.word.load(Ordering::Acquire);
-        let remaining = match word & CODE_MASK {
-            FORCED_OPEN => self.settings.timing.open,
-            OPEN | FULL => self.remaining().unwrap_or(0),
+        let remaining = match code_of(word) {
+            FORCED_OPEN => self.settings.timing.first_interval,
+            OPEN | PROBES_EXHAUSTED => self.remaining().unwrap_or(0),
             _ => 0,
         };
         self.reject(state_of(word), remaining)
@@ -302,9 +255,9 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Whether a call would be rejected. Does not count as a call.
     #[cfg(feature = "tower")]
     pub(crate) fn is_open(&self) -> bool {
-        match self.word.load(Ordering::Acquire) & CODE_MASK {
+        match code_of(self.word.load(Ordering::Acquire)) {
             FORCED_OPEN => true,
-            OPEN | FULL => self.remaining().is_some(),
+            OPEN | PROBES_EXHAUSTED => self.remaining().is_some(),
             _ => false,
         }
     }
@@ -312,102 +265,106 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Records the end of a call.
     #[inline]
     pub(crate) fn finish(&self, ticket: Ticket, outcome: Outcome) {
-        if outcome == Outcome::Success && ticket.kind == Kind::Counted {
-            let now = if self.settings.needs_time() {
-                self.clock.now()
-            } else {
-                Time::ZERO
-            };
-
-            // `count` fails if the epoch has changed. The slow path then records the call as late.
-            let is_current = || self.word.load(Ordering::Acquire) >> CODE_BITS == ticket.epoch;
-            if !self.settings.is_slow(ticket.began, now)
-                && self
-                    .stripes
-                    .count(ticket.epoch, self.settings.bucket(now), is_current)
-            {
-                self.telemetry.count(Ended::Success);
-                return;
-            }
+        let is_ordinary_success = outcome == Outcome::Success && ticket.kind == CallKind::Counted;
+        if is_ordinary_success && self.try_count_success(ticket) {
+            self.telemetry.count(CallEnd::Success);
+            return;
         }
 
-        self.finish_slow(ticket, outcome);
+        self.finish_locked(ticket, outcome);
+    }
+
+    /// Counts a success without the lock. Returns false and counts nothing if the call was slow, or if the
+    /// epoch has changed.
+    #[inline]
+    fn try_count_success(&self, ticket: Ticket) -> bool {
+        let now = if self.settings.needs_time() {
+            self.clock.now()
+        } else {
+            Time::ZERO
+        };
+        if self.settings.is_slow(ticket.started_at, now) {
+            return false;
+        }
+
+        let is_current = || epoch_of(self.word.load(Ordering::Acquire)) == ticket.epoch;
+        self.stripes
+            .count_success(ticket.epoch, self.settings.bucket(now), is_current)
     }
 
     /// Records the end of any call except a timely success through a closed circuit.
     #[inline(never)]
-    fn finish_slow(&self, ticket: Ticket, outcome: Outcome) {
-        if ticket.kind == Kind::Uncounted {
+    fn finish_locked(&self, ticket: Ticket, outcome: Outcome) {
+        if ticket.kind == CallKind::Uncounted {
             return;
         }
 
-        let mut event = None;
-        {
-            let mut locked = self.locked.0.lock();
-            let locked = &mut *locked;
-            if locked.circuit.epoch != ticket.epoch {
-                locked.stats.late += 1;
-                self.telemetry.count(Ended::Late);
-                return;
-            }
-
-            let now = self.clock.now();
-            let is_slow = self.settings.is_slow(ticket.began, now);
-            locked.stats.slow += u64::from(is_slow && outcome != Outcome::Ignored);
-
-            match outcome {
-                Outcome::Success => locked.stats.successes += 1,
-                Outcome::Failure => locked.stats.failures += 1,
-                Outcome::Ignored => locked.stats.ignored += 1,
-            }
-
-            let from = locked.state();
-            let cause = if ticket.kind == Kind::Probe {
-                // A slow probe shows that the service has not recovered.
-                let outcome = if is_slow && outcome == Outcome::Success {
-                    Outcome::Failure
-                } else {
-                    outcome
-                };
-
-                let random = self.random(locked.circuit.epoch);
-                locked
-                    .circuit
-                    .end_probe(outcome, now.as_micros(), random, &self.settings.timing)
-            } else if outcome == Outcome::Ignored {
-                None
-            } else {
-                let bad_call = BadCall {
-                    failed: outcome == Outcome::Failure,
-                    slow: is_slow,
-                };
-                self.record_bad_call(locked, bad_call, now)
-            };
-
-            if let Some(cause) = cause {
-                event = Some(self.record_change(locked, from, cause, now));
-            }
-            self.publish(locked);
+        let mut locked = self.locked.lock();
+        if locked.circuit.epoch != ticket.epoch {
+            locked.stats.late += 1;
+            self.telemetry.count(CallEnd::Late);
+            return;
         }
 
-        self.telemetry.count(match outcome {
-            Outcome::Success => Ended::Success,
-            Outcome::Failure => Ended::Failure,
-            Outcome::Ignored => Ended::Ignored,
-        });
+        let now = self.clock.now();
+        let is_slow = self.settings.is_slow(ticket.started_at, now);
+        locked.count_outcome(outcome, is_slow);
 
+        let from = locked.state();
+        let cause = if ticket.is_probe() {
+            self.record_probe(&mut locked, outcome, is_slow, now)
+        } else if outcome == Outcome::Ignored {
+            None
+        } else {
+            let bad_call = BadCall {
+                failed: outcome == Outcome::Failure,
+                slow: is_slow,
+            };
+            self.record_bad_call(&mut locked, bad_call, now)
+        };
+
+        let event = cause.map(|cause| self.record_change(&mut locked, from, cause, now));
+        self.publish(&locked);
+        drop(locked);
+
+        self.telemetry.count(match outcome {
+            Outcome::Success => CallEnd::Success,
+            Outcome::Failure => CallEnd::Failure,
+            Outcome::Ignored => CallEnd::Ignored,
+        });
         self.emit(event);
+    }
+
+    /// Records the end of a probe. Returns the cause if the circuit opens or closes.
+    fn record_probe(
+        &self,
+        locked: &mut LockedState,
+        outcome: Outcome,
+        is_slow: bool,
+        now: Time,
+    ) -> Option<Cause> {
+        // A slow probe shows that the service has not recovered.
+        let outcome = if is_slow && outcome == Outcome::Success {
+            Outcome::Failure
+        } else {
+            outcome
+        };
+
+        let random = self.random(locked.circuit.epoch);
+        locked
+            .circuit
+            .end_probe(outcome, now.as_micros(), random, &self.settings.timing)
     }
 
     /// Counts a call that failed or was slow, and opens the circuit if a rule applies. Returns the cause if
     /// it has opened.
     fn record_bad_call(&self, locked: &mut LockedState, bad_call: BadCall, now: Time) -> Option<Cause> {
         let epoch = locked.circuit.epoch;
-        let successes = self.stripes.total(epoch);
+        let successes = self.stripes.successes_in_epoch(epoch);
 
         let mut streak = 0;
         if bad_call.failed {
-            streak = locked.streak.fail(successes + locked.slow_successes);
+            streak = locked.streak.record_failure(successes + locked.slow_successes);
         } else {
             locked.slow_successes += 1;
         }
@@ -417,10 +374,15 @@ impl<C: Clock> AtomicCircuit<C> {
             Window::Time(times) => times.record(self.settings.bucket(now).unwrap_or(0), bad_call),
         }
 
-        let cause = self.settings.trips.check(self.window_counts(locked, now), streak);
+        let cause = self
+            .settings
+            .thresholds
+            .check(self.window_counts(locked, now), streak);
         if locked.mode == Mode::MetricsOnly {
             // Counts only the first of consecutive bad calls that would open the circuit.
-            locked.stats.would_have_opened += u64::from(cause.is_some() && !locked.would_be_open);
+            if cause.is_some() && !locked.would_be_open {
+                locked.stats.would_have_opened += 1;
+            }
             locked.would_be_open = cause.is_some();
             return None;
         }
@@ -437,10 +399,10 @@ impl<C: Clock> AtomicCircuit<C> {
     fn window_counts(&self, locked: &mut LockedState, now: Time) -> Counts {
         let epoch = locked.circuit.epoch;
         match &mut locked.window {
-            Window::Calls(calls) => calls.counts(self.stripes.total(epoch)),
+            Window::Calls(calls) => calls.counts(self.stripes.successes_in_epoch(epoch)),
             Window::Time(times) => {
                 let bucket = self.settings.bucket(now).unwrap_or(0);
-                times.counts(bucket, self.stripes.within(epoch, bucket))
+                times.counts(bucket, self.stripes.successes_in_window(epoch, bucket))
             }
         }
     }
@@ -451,7 +413,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let outcome = if std::thread::panicking() {
             self.settings.on_panic
         } else {
-            let is_slow = || self.settings.is_slow(ticket.began, self.clock.now());
+            let is_slow = || self.settings.is_slow(ticket.started_at, self.clock.now());
             match self.settings.on_drop.unwrap_or(default) {
                 Dropped::Failure => Outcome::Failure,
                 Dropped::FailureIfSlow if is_slow() => Outcome::Failure,
@@ -467,76 +429,74 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     pub(crate) fn epoch(&self) -> u64 {
-        self.word.load(Ordering::Acquire) >> CODE_BITS
+        epoch_of(self.word.load(Ordering::Acquire))
     }
 
     pub(crate) fn mode(&self) -> Mode {
-        self.locked.0.lock().mode
+        self.locked.lock().mode
     }
 
     pub(crate) fn set_mode(&self, mode: Mode) {
-        self.change(|locked| {
-            let differs = locked.mode != mode;
+        self.restart_if(|locked| {
+            let is_new_mode = locked.mode != mode;
             locked.mode = mode;
-            differs
+            is_new_mode
         });
     }
 
     pub(crate) fn reset(&self) {
-        self.change(|_| true);
+        self.restart_if(|_| true);
     }
 
-    /// Restarts the circuit in the closed state if `change` returns true.
-    fn change(&self, change: impl FnOnce(&mut LockedState) -> bool) {
-        let event = {
-            let mut locked = self.locked.0.lock();
-            let from = locked.state();
+    /// Runs `update` under the lock. If it returns true, restarts the circuit in the closed state.
+    fn restart_if(&self, update: impl FnOnce(&mut LockedState) -> bool) {
+        let mut locked = self.locked.lock();
+        let from = locked.state();
+        if !update(&mut locked) {
+            return;
+        }
 
-            if !change(&mut locked) {
-                return;
-            }
-
-            let now = self.clock.now();
-            locked.circuit.reset(now.as_micros());
-            let event = self.record_change(&mut locked, from, Cause::ByHand, now);
-            self.publish(&locked);
-            event
-        };
+        let now = self.clock.now();
+        locked.circuit.reset(now.as_micros());
+        let event = self.record_change(&mut locked, from, Cause::ByHand, now);
+        self.publish(&locked);
+        drop(locked);
 
         self.emit(Some(event));
     }
 
     pub(crate) fn counts(&self) -> Counts {
-        let mut locked = self.locked.0.lock();
+        let mut locked = self.locked.lock();
         let now = self.clock.now();
         self.window_counts(&mut locked, now)
     }
 
     pub(crate) fn events(&self, after: u64) -> Vec<Event> {
-        self.locked.0.lock().history.after(after)
+        self.locked.lock().history.after(after)
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let locked = self.locked.0.lock().stats;
+        let stats = self.locked.lock().stats;
         Stats {
-            successes: locked.successes + self.stripes.successes(),
-            rejected: self.stripes.rejected(),
-            ..locked
+            successes: stats.successes + self.stripes.all_successes(),
+            rejected: self.stripes.rejections(),
+            ..stats
         }
     }
 
     /// Whether a new circuit would behave the same from now on, so that this one can be evicted. With a
     /// window of time, a streak of failures that have left the window is disregarded.
     pub(crate) fn is_idle(&self) -> bool {
-        let mut locked = self.locked.0.lock();
+        let mut locked = self.locked.lock();
         let now = self.clock.now();
         let counts = self.window_counts(&mut locked, now);
-        let successes = self.stripes.total(locked.circuit.epoch) + locked.slow_successes;
-        let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.after(successes) > 0;
+        let successes = self.stripes.successes_in_epoch(locked.circuit.epoch) + locked.slow_successes;
+        let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.length(successes) > 0;
+        let has_bad_calls = counts.failures > 0 || counts.slow > 0 || has_streak;
 
         locked.mode == Mode::Automatic
             && locked.circuit.is_idle(now.as_micros(), &self.settings.timing)
-            && (counts.failures, counts.slow, has_streak) == (0, 0, false)
+            && !has_bad_calls
     }
 
     /// Records a change of the circuit in its history, and returns the event. Also clears the recorded calls,
@@ -547,7 +507,10 @@ impl<C: Clock> AtomicCircuit<C> {
             locked.clear_calls(&self.settings);
         }
 
-        locked.stats.opened += u64::from(from != State::Open && to == State::Open);
+        if from != State::Open && to == State::Open {
+            locked.stats.opened += 1;
+        }
+
         let epoch = locked.circuit.epoch;
         let mode = locked.mode;
 
@@ -573,7 +536,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
         // Written after the word: a caller that sees this value finds the matching word when it reads the
         // word again.
-        self.due.store(locked.circuit.due, Ordering::Release);
+        self.deadline.store(locked.circuit.deadline, Ordering::Release);
         word
     }
 
@@ -589,7 +552,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
         #[cfg(feature = "tower")]
         if event.to == State::Open {
-            self.waiting.wake();
+            self.readiness_waiters.wake_all();
         }
     }
 
@@ -602,10 +565,90 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 }
 
+impl LockedState {
+    fn new(settings: &Settings) -> Self {
+        Self {
+            circuit: Circuit::default(),
+            mode: Mode::Automatic,
+            window: settings.window_size.empty_window(),
+            streak: Streak::default(),
+            slow_successes: 0,
+            would_be_open: false,
+            stats: Stats::default(),
+            history: EventLog::default(),
+        }
+    }
+
+    const fn word(&self, settings: &Settings) -> u64 {
+        let code = match (self.mode, self.circuit.state) {
+            (Mode::ForcedOpen, _) => FORCED_OPEN,
+            (Mode::Disabled, _) => DISABLED,
+            (Mode::MetricsOnly, _) => METRICS_ONLY,
+            // In a closed circuit, `deadline` is the end of the ramp-up, or 0 without one.
+            (Mode::Automatic, State::Closed) if self.circuit.deadline == 0 => CLOSED,
+            (Mode::Automatic, State::Closed) => RAMPING,
+            (Mode::Automatic, State::Open) => OPEN,
+            (Mode::Automatic, State::HalfOpen) if self.circuit.can_probe(&settings.timing) => PROBE_AVAILABLE,
+            (Mode::Automatic, State::HalfOpen) => PROBES_EXHAUSTED,
+        };
+
+        self.circuit.epoch << CODE_BITS | code
+    }
+
+    /// The state that callers see.
+    const fn state(&self) -> State {
+        match self.mode {
+            Mode::Automatic => self.circuit.state,
+            Mode::ForcedOpen => State::Open,
+            Mode::Disabled | Mode::MetricsOnly => State::Closed,
+        }
+    }
+
+    /// Adds a call that has ended to the statistics.
+    fn count_outcome(&mut self, outcome: Outcome, is_slow: bool) {
+        match outcome {
+            Outcome::Success => self.stats.successes += 1,
+            Outcome::Failure => self.stats.failures += 1,
+            Outcome::Ignored => self.stats.ignored += 1,
+        }
+
+        if is_slow && outcome != Outcome::Ignored {
+            self.stats.slow += 1;
+        }
+    }
+
+    fn clear_calls(&mut self, settings: &Settings) {
+        self.window = settings.window_size.empty_window();
+        self.streak = Streak::default();
+        self.slow_successes = 0;
+        self.would_be_open = false;
+    }
+}
+
+impl Ticket {
+    pub(crate) fn is_probe(&self) -> bool {
+        self.kind == CallKind::Probe
+    }
+
+    pub(crate) const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+}
+
+#[inline]
+const fn code_of(word: u64) -> u64 {
+    word & CODE_MASK
+}
+
+#[inline]
+const fn epoch_of(word: u64) -> u64 {
+    word >> CODE_BITS
+}
+
 const fn state_of(word: u64) -> State {
-    match word & CODE_MASK {
+    match code_of(word) {
         OPEN | FORCED_OPEN => State::Open,
-        PROBING | FULL => State::HalfOpen,
+        PROBE_AVAILABLE | PROBES_EXHAUSTED => State::HalfOpen,
         _ => State::Closed,
     }
 }

@@ -44,21 +44,27 @@ use crate::{
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
     name: Option<Arc<str>>,
-    consecutive: Option<u32>,
+    consecutive_failures: Option<u32>,
     failure_percent: Option<u32>,
-    /// The duration above which a call is slow, and the percentage of slow calls that opens the circuit.
-    slow: Option<(Duration, u32)>,
+    slow_calls: Option<SlowCallRule>,
     min_calls: Option<u64>,
-    over: WindowSize,
+    window_size: WindowSize,
     open_for: Duration,
     open_at_most: Option<Duration>,
-    jitter: u32,
+    jitter_percent: u32,
     probes: u32,
-    lease: Option<Duration>,
-    ramp: Duration,
+    probe_lease: Option<Duration>,
+    ramp_up: Duration,
     on_panic: Outcome,
     on_not_ready: Option<Outcome>,
     on_drop: Option<Dropped>,
+}
+
+/// Opens the circuit when `percent` of the calls in the window took longer than `longer_than`.
+#[derive(Clone, Copy, Debug)]
+struct SlowCallRule {
+    longer_than: Duration,
+    percent: u32,
 }
 
 /// Number of failures in a row that open a circuit if no rule is set.
@@ -73,17 +79,17 @@ impl Default for Builder {
     fn default() -> Self {
         Self {
             name: None,
-            consecutive: None,
+            consecutive_failures: None,
             failure_percent: None,
-            slow: None,
+            slow_calls: None,
             min_calls: None,
-            over: WindowSize::Calls(100),
+            window_size: WindowSize::Calls(100),
             open_for: Duration::from_secs(30),
             open_at_most: None,
-            jitter: 0,
+            jitter_percent: 0,
             probes: 1,
-            lease: None,
-            ramp: Duration::ZERO,
+            probe_lease: None,
+            ramp_up: Duration::ZERO,
             on_panic: Outcome::Failure,
             on_not_ready: None,
             on_drop: None,
@@ -104,7 +110,7 @@ impl Builder {
     /// Opens after this many failures without a success in between. If no rule is set, 5 applies.
     pub fn consecutive_failures(self, failures: u32) -> Self {
         Self {
-            consecutive: Some(failures),
+            consecutive_failures: Some(failures),
             ..self
         }
     }
@@ -121,7 +127,7 @@ impl Builder {
     /// failed or not. A slow probe keeps the circuit open. This rule reads the clock twice per call.
     pub fn slow_calls(self, longer_than: Duration, percent: u32) -> Self {
         Self {
-            slow: Some((longer_than, percent)),
+            slow_calls: Some(SlowCallRule { longer_than, percent }),
             ..self
         }
     }
@@ -129,7 +135,7 @@ impl Builder {
     /// Computes rates over this many calls: 100 by default, at most 1,000,000.
     pub fn over_calls(self, calls: u64) -> Self {
         Self {
-            over: WindowSize::Calls(calls),
+            window_size: WindowSize::Calls(calls),
             ..self
         }
     }
@@ -138,7 +144,7 @@ impl Builder {
     /// call.
     pub fn over_time(self, window: Duration) -> Self {
         Self {
-            over: WindowSize::time(window),
+            window_size: WindowSize::time(window),
             ..self
         }
     }
@@ -172,7 +178,7 @@ impl Builder {
     /// Shortens each interval by a random part of up to this percentage: 0 to 100.
     pub fn jitter_percent(self, percent: u32) -> Self {
         Self {
-            jitter: percent,
+            jitter_percent: percent,
             ..self
         }
     }
@@ -187,7 +193,7 @@ impl Builder {
     /// The default is the first open interval.
     pub fn probe_lease(self, lease: Duration) -> Self {
         Self {
-            lease: Some(lease),
+            probe_lease: Some(lease),
             ..self
         }
     }
@@ -195,7 +201,10 @@ impl Builder {
     /// After closing, lets a tenth of the calls through, and a growing part until all go through after
     /// `length`. Disabled by default.
     pub fn ramp_up(self, length: Duration) -> Self {
-        Self { ramp: length, ..self }
+        Self {
+            ramp_up: length,
+            ..self
+        }
     }
 
     /// How a call that panicked is counted: as a failure by default.
@@ -258,39 +267,39 @@ impl Builder {
     ///
     /// [`Config`](crate::ErrorKind::Config) if a setting, or a combination of settings, is invalid.
     pub fn build_with<C: Clock>(self, clock: C) -> Result<CircuitBreaker<C>> {
-        Ok(CircuitBreaker::with_settings(self.checked()?, clock))
+        Ok(CircuitBreaker::with_settings(self.validated_settings()?, clock))
     }
 
     /// The settings, if they are valid.
-    pub(crate) fn checked(&self) -> Result<Settings> {
+    pub(crate) fn validated_settings(&self) -> Result<Settings> {
         let invalid = |text: &str| Err(Error::new(ErrorKind::Config, "memory", "build", text));
         let is_percent = |percent: u32| (1..=100).contains(&percent);
 
-        let window = self.window_calls();
+        let window_calls = self.window_calls();
 
-        if self.consecutive == Some(0) || self.min_calls == Some(0) || self.probes == 0 {
+        if self.consecutive_failures == Some(0) || self.min_calls == Some(0) || self.probes == 0 {
             return invalid("zero failures, calls or probes; use at least 1");
         }
 
-        if !self.failure_percent.is_none_or(is_percent)
-            || !self.slow.is_none_or(|(_, percent)| is_percent(percent))
-        {
+        let rates = [self.failure_percent, self.slow_calls.map(|rule| rule.percent)];
+        if !rates.into_iter().flatten().all(is_percent) {
             return invalid("a rate that opens a circuit must be from 1 to 100 percent");
         }
 
-        if self.jitter > 100 {
+        if self.jitter_percent > 100 {
             return invalid("an interval can be shortened by at most 100 percent");
         }
 
-        if self.over == WindowSize::time(Duration::ZERO) {
+        if self.window_size == WindowSize::time(Duration::ZERO) {
             return invalid("the duration of a window must be above zero");
         }
 
-        if matches!(self.over, WindowSize::Calls(_)) && !(1..=MAX_WINDOW_CALLS).contains(&window) {
+        if matches!(self.window_size, WindowSize::Calls(_)) && !(1..=MAX_WINDOW_CALLS).contains(&window_calls)
+        {
             return invalid("a window has from 1 to 1,000,000 calls; for more use a window of time");
         }
 
-        if self.min_calls.is_some_and(|calls| calls > window) {
+        if self.min_calls.is_some_and(|calls| calls > window_calls) {
             return invalid("the window has fewer calls than a rate needs");
         }
 
@@ -298,7 +307,7 @@ impl Builder {
             return invalid("at most 1,000,000 probes");
         }
 
-        if self.open_for.is_zero() || self.lease.is_some_and(|lease| lease.is_zero()) {
+        if self.open_for.is_zero() || self.probe_lease.is_some_and(|lease| lease.is_zero()) {
             return invalid("the open interval and the lease must be above zero");
         }
 
@@ -306,7 +315,7 @@ impl Builder {
             return invalid("the longest open interval is shorter than the first");
         }
 
-        if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow.is_none() {
+        if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow_calls.is_none() {
             return invalid("a dropped call cannot be slow without `slow_calls`");
         }
         Ok(self.settings())
@@ -314,7 +323,7 @@ impl Builder {
 
     /// The number of calls in the window; `u64::MAX` for a window of time.
     const fn window_calls(&self) -> u64 {
-        match self.over {
+        match self.window_size {
             WindowSize::Calls(calls) => calls,
             WindowSize::Time(_) => u64::MAX,
         }
@@ -322,30 +331,32 @@ impl Builder {
 
     /// The settings, without validation.
     pub(crate) fn settings(&self) -> Settings {
-        let has_rule = self.failure_percent.is_some() || self.slow.is_some();
-        let window = self.window_calls();
+        // In `TripThresholds`, 0 disables a rule.
+        let has_rate_rule = self.failure_percent.is_some() || self.slow_calls.is_some();
+        let default_consecutive = if has_rate_rule { 0 } else { DEFAULT_CONSECUTIVE };
+        let default_min_calls = DEFAULT_MIN_CALLS.min(self.window_calls());
+        let first_interval = micros(self.open_for).max(1);
 
-        let open = micros(self.open_for).max(1);
         Settings {
             name: self.name.clone().unwrap_or_default(),
-            trips: TripThresholds {
-                // In `TripThresholds`, 0 disables a rule.
-                consecutive: self
-                    .consecutive
-                    .unwrap_or(if has_rule { 0 } else { DEFAULT_CONSECUTIVE }),
+            thresholds: TripThresholds {
+                consecutive_failures: self.consecutive_failures.unwrap_or(default_consecutive),
                 failure_percent: self.failure_percent.unwrap_or(0).into(),
-                slow_percent: self.slow.map_or(0, |(_, percent)| percent).into(),
-                min_calls: self.min_calls.unwrap_or_else(|| DEFAULT_MIN_CALLS.min(window)),
+                slow_percent: self.slow_calls.map_or(0, |rule| rule.percent).into(),
+                min_calls: self.min_calls.unwrap_or(default_min_calls),
             },
-            slow_after: self.slow.map(|(threshold, _)| threshold),
-            over: self.over,
+            slow_after: self.slow_calls.map(|rule| rule.longer_than),
+            window_size: self.window_size,
             timing: Timing {
-                open,
-                open_most: self.open_at_most.map_or(open, micros).max(open),
-                jitter: self.jitter,
+                first_interval,
+                max_interval: self
+                    .open_at_most
+                    .map_or(first_interval, micros)
+                    .max(first_interval),
+                jitter_percent: self.jitter_percent,
                 probes: self.probes,
-                lease: self.lease.map_or(open, micros),
-                ramp: micros(self.ramp),
+                probe_lease: self.probe_lease.map_or(first_interval, micros),
+                ramp_up: micros(self.ramp_up),
             },
             on_panic: self.on_panic,
             on_not_ready: self.on_not_ready,

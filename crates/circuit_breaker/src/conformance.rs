@@ -6,13 +6,12 @@
 //! A fleet is the group of processes that share circuits. Each votes for opening with the epoch that it
 //! knows, which changes with each change of the circuit. A probe is a trial call through a half-open circuit.
 //!
-//! The number before a request is the id of the process that sends it. In `FleetRules`, `open` is the first
-//! open interval, `memory` how long a vote is valid, and `lease` how long a probe may take. These and
-//! `SharedState::rest`, the remaining time of a state, are microseconds.
+//! In `FleetRules`, `open` is the first open interval, `memory` how long a vote is valid, and `lease` how
+//! long a probe may take. These and `SharedState::rest`, the remaining time of a state, are microseconds.
 
 use std::{sync::Arc, time::Duration};
 
-use backends::conformance::done;
+use backends::conformance::done as expect_ok;
 
 use crate::{
     BoxFuture, Capability, DynStore, ErrorKind, FleetRules, Outcome, SharedState, State, SyncRequest,
@@ -23,6 +22,10 @@ pub struct Fixture {
     store: Arc<dyn DynStore>,
     pass: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
 }
+
+/// The id of the process that sends a request.
+#[derive(Clone, Copy)]
+struct Process(u64);
 
 backends::conformance_case!(Fixture, Capability);
 
@@ -38,7 +41,7 @@ impl Fixture {
         }
     }
 
-    async fn sync(&self, rules: &FleetRules, process: u64, request: SyncRequest) -> SharedState {
+    async fn sync(&self, rules: &FleetRules, process: Process, request: SyncRequest) -> SharedState {
         self.sync_circuit("payments", rules, process, request).await
     }
 
@@ -46,7 +49,7 @@ impl Fixture {
         &self,
         circuit: &str,
         rules: &FleetRules,
-        process: u64,
+        Process(process): Process,
         request: SyncRequest,
     ) -> SharedState {
         let response = self.store.ask(circuit, rules, process, request).await;
@@ -54,14 +57,36 @@ impl Fixture {
     }
 
     async fn read(&self, rules: &FleetRules) -> SharedState {
-        self.sync(rules, 0, SyncRequest::Look).await
+        self.sync(rules, Process(0), SyncRequest::Look).await
+    }
+
+    /// Votes for opening the circuit, which the process knows at `epoch`.
+    async fn vote(&self, rules: &FleetRules, process: Process, epoch: u64) -> SharedState {
+        self.sync(rules, process, SyncRequest::Open { epoch }).await
+    }
+
+    async fn request_probe(&self, rules: &FleetRules, process: Process) -> SharedState {
+        self.sync(rules, process, SyncRequest::Probe).await
+    }
+
+    /// Reports the outcome of a probe that began in `epoch`.
+    async fn end_probe(
+        &self,
+        rules: &FleetRules,
+        process: Process,
+        epoch: u64,
+        outcome: Outcome,
+    ) -> SharedState {
+        self.sync(rules, process, SyncRequest::Ended { epoch, outcome })
+            .await
     }
 
     /// Lets enough processes vote to open the circuit.
     async fn open(&self, rules: &FleetRules) -> SharedState {
         let epoch = self.read(rules).await.epoch;
         for process in 0..u64::from(rules.processes) {
-            self.sync(rules, process, SyncRequest::Open { epoch }).await;
+            self.sync(rules, Process(process), SyncRequest::Open { epoch })
+                .await;
         }
 
         let response = self.read(rules).await;
@@ -69,7 +94,7 @@ impl Fixture {
         response
     }
 
-    async fn pass(&self, micros: u64) {
+    async fn advance_time(&self, micros: u64) {
         (self.pass)(Duration::from_micros(micros)).await;
     }
 }
@@ -99,112 +124,102 @@ pub fn cases() -> Vec<Case> {
 const INTERVAL: Duration = Duration::from_millis(400);
 
 /// Rules under which this many processes have to vote for opening.
-fn rules(processes: u32) -> FleetRules {
+fn rules_with_quorum(processes: u32) -> FleetRules {
     FleetRules::new(processes, INTERVAL).vote_ttl(INTERVAL * 10)
 }
 
-async fn an_unknown_circuit_is_closed(f: Fixture) {
-    let rules = rules(2);
-    let response = f.read(&rules).await;
+async fn an_unknown_circuit_is_closed(fixture: Fixture) {
+    let rules = rules_with_quorum(2);
+    let response = fixture.read(&rules).await;
     assert_eq!(
         (response.state, response.epoch, response.is_probe, response.rest),
         (State::Closed, 0, false, 0)
     );
     assert_eq!(
-        f.sync(&rules, 1, SyncRequest::Probe).await,
+        fixture.request_probe(&rules, Process(1)).await,
         response,
         "no probe is needed"
     );
 }
 
-async fn one_process_does_not_open_the_circuit_of_others(f: Fixture) {
-    let rules = rules(3);
+async fn one_process_does_not_open_the_circuit_of_others(fixture: Fixture) {
+    let rules = rules_with_quorum(3);
     for _ in 0..5 {
-        assert_eq!(
-            f.sync(&rules, 1, SyncRequest::Open { epoch: 0 }).await.state,
-            State::Closed
-        );
+        assert_eq!(fixture.vote(&rules, Process(1), 0).await.state, State::Closed);
     }
 
-    assert_eq!(
-        f.sync(&rules, 2, SyncRequest::Open { epoch: 0 }).await.state,
-        State::Closed
-    );
-    assert_eq!(
-        f.sync(&rules, 3, SyncRequest::Open { epoch: 0 }).await.state,
-        State::Open
-    );
+    assert_eq!(fixture.vote(&rules, Process(2), 0).await.state, State::Closed);
+    assert_eq!(fixture.vote(&rules, Process(3), 0).await.state, State::Open);
 }
 
-async fn what_a_process_has_said_grows_old(f: Fixture) {
-    let rules = rules(2).vote_ttl(INTERVAL);
-    f.sync(&rules, 1, SyncRequest::Open { epoch: 0 }).await;
-    f.pass(rules.memory).await;
-    assert_eq!(
-        f.sync(&rules, 2, SyncRequest::Open { epoch: 0 }).await.state,
-        State::Closed
-    );
+async fn what_a_process_has_said_grows_old(fixture: Fixture) {
+    let rules = rules_with_quorum(2).vote_ttl(INTERVAL);
+    fixture.vote(&rules, Process(1), 0).await;
+    fixture.advance_time(rules.memory).await;
+    assert_eq!(fixture.vote(&rules, Process(2), 0).await.state, State::Closed);
 }
 
-async fn an_open_circuit_waits_for_its_interval(f: Fixture) {
-    let rules = rules(1);
-    let open = f.open(&rules).await;
+async fn an_open_circuit_waits_for_its_interval(fixture: Fixture) {
+    let rules = rules_with_quorum(1);
+    let open = fixture.open(&rules).await;
     assert!((1..=rules.open).contains(&open.rest), "{open:?}");
-    assert!(!f.sync(&rules, 1, SyncRequest::Probe).await.is_probe);
-    f.pass(rules.open).await;
-    assert_eq!(f.read(&rules).await.state, State::Open, "a read changes nothing");
+    assert!(!fixture.request_probe(&rules, Process(1)).await.is_probe);
+    fixture.advance_time(rules.open).await;
+    assert_eq!(
+        fixture.read(&rules).await.state,
+        State::Open,
+        "a read changes nothing"
+    );
 
-    let probe = f.sync(&rules, 1, SyncRequest::Probe).await;
+    let probe = fixture.request_probe(&rules, Process(1)).await;
     assert!(
         probe.is_probe && probe.state == State::HalfOpen && probe.epoch > open.epoch,
         "{probe:?}"
     );
 }
 
-async fn a_fleet_has_as_many_probes_as_it_may(f: Fixture) {
-    let rules = rules(1).probes(3, INTERVAL * 10);
-    f.open(&rules).await;
-    f.pass(rules.open).await;
+async fn a_fleet_has_as_many_probes_as_it_may(fixture: Fixture) {
+    let rules = rules_with_quorum(1).probes(3, INTERVAL * 10);
+    fixture.open(&rules).await;
+    fixture.advance_time(rules.open).await;
 
     let mut probes = 0;
     for process in 0..16 {
-        probes += u32::from(f.sync(&rules, process, SyncRequest::Probe).await.is_probe);
+        if fixture.request_probe(&rules, Process(process)).await.is_probe {
+            probes += 1;
+        }
     }
     assert_eq!(probes, 3);
 }
 
-async fn probes_that_succeed_close_it(f: Fixture) {
-    let rules = rules(1).probes(2, INTERVAL * 10);
-    f.open(&rules).await;
-    f.pass(rules.open).await;
+async fn probes_that_succeed_close_it(fixture: Fixture) {
+    let rules = rules_with_quorum(1).probes(2, INTERVAL * 10);
+    fixture.open(&rules).await;
+    fixture.advance_time(rules.open).await;
 
     let ended = SyncRequest::Ended {
-        epoch: f.sync(&rules, 1, SyncRequest::Probe).await.epoch,
+        epoch: fixture.request_probe(&rules, Process(1)).await.epoch,
         outcome: Outcome::Success,
     };
-    f.sync(&rules, 2, SyncRequest::Probe).await;
-    assert_eq!(f.sync(&rules, 1, ended).await.state, State::HalfOpen);
-    assert_eq!(f.sync(&rules, 2, ended).await.state, State::Closed);
+    fixture.request_probe(&rules, Process(2)).await;
+    assert_eq!(
+        fixture.sync(&rules, Process(1), ended).await.state,
+        State::HalfOpen
+    );
+    assert_eq!(fixture.sync(&rules, Process(2), ended).await.state, State::Closed);
 }
 
-async fn a_probe_that_fails_opens_it_for_longer(f: Fixture) {
-    let rules = rules(1).open_at_most(INTERVAL * 3);
-    f.open(&rules).await;
+async fn a_probe_that_fails_opens_it_for_longer(fixture: Fixture) {
+    let rules = rules_with_quorum(1).open_at_most(INTERVAL * 3);
+    fixture.open(&rules).await;
 
     // The open interval doubles, up to the maximum of three times the first.
     for intervals in [2, 3, 3] {
-        f.pass(f.read(&rules).await.rest).await;
-        let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
+        fixture.advance_time(fixture.read(&rules).await.rest).await;
+        let epoch = fixture.request_probe(&rules, Process(1)).await.epoch;
 
-        let response = f
-            .sync(
-                &rules,
-                1,
-                SyncRequest::Ended {
-                    epoch,
-                    outcome: Outcome::Failure,
-                },
-            )
+        let response = fixture
+            .end_probe(&rules, Process(1), epoch, Outcome::Failure)
             .await;
 
         assert_eq!(response.state, State::Open);
@@ -215,59 +230,49 @@ async fn a_probe_that_fails_opens_it_for_longer(f: Fixture) {
     }
 }
 
-async fn a_probe_that_was_called_off_gives_its_place_back(f: Fixture) {
-    let rules = rules(1).probes(1, INTERVAL * 10);
-    f.open(&rules).await;
-    f.pass(rules.open).await;
+async fn a_probe_that_was_called_off_gives_its_place_back(fixture: Fixture) {
+    let rules = rules_with_quorum(1).probes(1, INTERVAL * 10);
+    fixture.open(&rules).await;
+    fixture.advance_time(rules.open).await;
 
-    let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
-    assert!(!f.sync(&rules, 2, SyncRequest::Probe).await.is_probe);
+    let epoch = fixture.request_probe(&rules, Process(1)).await.epoch;
+    assert!(!fixture.request_probe(&rules, Process(2)).await.is_probe);
 
-    f.sync(
-        &rules,
-        1,
-        SyncRequest::Ended {
-            epoch,
-            outcome: Outcome::Ignored,
-        },
-    )
-    .await;
+    fixture
+        .end_probe(&rules, Process(1), epoch, Outcome::Ignored)
+        .await;
 
-    assert!(f.sync(&rules, 2, SyncRequest::Probe).await.is_probe);
+    assert!(fixture.request_probe(&rules, Process(2)).await.is_probe);
 }
 
-async fn a_probe_that_hangs_loses_its_place(f: Fixture) {
-    let rules = rules(1);
-    f.open(&rules).await;
-    f.pass(rules.open).await;
+async fn a_probe_that_hangs_loses_its_place(fixture: Fixture) {
+    let rules = rules_with_quorum(1);
+    fixture.open(&rules).await;
+    fixture.advance_time(rules.open).await;
 
-    let hung = f.sync(&rules, 1, SyncRequest::Probe).await;
-    f.pass(rules.lease).await;
-    let next = f.sync(&rules, 2, SyncRequest::Probe).await;
+    let hung = fixture.request_probe(&rules, Process(1)).await;
+    fixture.advance_time(rules.lease).await;
+    let next = fixture.request_probe(&rules, Process(2)).await;
     assert!(next.is_probe && next.epoch > hung.epoch, "{next:?}");
 
     let late = SyncRequest::Ended {
         epoch: hung.epoch,
         outcome: Outcome::Success,
     };
-    assert_eq!(f.sync(&rules, 1, late).await.state, State::HalfOpen);
+    assert_eq!(
+        fixture.sync(&rules, Process(1), late).await.state,
+        State::HalfOpen
+    );
 }
 
-async fn late_news_changes_nothing(f: Fixture) {
-    let rules = rules(1);
-    f.open(&rules).await;
-    f.pass(rules.open).await;
+async fn late_news_changes_nothing(fixture: Fixture) {
+    let rules = rules_with_quorum(1);
+    fixture.open(&rules).await;
+    fixture.advance_time(rules.open).await;
 
-    let epoch = f.sync(&rules, 1, SyncRequest::Probe).await.epoch;
-    let closed = f
-        .sync(
-            &rules,
-            1,
-            SyncRequest::Ended {
-                epoch,
-                outcome: Outcome::Success,
-            },
-        )
+    let epoch = fixture.request_probe(&rules, Process(1)).await.epoch;
+    let closed = fixture
+        .end_probe(&rules, Process(1), epoch, Outcome::Success)
         .await;
 
     assert_eq!(closed.state, State::Closed);
@@ -280,45 +285,49 @@ async fn late_news_changes_nothing(f: Fixture) {
             outcome: Outcome::Failure,
         },
     ] {
-        assert_eq!(f.sync(&rules, 2, late).await.state, State::Closed, "{late:?}");
+        assert_eq!(
+            fixture.sync(&rules, Process(2), late).await.state,
+            State::Closed,
+            "{late:?}"
+        );
     }
 
     assert_eq!(
-        f.sync(&rules, 2, SyncRequest::Open { epoch: closed.epoch })
-            .await
-            .state,
+        fixture.vote(&rules, Process(2), closed.epoch).await.state,
         State::Open
     );
 }
 
-async fn circuits_do_not_mix(f: Fixture) {
-    let rules = rules(1);
-    f.open(&rules).await;
+async fn circuits_do_not_mix(fixture: Fixture) {
+    let rules = rules_with_quorum(1);
+    fixture.open(&rules).await;
 
     for other in ["payment", "payments:", "", "{payments}", "Zahlungen/\u{e4}"] {
         assert_eq!(
-            f.sync_circuit(other, &rules, 1, SyncRequest::Look).await.state,
+            fixture
+                .sync_circuit(other, &rules, Process(1), SyncRequest::Look)
+                .await
+                .state,
             State::Closed,
             "{other}"
         );
     }
 }
 
-async fn a_closed_store_says_so(f: Fixture) {
-    done(f.store.health().await);
+async fn a_closed_store_says_so(fixture: Fixture) {
+    expect_ok(fixture.store.health().await);
     for _ in 0..2 {
-        done(f.store.close().await);
+        expect_ok(fixture.store.close().await);
     }
 
-    let rules = rules(1);
-    let responses = [
-        f.store.ask("payments", &rules, 1, SyncRequest::Look).await.err(),
-        f.store.health().await.err(),
-    ];
-
-    assert!(
-        responses
-            .iter()
-            .all(|error| error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Closed))
-    );
+    let rules = rules_with_quorum(1);
+    let sync_error = fixture
+        .store
+        .ask("payments", &rules, 1, SyncRequest::Look)
+        .await
+        .err();
+    let health_error = fixture.store.health().await.err();
+    for error in [sync_error, health_error] {
+        assert_eq!(error.map(|error| error.kind()), Some(ErrorKind::Closed));
+    }
 }

@@ -82,21 +82,13 @@ impl FleetRules {
     }
 
     const fn timing(&self) -> Timing {
-        let Self {
-            open,
-            open_most,
-            probes,
-            lease,
-            ..
-        } = *self;
-
         Timing {
-            open,
-            open_most,
-            jitter: 0,
-            probes,
-            lease,
-            ramp: 0,
+            first_interval: self.open,
+            max_interval: self.open_most,
+            jitter_percent: 0,
+            probes: self.probes,
+            probe_lease: self.lease,
+            ramp_up: 0,
         }
     }
 }
@@ -143,10 +135,18 @@ pub struct SharedState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetCircuit {
     circuit: Circuit,
-    /// The id of each process that votes for opening, and the time of its vote. There are always fewer than
-    /// the required number.
-    votes: Vec<(u64, u64)>,
+    /// The votes for opening. There are always fewer than the required number.
+    votes: Vec<Vote>,
 }
+
+#[derive(Clone, Copy, Debug)]
+struct Vote {
+    process: u64,
+    cast_at: u64,
+}
+
+/// The random number that chooses the jitter of an open interval. A fleet has no jitter.
+const NO_JITTER: u64 = 0;
 
 impl FleetCircuit {
     /// Applies the request of `process` at `now`.
@@ -159,29 +159,25 @@ impl FleetCircuit {
     ) -> SharedState {
         let timing = rules.timing();
         let old_epoch = self.circuit.epoch;
+        let old_state = self.circuit.state;
 
         let mut is_probe = false;
         match request {
-            SyncRequest::Open { epoch } if epoch == old_epoch && self.circuit.state == State::Closed => {
-                // Remove expired votes, and an earlier one of this process.
-                self.votes
-                    .retain(|(other, at)| *other != process && now.abs_diff(*at) < rules.memory);
-                self.votes.push((process, now));
-                if self.votes.len() >= rules.processes as usize {
-                    // A fleet has no jitter, so the random number here and in `end_probe` is 0.
-                    self.circuit.open(now, 0, &timing);
+            SyncRequest::Look => {}
+            SyncRequest::Open { epoch } => {
+                if epoch == old_epoch && old_state == State::Closed {
+                    self.add_vote(now, rules, process);
                 }
             }
             SyncRequest::Probe => {
                 let (admission, _) = self.circuit.admit(now, &timing);
                 is_probe = admission == Admission::Probe;
             }
-            SyncRequest::Ended { epoch, outcome }
-                if epoch == old_epoch && self.circuit.state == State::HalfOpen =>
-            {
-                self.circuit.end_probe(outcome, now, 0, &timing);
+            SyncRequest::Ended { epoch, outcome } => {
+                if epoch == old_epoch && old_state == State::HalfOpen {
+                    self.circuit.end_probe(outcome, now, NO_JITTER, &timing);
+                }
             }
-            SyncRequest::Look | SyncRequest::Open { .. } | SyncRequest::Ended { .. } => {}
         }
 
         if self.circuit.epoch != old_epoch {
@@ -191,18 +187,40 @@ impl FleetCircuit {
             self.votes.clear();
         }
 
-        let rest = self.circuit.due.saturating_sub(now);
         SharedState {
             state: self.circuit.state,
             epoch: self.circuit.epoch,
             is_probe,
-            rest,
+            rest: self.circuit.deadline.saturating_sub(now),
+        }
+    }
+
+    /// Records the vote of `process`, and opens the circuit if there are enough votes.
+    fn add_vote(&mut self, now: u64, rules: &FleetRules, process: u64) {
+        // Remove expired votes, and an earlier one of this process.
+        self.votes
+            .retain(|vote| vote.process != process && vote.is_valid(now, rules));
+        self.votes.push(Vote {
+            process,
+            cast_at: now,
+        });
+
+        if self.votes.len() >= rules.processes as usize {
+            self.circuit.open(now, NO_JITTER, &rules.timing());
         }
     }
 
     /// Whether it may be deleted, because a new circuit would give the same responses.
     pub(crate) fn is_idle(&self, now: u64, rules: &FleetRules) -> bool {
-        self.votes.iter().all(|(_, at)| now.abs_diff(*at) >= rules.memory)
-            && self.circuit.is_idle(now, &rules.timing())
+        let has_votes = self.votes.iter().any(|vote| vote.is_valid(now, rules));
+        !has_votes && self.circuit.is_idle(now, &rules.timing())
+    }
+}
+
+impl Vote {
+    fn is_valid(&self, now: u64, rules: &FleetRules) -> bool {
+        let vote_ttl = rules.memory;
+        // The vote may be from the future, if the clock was set back.
+        now.abs_diff(self.cast_at) < vote_ttl
     }
 }

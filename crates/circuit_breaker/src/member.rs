@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{CircuitBreaker, FleetRules, Store, atomic_circuit::seed, telemetry};
+use crate::{CircuitBreaker, FleetRules, Stats, Store, atomic_circuit::seed, telemetry};
 
 mod state;
 
@@ -59,8 +59,10 @@ pub struct FleetMember {
     task: AbortHandle,
 }
 
-/// The longest pause between two reads of the fleet's state.
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MIN_POLL_MICROS: u64 = 1_000;
+const MAX_POLL_MICROS: u64 = 200_000;
+/// The width of the random id of a process. Lua scripts count exactly only up to 2^53.
+const PROCESS_ID_BITS: u32 = 53;
 
 impl FleetMember {
     /// Connects `breaker` to the fleet's circuit of this name. All processes must pass the same rules. Needs
@@ -108,34 +110,30 @@ async fn synchronize<C: Clock>(
     is_connected: Arc<AtomicBool>,
 ) {
     let local = &breaker.circuit;
-    // A random id of this process, cut to 53 bits, because Lua scripts count exactly only up to 2^53.
-    let process = seed() >> 11;
-    let origin = Instant::now();
+    let process = seed() >> (u64::BITS - PROCESS_ID_BITS);
+    let started_at = Instant::now();
+    let now = || started_at.elapsed().as_micros() as u64;
+    let poll_interval = poll_interval(local.settings.timing.max_interval);
 
-    // In microseconds. Four polls within the longest open interval keep the local circuit from probing on its
-    // own between two of them.
-    let poll_interval =
-        (local.settings.timing.open_most / 4).clamp(1_000, MAX_POLL_INTERVAL.as_micros() as u64);
     let mut member = MemberState::new();
-
     let mut previous_calls = 0;
     loop {
-        let now = || origin.elapsed().as_micros() as u64;
         member.apply_events(&breaker.events(member.last_event));
-        let stats = breaker.stats();
-        let total_calls = stats.successes + stats.failures + stats.ignored + stats.late + stats.rejected;
 
-        let has_calls = std::mem::replace(&mut previous_calls, total_calls) != total_calls;
-        if let Some(request) = member.next(now(), has_calls) {
+        let calls = total_calls(&breaker.stats());
+        let has_calls = calls != previous_calls;
+        previous_calls = calls;
+
+        if let Some(request) = member.next_request(now(), has_calls) {
             let response = store.ask(&circuit, &rules, process, request).await;
             is_connected.store(response.is_ok(), Ordering::Relaxed);
 
             match response {
-                Ok(response) => match member.apply_answer(now(), request, response) {
+                Ok(response) => match member.apply_response(now(), request, response) {
                     Instruction::Nothing => {}
-                    Instruction::Hold(rest) => local.hold(rest),
+                    Instruction::HoldOpen(remaining) => local.hold_open(remaining),
                     Instruction::Probe => local.admit_probe(),
-                    Instruction::Release => local.release(),
+                    Instruction::Close => local.close_with_fleet(),
                 },
                 Err(error) => telemetry::fleet_unreachable(&circuit, &error),
             }
@@ -147,6 +145,16 @@ async fn synchronize<C: Clock>(
             () = sleep(pause) => {}
         }
     }
+}
+
+/// Microseconds between two reads of the fleet's state. Four reads within the longest open interval keep the
+/// local circuit from probing on its own between two of them.
+fn poll_interval(max_open_interval: u64) -> u64 {
+    (max_open_interval / 4).clamp(MIN_POLL_MICROS, MAX_POLL_MICROS)
+}
+
+const fn total_calls(stats: &Stats) -> u64 {
+    stats.successes + stats.failures + stats.ignored + stats.late + stats.rejected
 }
 
 impl Drop for FleetMember {

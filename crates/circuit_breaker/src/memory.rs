@@ -77,42 +77,42 @@ impl<C: Clock> Memory<C> {
     ) -> Result<SharedState> {
         let mut circuits = self.shared.circuits.lock();
         let Some(circuits) = &mut *circuits else {
-            return Err(closed("ask"));
+            return Err(closed_error("ask"));
         };
 
         let now = self.shared.clock.now().as_micros();
-        let Some(fleet) = circuits.get_mut(circuit) else {
-            let mut fleet = FleetCircuit::default();
-            let response = fleet.apply(now, rules, process, request);
-
-            if !fleet.is_idle(now, rules) {
-                if circuits.len() >= MAX_CIRCUITS {
-                    let text = "too many circuits are not closed";
-                    return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
-                }
-                circuits.insert(circuit.into(), fleet);
+        if let Some(stored) = circuits.get_mut(circuit) {
+            let response = stored.apply(now, rules, process, request);
+            if stored.is_idle(now, rules) {
+                circuits.remove(circuit);
             }
-
             return Ok(response);
-        };
-
-        let response = fleet.apply(now, rules, process, request);
-        if fleet.is_idle(now, rules) {
-            circuits.remove(circuit);
         }
+
+        let mut new_circuit = FleetCircuit::default();
+        let response = new_circuit.apply(now, rules, process, request);
+        if new_circuit.is_idle(now, rules) {
+            return Ok(response);
+        }
+
+        if circuits.len() >= MAX_CIRCUITS {
+            let text = "too many circuits are not closed";
+            return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
+        }
+        circuits.insert(circuit.into(), new_circuit);
         Ok(response)
     }
 
-    fn check_open(&self, op: &'static str) -> Result<()> {
+    fn check_not_closed(&self, op: &'static str) -> Result<()> {
         if self.shared.circuits.lock().is_some() {
             Ok(())
         } else {
-            Err(closed(op))
+            Err(closed_error(op))
         }
     }
 }
 
-fn closed(op: &'static str) -> Error {
+fn closed_error(op: &'static str) -> Error {
     Error::new(ErrorKind::Closed, "memory", op, "the store was closed")
 }
 
@@ -132,7 +132,7 @@ impl<C: Clock> Store for Memory<C> {
     }
 
     async fn health(&self) -> Result<()> {
-        self.check_open("health")
+        self.check_not_closed("health")
     }
 
     async fn close(&self) -> Result<()> {

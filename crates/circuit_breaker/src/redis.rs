@@ -18,7 +18,9 @@ use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequ
 ///
 /// Each request runs one script in one round trip. The time is that of the server.
 #[derive(Clone)]
-pub struct RedisStore(Arc<Inner>);
+pub struct RedisStore {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     redis: Arc<Redis>,
@@ -61,20 +63,22 @@ impl RedisStore {
         let script = Script::new("ask", include_str!("redis/ask.lua"));
         let is_closed = AtomicBool::new(false);
 
-        Ok(Self(Arc::new(Inner {
-            redis,
-            name: name.into(),
-            script,
-            clock,
-            is_closed,
-        })))
+        Ok(Self {
+            inner: Arc::new(Inner {
+                redis,
+                name: name.into(),
+                script,
+                clock,
+                is_closed,
+            }),
+        })
     }
 
-    fn check_open(&self, op: &'static str) -> Result<()> {
-        if self.0.is_closed.load(Ordering::Relaxed) {
+    fn check_not_closed(&self, op: &'static str) -> Result<()> {
+        if self.inner.is_closed.load(Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorKind::Closed,
-                self.0.redis.backend(),
+                self.inner.redis.backend(),
                 op,
                 "the store was closed",
             ));
@@ -86,8 +90,8 @@ impl RedisStore {
 
 impl Store for RedisStore {
     fn capability(&self) -> Capability {
-        let capability = Capability::new(self.0.redis.backend()).shared();
-        if self.0.clock.is_none() {
+        let capability = Capability::new(self.inner.redis.backend()).shared();
+        if self.inner.clock.is_none() {
             capability.server_clock()
         } else {
             capability
@@ -101,7 +105,7 @@ impl Store for RedisStore {
         process: u64,
         request: SyncRequest,
     ) -> Result<SharedState> {
-        self.check_open("ask")?;
+        self.check_not_closed("ask")?;
 
         let Inner {
             redis,
@@ -109,46 +113,46 @@ impl Store for RedisStore {
             script,
             clock,
             ..
-        } = &*self.0;
+        } = &*self.inner;
 
-        let (request, epoch, outcome) = match request {
+        // The script ignores the epoch and the outcome of requests that have none.
+        let (operation, epoch, outcome) = match request {
             SyncRequest::Look => ("look", 0, ""),
             SyncRequest::Open { epoch } => ("open", epoch, ""),
             SyncRequest::Probe => ("probe", 0, ""),
             SyncRequest::Ended { epoch, outcome } => ("ended", epoch, outcome_name(outcome)),
         };
 
-        // Empty for the time of the server.
-        let now = clock
-            .as_ref()
-            .map_or_else(String::new, |clock| clock.now().as_micros().to_string());
+        // An empty text makes the script use the time of the server.
+        let now = match clock {
+            Some(clock) => clock.now().as_micros().to_string(),
+            None => String::new(),
+        };
 
-        let FleetRules {
-            processes,
-            memory,
-            open,
-            open_most,
-            probes,
-            lease,
-        } = *rules;
-
-        let rules = [processes.into(), memory, open, open_most, probes.into(), lease];
-        let arguments = (now, process, request, epoch, outcome, &rules[..]);
-        let reply = script
-            .run(redis, &[format!("{name}:breaker1:{circuit}")], &arguments)
-            .await?;
+        // The script reads them in this order.
+        let rule_values = [
+            rules.processes.into(),
+            rules.memory,
+            rules.open,
+            rules.open_most,
+            rules.probes.into(),
+            rules.lease,
+        ];
+        let arguments = (now, process, operation, epoch, outcome, &rule_values[..]);
+        let key = format!("{name}:breaker1:{circuit}");
+        let reply = script.run(redis, &[key], &arguments).await?;
 
         parse_reply(&reply).ok_or_else(|| Error::unexpected_reply(redis.backend(), "ask"))
     }
 
     async fn health(&self) -> Result<()> {
-        self.check_open("health")?;
-        self.0.redis.health().await
+        self.check_not_closed("health")?;
+        self.inner.redis.health().await
     }
 
     /// Leaves the connection open for its other users.
     async fn close(&self) -> Result<()> {
-        self.0.is_closed.store(true, Ordering::Relaxed);
+        self.inner.is_closed.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -168,7 +172,7 @@ fn parse_reply(reply: &Value) -> Option<SharedState> {
         Value::Int(state),
         Value::Int(epoch),
         Value::Int(is_probe),
-        Value::Int(rest),
+        Value::Int(remaining),
     ] = parts[..]
     else {
         return None;
@@ -185,11 +189,11 @@ fn parse_reply(reply: &Value) -> Option<SharedState> {
         state,
         epoch: epoch.try_into().ok()?,
         is_probe: is_probe == 1,
-        rest: rest.try_into().ok()?,
+        rest: remaining.try_into().ok()?,
     })
 }
 
 backends::impl_debug!(RedisStore {
-    redis: 0.redis,
-    name: 0.name
+    redis: inner.redis,
+    name: inner.name
 });

@@ -46,7 +46,7 @@ pub struct Registry<K = String, C = PreciseClock> {
 struct Table<K, C> {
     circuits: HashMap<K, CircuitBreaker<C>>,
     /// The order in which circuits are checked for removal.
-    order: VecDeque<K>,
+    eviction_queue: VecDeque<K>,
 }
 
 impl<K> Registry<K> {
@@ -82,13 +82,13 @@ impl<K, C> Registry<K, C> {
 
         let table = Mutex::new(Table {
             circuits: HashMap::new(),
-            order: VecDeque::new(),
+            eviction_queue: VecDeque::new(),
         });
 
         Ok(Self {
             table,
             capacity,
-            settings: builder.checked()?,
+            settings: builder.validated_settings()?,
             clock,
             not_kept: AtomicU64::new(0),
         })
@@ -126,12 +126,14 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
         }
 
         let breaker = CircuitBreaker::with_settings(self.settings.clone(), self.clock.clone());
-        if table.circuits.len() < self.capacity || table.evict_one() {
-            table.order.push_back(endpoint.to_owned());
-            table.circuits.insert(endpoint.to_owned(), breaker.clone());
-        } else {
+        let is_full = table.circuits.len() >= self.capacity;
+        if is_full && !table.try_evict_one() {
             self.not_kept.fetch_add(1, Ordering::Relaxed);
+            return breaker;
         }
+
+        table.eviction_queue.push_back(endpoint.to_owned());
+        table.circuits.insert(endpoint.to_owned(), breaker.clone());
 
         breaker
     }
@@ -151,28 +153,29 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
 impl<K: Hash + Eq, C: Clock> Table<K, C> {
     /// Removes one circuit that no caller holds and that has no relevant state, and returns whether it found
     /// one. Each call checks a few, and the next one continues from there.
-    fn evict_one(&mut self) -> bool {
+    fn try_evict_one(&mut self) -> bool {
         const MAX_CHECKED: usize = 32;
 
-        for _ in 0..MAX_CHECKED.min(self.order.len()) {
-            let Some(endpoint) = self.order.pop_front() else {
+        for _ in 0..MAX_CHECKED.min(self.eviction_queue.len()) {
+            let Some(endpoint) = self.eviction_queue.pop_front() else {
                 return false;
             };
 
-            let is_evictable = self
-                .circuits
-                .get(&endpoint)
-                .is_none_or(|breaker| Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_idle());
-
+            let is_evictable = self.circuits.get(&endpoint).is_none_or(is_unused_and_idle);
             if is_evictable {
                 self.circuits.remove(&endpoint);
                 return true;
             }
-            self.order.push_back(endpoint);
+            self.eviction_queue.push_back(endpoint);
         }
 
         false
     }
+}
+
+/// Whether only the registry holds `breaker`, and a new circuit would behave the same.
+fn is_unused_and_idle<C: Clock>(breaker: &CircuitBreaker<C>) -> bool {
+    Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_idle()
 }
 
 backends::impl_debug!(<K, C> Registry { len: len(), capacity, not_kept: not_kept() });

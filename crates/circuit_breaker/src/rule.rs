@@ -40,17 +40,17 @@ impl fmt::Display for State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timing {
     /// The first open interval.
-    pub(crate) open: u64,
+    pub(crate) first_interval: u64,
     /// The longest open interval. It doubles each time up to this.
-    pub(crate) open_most: u64,
+    pub(crate) max_interval: u64,
     /// An interval is shortened by a random part of up to this percentage.
-    pub(crate) jitter: u32,
+    pub(crate) jitter_percent: u32,
     /// Number of concurrent probes, all of which have to succeed.
     pub(crate) probes: u32,
     /// How long probes may take before they are replaced.
-    pub(crate) lease: u64,
+    pub(crate) probe_lease: u64,
     /// Length of the ramp-up after closing.
-    pub(crate) ramp: u64,
+    pub(crate) ramp_up: u64,
 }
 
 /// The state of a circuit, with its timers and counters.
@@ -61,17 +61,17 @@ pub(crate) struct Circuit {
     pub(crate) epoch: u64,
     /// Open: when a probe may start. Half-open: when probes without a result are replaced. Closed: when the
     /// ramp-up ends; 0 without one.
-    pub(crate) due: u64,
+    pub(crate) deadline: u64,
     /// When it closed.
     closed_at: u64,
-    /// Probes in progress.
-    in_flight: u32,
-    /// Probes that have succeeded.
-    passed: u32,
+
+    probes_in_flight: u32,
+
+    probes_passed: u32,
     /// How often it has opened without a lasting recovery.
     openings: u32,
     /// During the ramp-up: the accumulated fraction of a call, in thousandths.
-    credit: u64,
+    ramp_credit: u64,
 }
 
 /// The decision on a call.
@@ -87,56 +87,32 @@ pub(crate) enum Admission {
 
 /// The part of the calls that goes through right after closing, in thousandths.
 const INITIAL_SHARE: u64 = 100;
+/// A whole call, in thousandths.
 const ONE_CALL: u64 = 1_000;
-
-impl Timing {
-    /// The open interval after this many openings in a row.
-    fn interval(&self, openings: u32) -> u64 {
-        let doublings = openings.saturating_sub(1).min(63);
-        self.open.saturating_mul(1 << doublings).min(self.open_most)
-    }
-
-    /// The longest duration of any state that ends by itself.
-    pub(crate) const fn longest(&self) -> u64 {
-        if self.open_most > self.lease {
-            self.open_most
-        } else {
-            self.lease
-        }
-    }
-
-    /// Applies the jitter to `interval`. `random` chooses how much of it.
-    fn shortened(&self, interval: u64, random: u64) -> u64 {
-        let max = u128::from(interval) * u128::from(self.jitter) / 100;
-        // Scales `max` by a fraction from 0 to 1, in 1,024 steps.
-        let reduction = max * u128::from(random % 1_024) / 1_023;
-        interval - u64::try_from(reduction).unwrap_or(0)
-    }
-}
 
 impl Circuit {
     /// Decides whether a call may be made. Also returns the cause if this has changed the circuit.
     pub(crate) fn admit(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
         match self.state {
-            State::Closed if self.due == 0 => (Admission::Pass, None),
-            State::Closed => self.admit_ramping(now, timing),
-            State::Open => match self.remaining(now, timing.open_most) {
+            State::Closed if self.is_ramping_up() => self.admit_ramping(now, timing),
+            State::Closed => (Admission::Pass, None),
+            State::Open => match self.clamp_remaining(now, timing.max_interval) {
                 0 => {
                     self.enter(State::HalfOpen);
-                    self.in_flight = 0;
-                    self.passed = 0;
-                    (self.probe(now, timing), Some(Cause::IntervalOver))
+                    self.probes_in_flight = 0;
+                    self.probes_passed = 0;
+                    (self.start_probe(now, timing), Some(Cause::IntervalOver))
                 }
                 remaining => (Admission::Reject(remaining), None),
             },
-            State::HalfOpen if self.can_probe(timing) => (self.probe(now, timing), None),
-            State::HalfOpen => match self.remaining(now, timing.lease) {
+            State::HalfOpen if self.can_probe(timing) => (self.start_probe(now, timing), None),
+            State::HalfOpen => match self.clamp_remaining(now, timing.probe_lease) {
                 0 => {
                     // The lease counts from the start of the latest probe, so all probes in progress have
                     // expired. The new epoch makes their results late.
                     self.enter(State::HalfOpen);
-                    self.in_flight = 0;
-                    (self.probe(now, timing), Some(Cause::LeaseOver))
+                    self.probes_in_flight = 0;
+                    (self.start_probe(now, timing), Some(Cause::LeaseOver))
                 }
                 remaining => (Admission::Reject(remaining), None),
             },
@@ -145,31 +121,37 @@ impl Circuit {
 
     /// Lets an evenly spread, growing part of the calls through.
     fn admit_ramping(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
-        let remaining = self.remaining(now, timing.ramp);
+        let remaining = self.clamp_remaining(now, timing.ramp_up);
         if remaining == 0 {
-            self.due = 0;
+            self.deadline = 0;
             return (Admission::Pass, Some(Cause::RampedUp));
         }
 
         // The share grows linearly from `INITIAL_SHARE` to `ONE_CALL`. Each call adds the current share, and
         // a call goes through whenever the sum reaches one.
-        self.credit += ONE_CALL - (ONE_CALL - INITIAL_SHARE) * remaining / timing.ramp.max(1);
-        if self.credit < ONE_CALL {
+        let withheld_share = (ONE_CALL - INITIAL_SHARE) * remaining / timing.ramp_up.max(1);
+        self.ramp_credit += ONE_CALL - withheld_share;
+        if self.ramp_credit < ONE_CALL {
             return (Admission::Reject(remaining), None);
         }
 
-        self.credit -= ONE_CALL;
+        self.ramp_credit -= ONE_CALL;
         (Admission::Pass, None)
+    }
+
+    /// Whether a closed circuit is in its ramp-up.
+    const fn is_ramping_up(&self) -> bool {
+        self.deadline != 0
     }
 
     /// Whether another probe may start.
     pub(crate) const fn can_probe(&self, timing: &Timing) -> bool {
-        self.in_flight + self.passed < timing.probes
+        self.probes_in_flight + self.probes_passed < timing.probes
     }
 
-    fn probe(&mut self, now: u64, timing: &Timing) -> Admission {
-        self.in_flight += 1;
-        self.due = now.saturating_add(timing.lease);
+    fn start_probe(&mut self, now: u64, timing: &Timing) -> Admission {
+        self.probes_in_flight += 1;
+        self.deadline = now.saturating_add(timing.probe_lease);
         Admission::Probe
     }
 
@@ -182,7 +164,7 @@ impl Circuit {
         random: u64,
         timing: &Timing,
     ) -> Option<Cause> {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.probes_in_flight = self.probes_in_flight.saturating_sub(1);
 
         match outcome {
             Outcome::Ignored => None,
@@ -191,22 +173,22 @@ impl Circuit {
                 Some(Cause::ProbeFailed)
             }
             Outcome::Success => {
-                self.passed += 1;
-                (self.passed >= timing.probes).then(|| {
-                    self.close(now, timing.ramp);
-                    Cause::ProbesPassed
-                })
+                self.probes_passed += 1;
+                if self.probes_passed < timing.probes {
+                    return None;
+                }
+
+                self.close(now, timing.ramp_up);
+                Some(Cause::ProbesPassed)
             }
         }
     }
 
-    /// Opens the circuit, with a longer interval if the last recovery did not last.
+    /// Opens the circuit, with a longer interval if the last recovery did not last. `random` chooses the
+    /// jitter.
     pub(crate) fn open(&mut self, now: u64, random: u64, timing: &Timing) {
-        let lasted = now.saturating_sub(self.closed_at);
-        // A relapse is a failed probe, or an opening sooner after the closing than the last interval was
-        // long.
-        let is_relapse =
-            self.openings > 0 && (self.state != State::Closed || lasted < timing.interval(self.openings));
+        let is_failed_probe = self.state != State::Closed;
+        let is_relapse = self.openings > 0 && (is_failed_probe || !self.has_recovery_lasted(now, timing));
         self.openings = if is_relapse {
             self.openings.saturating_add(1)
         } else {
@@ -214,18 +196,28 @@ impl Circuit {
         };
 
         self.enter(State::Open);
-        self.due = now.saturating_add(timing.shortened(timing.interval(self.openings), random));
+        let interval = timing.apply_jitter(timing.interval(self.openings), random);
+        self.deadline = now.saturating_add(interval);
     }
 
-    fn close(&mut self, now: u64, ramp: u64) {
+    /// Whether the circuit closed at least as long ago as its last open interval took.
+    fn has_recovery_lasted(&self, now: u64, timing: &Timing) -> bool {
+        now.saturating_sub(self.closed_at) >= timing.interval(self.openings)
+    }
+
+    fn close(&mut self, now: u64, ramp_up: u64) {
         self.enter(State::Closed);
         self.closed_at = now;
-        self.due = if ramp == 0 { 0 } else { now.saturating_add(ramp) };
+        self.deadline = if ramp_up == 0 {
+            0
+        } else {
+            now.saturating_add(ramp_up)
+        };
         // The first call goes through.
-        self.credit = ONE_CALL - INITIAL_SHARE;
+        self.ramp_credit = ONE_CALL - INITIAL_SHARE;
     }
 
-    /// Closes the circuit and clears its history.
+    /// Closes the circuit without a ramp-up, and forgets its earlier openings.
     pub(crate) fn reset(&mut self, now: u64) {
         self.close(now, 0);
         self.openings = 0;
@@ -234,40 +226,40 @@ impl Circuit {
     /// Whether a new circuit would behave the same from now on, provided that no call of this epoch has
     /// failed.
     pub(crate) fn is_idle(&self, now: u64, timing: &Timing) -> bool {
-        let has_lasted = now.saturating_sub(self.closed_at) >= timing.interval(self.openings);
-        self.state == State::Closed && self.due == 0 && (self.openings == 0 || has_lasted)
+        let has_recovered = self.openings == 0 || self.has_recovery_lasted(now, timing);
+        self.state == State::Closed && !self.is_ramping_up() && has_recovered
     }
 
     /// Holds the circuit open for `remaining`, because the fleet has opened it. Returns whether that is a
     /// change.
     #[cfg(feature = "fleet")]
-    pub(crate) fn hold(&mut self, now: u64, remaining: u64) -> bool {
-        let is_change = self.state != State::Open;
-        if is_change {
+    pub(crate) fn hold_open(&mut self, now: u64, remaining: u64) -> bool {
+        let has_changed = self.state != State::Open;
+        if has_changed {
             self.enter(State::Open);
         }
-        self.due = now.saturating_add(remaining);
-        is_change
+        self.deadline = now.saturating_add(remaining);
+        has_changed
     }
 
     /// Makes the circuit half-open for one probe, whose outcome decides.
     #[cfg(feature = "fleet")]
     pub(crate) fn admit_probe(&mut self, now: u64, timing: &Timing) {
         self.enter(State::HalfOpen);
-        self.in_flight = 0;
+        self.probes_in_flight = 0;
         // Counts all other probes as passed, so that exactly one more is admitted.
-        self.passed = timing.probes.saturating_sub(1);
-        self.due = now.saturating_add(timing.lease);
+        self.probes_passed = timing.probes.saturating_sub(1);
+        self.deadline = now.saturating_add(timing.probe_lease);
     }
 
     /// Closes the circuit, because the fleet has closed it. Returns whether that is a change.
     #[cfg(feature = "fleet")]
-    pub(crate) fn release(&mut self, now: u64, timing: &Timing) -> bool {
-        let is_change = self.state != State::Closed;
-        if is_change {
-            self.close(now, timing.ramp);
+    pub(crate) fn close_with_fleet(&mut self, now: u64, timing: &Timing) -> bool {
+        let has_changed = self.state != State::Closed;
+        if has_changed {
+            self.close(now, timing.ramp_up);
         }
-        is_change
+        has_changed
     }
 
     const fn enter(&mut self, state: State) {
@@ -275,12 +267,40 @@ impl Circuit {
         self.epoch += 1;
     }
 
-    /// The time until `due`. If the clock was set back, the interval restarts, so that no caller waits for
-    /// longer than `max`.
-    fn remaining(&mut self, now: u64, max: u64) -> u64 {
-        if self.due.saturating_sub(now) > max {
-            self.due = now.saturating_add(max);
+    /// Returns the time until `deadline`. If that is above `max`, the clock was set back: `deadline` is then
+    /// moved to `max` from now.
+    fn clamp_remaining(&mut self, now: u64, max: u64) -> u64 {
+        if self.deadline.saturating_sub(now) > max {
+            self.deadline = now.saturating_add(max);
         }
-        self.due.saturating_sub(now)
+        self.deadline.saturating_sub(now)
+    }
+}
+
+impl Timing {
+    /// The open interval after this many openings in a row.
+    fn interval(&self, openings: u32) -> u64 {
+        let doublings = openings.saturating_sub(1).min(63);
+        self.first_interval
+            .saturating_mul(1 << doublings)
+            .min(self.max_interval)
+    }
+
+    /// The longest duration of any state that ends by itself.
+    pub(crate) const fn longest(&self) -> u64 {
+        if self.max_interval > self.probe_lease {
+            self.max_interval
+        } else {
+            self.probe_lease
+        }
+    }
+
+    /// Applies the jitter to `interval`. `random` chooses how much of it.
+    fn apply_jitter(&self, interval: u64, random: u64) -> u64 {
+        const STEPS: u64 = 1_024;
+
+        let max_reduction = u128::from(interval) * u128::from(self.jitter_percent) / 100;
+        let reduction = max_reduction * u128::from(random % STEPS) / u128::from(STEPS - 1);
+        interval - u64::try_from(reduction).unwrap_or(0)
     }
 }

@@ -18,19 +18,22 @@ pub(crate) struct Settings {
     /// Identifies the circuit in metrics and logs; empty if it has no name.
     pub(crate) name: Arc<str>,
     /// The rules for opening the circuit.
-    pub(crate) trips: TripThresholds,
+    pub(crate) thresholds: TripThresholds,
     /// Calls that take longer are slow.
     pub(crate) slow_after: Option<Duration>,
-    pub(crate) over: WindowSize,
+    pub(crate) window_size: WindowSize,
     pub(crate) timing: Timing,
+    /// How a call that panicked is counted.
     pub(crate) on_panic: Outcome,
+    /// How a service that did not become ready is counted; `None` leaves it to the tower layer.
     #[cfg_attr(
         not(feature = "tower"),
         expect(dead_code, reason = "only services can be not ready")
     )]
     pub(crate) on_not_ready: Option<Outcome>,
+    /// How a dropped call is counted; `None` leaves it to its permit.
     pub(crate) on_drop: Option<Dropped>,
-    /// The seed for random numbers.
+    /// The seed for the jitter of open intervals.
     pub(crate) seed: u64,
 }
 
@@ -59,7 +62,7 @@ impl WindowSize {
         Self::Time(micros(window).div_ceil(BUCKETS).max(1))
     }
 
-    pub(crate) fn window(self) -> Window {
+    pub(crate) fn empty_window(self) -> Window {
         match self {
             Self::Calls(calls) => Window::Calls(CountWindow::new(calls)),
             Self::Time(_) => Window::Time(TimeWindow::default()),
@@ -68,23 +71,24 @@ impl WindowSize {
 }
 
 impl Settings {
-    /// The bucket for an event at `now`; `None` if rates are computed over calls.
+    /// The number of the bucket of time that contains `now`; `None` if rates are computed over calls.
     #[inline]
     pub(crate) const fn bucket(&self, now: Time) -> Option<u64> {
-        match self.over {
+        match self.window_size {
             WindowSize::Calls(_) => None,
-            WindowSize::Time(micros) => Some(now.as_micros() / micros),
+            WindowSize::Time(bucket_micros) => Some(now.as_micros() / bucket_micros),
         }
     }
 
     /// Whether the clock must be read for a success.
     #[inline]
     pub(crate) const fn needs_time(&self) -> bool {
-        self.slow_after.is_some() || matches!(self.over, WindowSize::Time(_))
+        self.slow_after.is_some() || matches!(self.window_size, WindowSize::Time(_))
     }
 
     #[inline]
-    pub(crate) fn is_slow(&self, began: Time, now: Time) -> bool {
-        self.slow_after.is_some_and(|slow| now.since(began) > slow)
+    pub(crate) fn is_slow(&self, started_at: Time, now: Time) -> bool {
+        self.slow_after
+            .is_some_and(|threshold| now.since(started_at) > threshold)
     }
 }

@@ -3,7 +3,7 @@
 //! The counter `patterns.circuit_breaker.calls` counts calls by outcome, as [`Stats`](crate::Stats) does, and
 //! `patterns.circuit_breaker.changes` has the new state as its outcome. The gauge
 //! `patterns.circuit_breaker.circuits` is the number of circuits in each state. Without the features, this
-//! module compiles to nothing.
+//! module compiles to nothing; `let _ = ..` then keeps the arguments from being reported as unused.
 
 use crate::Event;
 
@@ -12,7 +12,7 @@ use crate::Event;
 pub(crate) struct Telemetry {
     #[cfg(any(feature = "metrics", feature = "tracing"))]
     name: std::sync::Arc<str>,
-    /// A counter for each variant of `Ended`, in the same order.
+    /// A counter for each variant of `CallEnd`, in the same order.
     #[cfg(feature = "metrics")]
     calls: [backends::telemetry::kit::Counter; 5],
 }
@@ -20,7 +20,7 @@ pub(crate) struct Telemetry {
 /// How a call ended.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "labels of a metric"))]
-pub(crate) enum Ended {
+pub(crate) enum CallEnd {
     Success,
     Failure,
     Ignored,
@@ -32,85 +32,94 @@ impl Telemetry {
     /// For a new circuit, which is closed. `name` is empty if it has none.
     pub(crate) fn new(name: &std::sync::Arc<str>) -> Self {
         #[cfg(feature = "metrics")]
-        states::shift(name, None, Some(crate::State::Closed));
+        states::move_circuit(name, None, Some(crate::State::Closed));
         let _ = name;
 
         Self {
             #[cfg(any(feature = "metrics", feature = "tracing"))]
             name: std::sync::Arc::clone(name),
             #[cfg(feature = "metrics")]
-            calls: ["success", "failure", "ignored", "late", "rejected"].map(|outcome| {
-                use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
-
-                let labels = [
-                    (BACKEND, "memory"),
-                    (OP, "call"),
-                    (OUTCOME, outcome),
-                    (NAME, &**name),
-                ];
-                Counter::new("patterns.circuit_breaker.calls", &labels)
-            }),
+            calls: ["success", "failure", "ignored", "late", "rejected"]
+                .map(|outcome| call_counter(name, outcome)),
         }
     }
 
     /// Counts a call.
     #[inline]
-    pub(crate) fn count(&self, ended: Ended) {
+    pub(crate) fn count(&self, end: CallEnd) {
         #[cfg(feature = "metrics")]
-        self.calls[ended as usize].add(1);
-        let _ = ended;
+        self.calls[end as usize].add(1);
+        let _ = end;
     }
 
     /// Reports a change of the circuit.
     pub(crate) fn changed(&self, event: &Event) {
         #[cfg(feature = "metrics")]
-        {
-            use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
-
-            let labels = [
-                (BACKEND, "memory"),
-                (OP, "change"),
-                (OUTCOME, states::text(event.to)),
-                (NAME, &*self.name),
-            ];
-
-            count("patterns.circuit_breaker.changes", &labels, 1);
-            states::shift(&self.name, Some(event.from), Some(event.to));
-        }
-
+        self.count_change(event);
         #[cfg(feature = "tracing")]
-        {
-            use tracing::Level;
+        self.log_change(event);
+        let _ = event;
+    }
 
-            macro_rules! event {
-                ($level:expr, $message:literal) => {
-                    tracing::event!(
-                        name: "patterns.circuit_breaker.change",
-                        $level,
-                        circuit = &*self.name,
-                        from = %event.from,
-                        to = %event.to,
-                        cause = %event.cause,
-                        $message
-                    )
-                };
-            }
+    #[cfg(feature = "metrics")]
+    fn count_change(&self, event: &Event) {
+        use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
 
-            if event.to == crate::State::Open {
-                event!(Level::WARN, "a circuit is open: calls are rejected");
-            } else {
-                event!(Level::INFO, "a circuit changed");
-            }
+        let labels = [
+            (BACKEND, "memory"),
+            (OP, "change"),
+            (OUTCOME, states::label(event.to)),
+            (NAME, &*self.name),
+        ];
+        count("patterns.circuit_breaker.changes", &labels, 1);
+        states::move_circuit(&self.name, Some(event.from), Some(event.to));
+    }
+
+    #[cfg(feature = "tracing")]
+    fn log_change(&self, event: &Event) {
+        use tracing::Level;
+
+        // A macro, because `tracing` needs the level as a constant.
+        macro_rules! log {
+            ($level:expr, $message:literal) => {
+                tracing::event!(
+                    name: "patterns.circuit_breaker.change",
+                    $level,
+                    circuit = &*self.name,
+                    from = %event.from,
+                    to = %event.to,
+                    cause = %event.cause,
+                    $message
+                )
+            };
         }
 
-        let _ = event;
+        if event.to == crate::State::Open {
+            log!(Level::WARN, "a circuit is open: calls are rejected");
+        } else {
+            log!(Level::INFO, "a circuit changed");
+        }
     }
 
     /// Removes a circuit that is dropped in `state` from the number of circuits.
     #[cfg(feature = "metrics")]
     pub(crate) fn dropped(&self, state: crate::State) {
-        states::shift(&self.name, Some(state), None);
+        states::move_circuit(&self.name, Some(state), None);
     }
+}
+
+/// The counter of the calls with this outcome through the circuits called `name`.
+#[cfg(feature = "metrics")]
+fn call_counter(name: &str, outcome: &'static str) -> backends::telemetry::kit::Counter {
+    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
+
+    let labels = [
+        (BACKEND, "memory"),
+        (OP, "call"),
+        (OUTCOME, outcome),
+        (NAME, name),
+    ];
+    Counter::new("patterns.circuit_breaker.calls", &labels)
 }
 
 /// Reports that a store did not respond.
@@ -131,9 +140,10 @@ mod states {
 
     use crate::State;
 
+    /// For each name, the counts of its circuits, indexed by `State`.
     static CIRCUITS: Mutex<Option<HashMap<Arc<str>, [i64; 3]>>> = Mutex::new(None);
 
-    pub(super) const fn text(state: State) -> &'static str {
+    pub(super) const fn label(state: State) -> &'static str {
         match state {
             State::Closed => "closed",
             State::Open => "open",
@@ -144,19 +154,20 @@ mod states {
     /// Moves a circuit from one state to another. `from` is `None` for a new circuit, and `to` for a dropped
     /// one. Changes may be reported in any order. The gauges are set under the lock, so that the last value
     /// is the current one.
-    pub(super) fn shift(name: &Arc<str>, from: Option<State>, to: Option<State>) {
+    pub(super) fn move_circuit(name: &Arc<str>, from: Option<State>, to: Option<State>) {
         let mut circuits = CIRCUITS.lock();
         let circuits = circuits.get_or_insert_default();
         let counts = circuits.entry(Arc::clone(name)).or_default();
 
-        for (state, by) in [(from, -1), (to, 1)] {
-            if let Some(state) = state {
-                counts[state as usize] += by;
-            }
+        if let Some(from) = from {
+            counts[from as usize] -= 1;
+        }
+        if let Some(to) = to {
+            counts[to as usize] += 1;
         }
 
         for state in [State::Closed, State::Open, State::HalfOpen] {
-            let labels = [("state", text(state)), (NAME, &**name)];
+            let labels = [("state", label(state)), (NAME, &**name)];
             gauge(
                 "patterns.circuit_breaker.circuits",
                 &labels,

@@ -78,11 +78,14 @@ mod service;
 mod waiting;
 
 /// Adds a circuit breaker to services. All services that it wraps share the circuit.
+///
+/// `Classifier` is the [`Classify`] that decides which results are failures. `OpenPolicy` is the [`OnOpen`]
+/// that decides what callers get while the circuit is open.
 #[derive(Clone, Debug)]
-pub struct CircuitBreakerLayer<J = ByResult, O = AsError, C: clock::Clock = PreciseClock> {
+pub struct CircuitBreakerLayer<Classifier = ByResult, OpenPolicy = AsError, C: clock::Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
-    classifier: J,
-    on_open: O,
+    classifier: Classifier,
+    on_open: OpenPolicy,
     on_drop: Dropped,
 }
 
@@ -113,10 +116,13 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
     }
 }
 
-impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
+impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, OpenPolicy, C> {
     /// Sets how results are classified: by a [`Classify`], or a closure over `Result<&Response, &Error>`.
     #[must_use]
-    pub fn classify_with<K>(self, classifier: K) -> CircuitBreakerLayer<K, O, C> {
+    pub fn classify_with<NewClassifier>(
+        self,
+        classifier: NewClassifier,
+    ) -> CircuitBreakerLayer<NewClassifier, OpenPolicy, C> {
         CircuitBreakerLayer {
             breaker: self.breaker,
             classifier,
@@ -127,7 +133,10 @@ impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
 
     /// Sets what callers get while the circuit is open.
     #[must_use]
-    pub fn on_open<P>(self, on_open: P) -> CircuitBreakerLayer<J, P, C> {
+    pub fn on_open<NewOpenPolicy>(
+        self,
+        on_open: NewOpenPolicy,
+    ) -> CircuitBreakerLayer<Classifier, NewOpenPolicy, C> {
         CircuitBreakerLayer {
             breaker: self.breaker,
             classifier: self.classifier,
@@ -137,8 +146,10 @@ impl<J, O, C: clock::Clock> CircuitBreakerLayer<J, O, C> {
     }
 }
 
-impl<S, J: Clone, O: Clone, C: clock::Clock> Layer<S> for CircuitBreakerLayer<J, O, C> {
-    type Service = CircuitBreakerService<S, J, O, C>;
+impl<S, Classifier: Clone, OpenPolicy: Clone, C: clock::Clock> Layer<S>
+    for CircuitBreakerLayer<Classifier, OpenPolicy, C>
+{
+    type Service = CircuitBreakerService<S, Classifier, OpenPolicy, C>;
 
     fn layer(&self, inner: S) -> Self::Service {
         let classifier = self.classifier.clone();

@@ -14,39 +14,38 @@ use crate::{
 
 impl<C: Clock> AtomicCircuit<C> {
     /// Holds the circuit open for `remaining` microseconds, because it is open for the fleet.
-    pub(crate) fn hold(&self, remaining: u64) {
-        self.follow(|circuit, now, _| circuit.hold(now, remaining));
+    pub(crate) fn hold_open(&self, remaining: u64) {
+        self.apply_fleet_change(|circuit, now, _| circuit.hold_open(now, remaining));
     }
 
     /// Lets the next call through as the fleet's probe.
     pub(crate) fn admit_probe(&self) {
-        self.follow(|circuit, now, timing| {
+        self.apply_fleet_change(|circuit, now, timing| {
             circuit.admit_probe(now, timing);
+            // This always begins a new epoch, which is a change.
             true
         });
     }
 
     /// Closes the circuit, because it is closed for the fleet.
-    pub(crate) fn release(&self) {
-        self.follow(Circuit::release);
+    pub(crate) fn close_with_fleet(&self) {
+        self.apply_fleet_change(Circuit::close_with_fleet);
     }
 
     /// Applies `change` under the lock. It gets the time in microseconds, and returns whether the state has
     /// changed, which is then reported as an event.
-    fn follow(&self, change: impl FnOnce(&mut Circuit, u64, &Timing) -> bool) {
-        let event = {
-            let mut locked = self.locked.0.lock();
-            if locked.mode != Mode::Automatic {
-                return;
-            }
+    fn apply_fleet_change(&self, change: impl FnOnce(&mut Circuit, u64, &Timing) -> bool) {
+        let mut locked = self.locked.lock();
+        if locked.mode != Mode::Automatic {
+            return;
+        }
 
-            let from = locked.state();
-            let now = self.clock.now();
-            let is_change = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
-            let event = is_change.then(|| self.record_change(&mut locked, from, Cause::Fleet, now));
-            self.publish(&locked);
-            event
-        };
+        let from = locked.state();
+        let now = self.clock.now();
+        let has_changed = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
+        let event = has_changed.then(|| self.record_change(&mut locked, from, Cause::Fleet, now));
+        self.publish(&locked);
+        drop(locked);
 
         self.emit(event);
     }

@@ -2,6 +2,9 @@
 //!
 //! A fleet is the group of processes that share a circuit through a store. A probe is the trial call that one
 //! of them makes for all. An epoch identifies a state of the circuit between two changes.
+//!
+//! `SyncRequest::Look` reads the state of the fleet, and `SharedState::rest` is the remaining time of that
+//! state.
 
 use std::collections::VecDeque;
 
@@ -11,36 +14,36 @@ use crate::{Cause, Event, Mode, Outcome, SharedState, State, SyncRequest};
 #[derive(Debug)]
 pub(super) struct MemberState {
     /// The last response of the fleet.
-    fleet: SharedState,
+    fleet_state: SharedState,
     /// When the state in that response may end by itself.
     valid_until: u64,
     /// The epoch of the fleet's probe, if this process makes it.
-    probing: Option<u64>,
-    /// The number of the last event of the own circuit that was processed.
+    probe_epoch: Option<u64>,
+    /// The number of the last event of the local circuit that was processed.
     pub(super) last_event: u64,
     /// Votes and results of probes that have to be sent. Each stays here until the store has responded to it.
-    requests: VecDeque<SyncRequest>,
+    pending_requests: VecDeque<SyncRequest>,
 }
 
-/// An instruction to the own circuit.
+/// An instruction to the local circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Instruction {
     Nothing,
     /// Let no call through for this many microseconds.
-    Hold(u64),
+    HoldOpen(u64),
     /// Let one call through.
     Probe,
     /// Close, because the fleet's circuit has closed.
-    Release,
+    Close,
 }
 
 /// In microseconds. The local circuit is held open this much longer than the fleet's. If the store does not
 /// respond by then, it continues on its own.
-const GRACE: u64 = 500_000;
+const GRACE_MICROS: u64 = 500_000;
 
 impl MemberState {
     pub(super) fn new() -> Self {
-        let fleet = SharedState {
+        let fleet_state = SharedState {
             state: State::Closed,
             epoch: 0,
             is_probe: false,
@@ -48,15 +51,15 @@ impl MemberState {
         };
 
         Self {
-            fleet,
+            fleet_state,
             valid_until: 0,
-            probing: None,
+            probe_epoch: None,
             last_event: 0,
-            requests: VecDeque::new(),
+            pending_requests: VecDeque::new(),
         }
     }
 
-    /// Processes changes of the own circuit.
+    /// Processes changes of the local circuit.
     pub(super) fn apply_events(&mut self, events: &[Event]) {
         for event in events {
             self.last_event = event.number;
@@ -64,90 +67,100 @@ impl MemberState {
                 continue;
             }
 
-            let ended = |epoch, outcome| Some(SyncRequest::Ended { epoch, outcome });
-            let report = match (event.cause, self.probing) {
-                (Cause::Fleet | Cause::ByHand, _) => None,
-                (Cause::ProbesPassed, Some(epoch)) => ended(epoch, Outcome::Success),
-                (Cause::ProbeFailed, Some(epoch)) => ended(epoch, Outcome::Failure),
-                _ if event.to == State::Open => Some(SyncRequest::Open {
-                    epoch: self.fleet.epoch,
-                }),
-                _ => None,
-            };
-
-            if let Some(SyncRequest::Ended { .. }) = report {
-                self.probing = None;
+            if let Some(request) = self.request_for(event) {
+                if matches!(request, SyncRequest::Ended { .. }) {
+                    self.probe_epoch = None;
+                }
+                self.pending_requests.push_back(request);
             }
-            self.requests.extend(report);
+        }
+    }
+
+    /// The request that reports a change of the local circuit, if the fleet needs to know of it.
+    fn request_for(&self, event: &Event) -> Option<SyncRequest> {
+        match (event.cause, self.probe_epoch) {
+            (Cause::Fleet | Cause::ByHand, _) => None,
+            (Cause::ProbesPassed, Some(epoch)) => Some(SyncRequest::Ended {
+                epoch,
+                outcome: Outcome::Success,
+            }),
+            (Cause::ProbeFailed, Some(epoch)) => Some(SyncRequest::Ended {
+                epoch,
+                outcome: Outcome::Failure,
+            }),
+            _ if event.to == State::Open => Some(SyncRequest::Open {
+                epoch: self.fleet_state.epoch,
+            }),
+            _ => None,
         }
     }
 
     /// The next request to the fleet. `has_calls` says whether there were calls since the last one.
-    pub(super) fn next(&self, now: u64, has_calls: bool) -> Option<SyncRequest> {
-        if let Some(report) = self.requests.front() {
-            return Some(*report);
+    pub(super) fn next_request(&self, now: u64, has_calls: bool) -> Option<SyncRequest> {
+        if let Some(request) = self.pending_requests.front() {
+            return Some(*request);
         }
 
-        match self.fleet.state {
+        match self.fleet_state.state {
             // Without calls, the state is not needed.
             State::Closed => has_calls.then_some(SyncRequest::Look),
             State::Open if now < self.valid_until => Some(SyncRequest::Look),
             // Only a process with pending calls can make the probe.
-            _ if has_calls && self.probing.is_none() => Some(SyncRequest::Probe),
+            _ if has_calls && self.probe_epoch.is_none() => Some(SyncRequest::Probe),
             _ => Some(SyncRequest::Look),
         }
     }
 
     /// Processes a response of the fleet.
-    pub(super) fn apply_answer(
+    pub(super) fn apply_response(
         &mut self,
         now: u64,
         request: SyncRequest,
         response: SharedState,
     ) -> Instruction {
-        if self.requests.front() == Some(&request) {
-            self.requests.pop_front();
+        if self.pending_requests.front() == Some(&request) {
+            self.pending_requests.pop_front();
         }
 
         if let SyncRequest::Open { epoch } = request
             && response.state == State::Closed
             && response.epoch != epoch
         {
-            // The fleet's circuit was closed since the last response, but the service still fails for this
-            // process.
-            self.requests.push_front(SyncRequest::Open {
+            // The vote was for an old epoch: the fleet's circuit has opened and closed since the last
+            // response. The service still fails for this process, so it votes again.
+            self.pending_requests.push_front(SyncRequest::Open {
                 epoch: response.epoch,
             });
         }
 
-        let before = std::mem::replace(&mut self.fleet, response);
+        let previous = std::mem::replace(&mut self.fleet_state, response);
         self.valid_until = now.saturating_add(response.rest);
 
         if response.is_probe {
-            self.probing = Some(response.epoch);
+            self.probe_epoch = Some(response.epoch);
             return Instruction::Probe;
         }
 
         // The probe of this process is still in progress.
-        if self.probing == Some(response.epoch) {
+        if self.probe_epoch == Some(response.epoch) {
             return Instruction::Nothing;
         }
 
         // This process has no probe in the current epoch: any earlier one is over, or was replaced.
-        self.probing = None;
+        self.probe_epoch = None;
 
-        match (before.state, response.state) {
+        match (previous.state, response.state) {
             (State::Closed, State::Closed) => Instruction::Nothing,
-            (_, State::Closed) => Instruction::Release,
-            _ => Instruction::Hold(response.rest.saturating_add(GRACE)),
+            (_, State::Closed) => Instruction::Close,
+            _ => Instruction::HoldOpen(response.rest.saturating_add(GRACE_MICROS)),
         }
     }
 
     /// Microseconds until the next request, at most `poll_interval`.
     pub(super) fn pause(&self, now: u64, poll_interval: u64) -> u64 {
-        let rest = self.valid_until.saturating_sub(now);
-        if self.fleet.state == State::Open && rest > 0 {
-            rest.min(poll_interval)
+        let remaining = self.valid_until.saturating_sub(now);
+        if self.fleet_state.state == State::Open && remaining > 0 {
+            remaining.min(poll_interval)
         } else {
             poll_interval
         }
@@ -187,52 +200,55 @@ mod tests {
     fn an_opened_circuit_is_reported_until_the_fleet_has_received_it() {
         let mut member = MemberState::new();
         assert_eq!(
-            (member.next(0, false), member.next(0, true)),
+            (member.next_request(0, false), member.next_request(0, true)),
             (None, Some(SyncRequest::Look))
         );
         member.apply_events(&[event(1, State::Open, Cause::ConsecutiveFailures(5))]);
 
         let open = SyncRequest::Open { epoch: 0 };
-        assert_eq!([member.next(0, false), member.next(0, true)], [Some(open); 2]);
+        assert_eq!(
+            [member.next_request(0, false), member.next_request(0, true)],
+            [Some(open); 2]
+        );
 
         // The fleet's circuit has opened and closed since the last response.
         assert_eq!(
-            member.apply_answer(0, open, response(State::Closed, 7, 0)),
+            member.apply_response(0, open, response(State::Closed, 7, 0)),
             Instruction::Nothing
         );
 
         let open = SyncRequest::Open { epoch: 7 };
-        assert_eq!(member.next(0, false), Some(open));
+        assert_eq!(member.next_request(0, false), Some(open));
         assert_eq!(
-            member.apply_answer(0, open, response(State::Open, 8, SECOND)),
-            Instruction::Hold(SECOND + GRACE)
+            member.apply_response(0, open, response(State::Open, 8, SECOND)),
+            Instruction::HoldOpen(SECOND + GRACE_MICROS)
         );
-        assert_eq!(member.next(0, true), Some(SyncRequest::Look));
+        assert_eq!(member.next_request(0, true), Some(SyncRequest::Look));
         assert_eq!([member.pause(0, 2 * SECOND), member.pause(0, 10)], [SECOND, 10]);
     }
 
     #[test]
     fn a_probe_needs_permission_and_is_reported() {
         let mut member = MemberState::new();
-        member.apply_answer(0, SyncRequest::Look, response(State::Open, 1, SECOND));
+        member.apply_response(0, SyncRequest::Look, response(State::Open, 1, SECOND));
         assert_eq!(
-            member.next(SECOND, false),
+            member.next_request(SECOND, false),
             Some(SyncRequest::Look),
             "there are no calls"
         );
-        assert_eq!(member.next(SECOND, true), Some(SyncRequest::Probe));
+        assert_eq!(member.next_request(SECOND, true), Some(SyncRequest::Probe));
 
         let granted = SharedState {
             is_probe: true,
             ..response(State::HalfOpen, 2, SECOND)
         };
         assert_eq!(
-            member.apply_answer(SECOND, SyncRequest::Probe, granted),
+            member.apply_response(SECOND, SyncRequest::Probe, granted),
             Instruction::Probe
         );
-        assert_eq!(member.next(SECOND, true), Some(SyncRequest::Look));
+        assert_eq!(member.next_request(SECOND, true), Some(SyncRequest::Look));
         assert_eq!(
-            member.apply_answer(SECOND, SyncRequest::Look, response(State::HalfOpen, 2, SECOND)),
+            member.apply_response(SECOND, SyncRequest::Look, response(State::HalfOpen, 2, SECOND)),
             Instruction::Nothing
         );
 
@@ -242,25 +258,25 @@ mod tests {
             outcome: Outcome::Success,
         };
 
-        assert_eq!(member.next(SECOND, false), Some(ended));
+        assert_eq!(member.next_request(SECOND, false), Some(ended));
         // Other probes have to succeed, too.
         let more = response(State::HalfOpen, 2, SECOND);
         assert_eq!(
-            member.apply_answer(SECOND, ended, more),
-            Instruction::Hold(SECOND + GRACE)
+            member.apply_response(SECOND, ended, more),
+            Instruction::HoldOpen(SECOND + GRACE_MICROS)
         );
         assert_eq!(
-            member.apply_answer(SECOND, SyncRequest::Look, response(State::Closed, 3, 0)),
-            Instruction::Release
+            member.apply_response(SECOND, SyncRequest::Look, response(State::Closed, 3, 0)),
+            Instruction::Close
         );
     }
 
     #[test]
     fn a_probe_that_was_not_made_in_time_is_reassigned() {
         let mut member = MemberState::new();
-        member.apply_answer(0, SyncRequest::Look, response(State::Open, 1, 0));
+        member.apply_response(0, SyncRequest::Look, response(State::Open, 1, 0));
 
-        member.apply_answer(
+        member.apply_response(
             0,
             SyncRequest::Probe,
             SharedState {
@@ -271,8 +287,8 @@ mod tests {
 
         let others = response(State::HalfOpen, 3, SECOND);
         assert_eq!(
-            member.apply_answer(SECOND, SyncRequest::Look, others),
-            Instruction::Hold(SECOND + GRACE)
+            member.apply_response(SECOND, SyncRequest::Look, others),
+            Instruction::HoldOpen(SECOND + GRACE_MICROS)
         );
     }
 
@@ -285,6 +301,6 @@ mod tests {
         };
 
         member.apply_events(&[event(1, State::Open, Cause::Fleet), by_hand]);
-        assert_eq!((member.next(0, false), member.last_event), (None, 2));
+        assert_eq!((member.next_request(0, false), member.last_event), (None, 2));
     }
 }

@@ -1,10 +1,9 @@
-//! The recorded calls: pure functions, whose cost does not depend on the number of calls.
+//! The window of recent calls, from which the rates of failed and slow calls are computed.
 //!
-//! Successes are only counted, by the threads that make the calls. This module records failures and slow
-//! calls, with the number of the call or a bucket of time.
+//! Only *bad* calls are stored here: those that failed or were slow. Timely successes are counted elsewhere,
+//! without a lock, so the methods get that count as the argument `successes`.
 //!
-//! So the functions get the count of timely successes as an argument. A call that failed or was slow is
-//! *bad*. A *bucket* is a tenth of a window of time, and its number is the time divided by its length.
+//! A *bucket* is a tenth of a window of time. Its number is the time divided by its length.
 
 use std::collections::VecDeque;
 
@@ -46,7 +45,7 @@ pub(crate) struct BadCall {
 /// The rules for opening a circuit. A value of 0 disables a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TripThresholds {
-    pub(crate) consecutive: u32,
+    pub(crate) consecutive_failures: u32,
     pub(crate) failure_percent: u64,
     pub(crate) slow_percent: u64,
     /// Rates do not apply to fewer calls.
@@ -57,16 +56,16 @@ impl TripThresholds {
     /// Applies the rules after a call that failed or was slow. Other calls never open a circuit. `streak` is
     /// the number of failures in a row.
     pub(crate) fn check(&self, counts: Counts, streak: u32) -> Option<Cause> {
-        if self.consecutive > 0 && streak >= self.consecutive {
+        if self.consecutive_failures > 0 && streak >= self.consecutive_failures {
             return Some(Cause::ConsecutiveFailures(streak));
         }
 
-        let is_over = |count: u64, percent: u64| percent > 0 && count * 100 >= counts.calls * percent;
+        let reaches_percent = |count: u64, percent: u64| percent > 0 && count * 100 >= counts.calls * percent;
         if counts.calls < self.min_calls {
             None
-        } else if is_over(counts.failures, self.failure_percent) {
+        } else if reaches_percent(counts.failures, self.failure_percent) {
             Some(Cause::FailureRate(counts))
-        } else if is_over(counts.slow, self.slow_percent) {
+        } else if reaches_percent(counts.slow, self.slow_percent) {
             Some(Cause::SlowCalls(counts))
         } else {
             None
@@ -77,23 +76,22 @@ impl TripThresholds {
 /// Failures in a row.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Streak {
-    /// Number of successes before the last failure.
-    successes: u64,
+    successes_at_last_failure: u64,
     length: u32,
 }
 
 impl Streak {
     /// Records a failure after this many successes in total, and returns the length of the streak.
-    pub(crate) fn fail(&mut self, successes: u64) -> u32 {
-        self.length = self.after(successes).saturating_add(1);
-        self.successes = successes;
+    pub(crate) fn record_failure(&mut self, successes: u64) -> u32 {
+        self.length = self.length(successes).saturating_add(1);
+        self.successes_at_last_failure = successes;
         self.length
     }
 
     /// The number of failures since the last success, given the total of successes now. If that has grown,
     /// the streak is over.
-    pub(crate) const fn after(&self, successes: u64) -> u32 {
-        if self.successes == successes {
+    pub(crate) const fn length(&self, successes: u64) -> u32 {
+        if self.successes_at_last_failure == successes {
             self.length
         } else {
             0
@@ -107,8 +105,8 @@ pub(crate) struct CountWindow {
     size: u64,
     /// The bad calls in the window, oldest first, each with its number among all calls, from 1.
     bad_calls: VecDeque<(u64, BadCall)>,
-    /// Total number of such calls, including those that have left the window.
-    count: u64,
+    /// Includes those that have left the window.
+    total_bad_calls: u64,
     /// How many of `bad_calls` failed.
     failures: u64,
     /// How many of `bad_calls` were slow.
@@ -120,7 +118,7 @@ impl CountWindow {
         Self {
             size,
             bad_calls: VecDeque::new(),
-            count: 0,
+            total_bad_calls: 0,
             failures: 0,
             slow: 0,
         }
@@ -128,15 +126,16 @@ impl CountWindow {
 
     /// Records a call after this many successes in total.
     pub(crate) fn record(&mut self, successes: u64, bad_call: BadCall) {
-        self.count += 1;
-        self.bad_calls.push_back((successes + self.count, bad_call));
+        self.total_bad_calls += 1;
+        let call_number = successes + self.total_bad_calls;
+        self.bad_calls.push_back((call_number, bad_call));
         self.failures += u64::from(bad_call.failed);
         self.slow += u64::from(bad_call.slow);
     }
 
     /// The calls in the window after this many successes in total. Removes those that have left it.
     pub(crate) fn counts(&mut self, successes: u64) -> Counts {
-        let calls = successes + self.count;
+        let calls = successes + self.total_bad_calls;
         while let Some((number, bad_call)) = self.bad_calls.front()
             && number + self.size <= calls
         {
@@ -173,6 +172,7 @@ struct Bucket {
 }
 
 impl TimeWindow {
+    /// Records a call in the bucket `number`, which replaces any other at its index.
     pub(crate) fn record(&mut self, number: u64, bad_call: BadCall) {
         let bucket = &mut self.buckets[(number % BUCKETS) as usize];
         if bucket.number != number {
@@ -189,13 +189,17 @@ impl TimeWindow {
 
     /// The calls in the window that ends with bucket `number`, in which there were this many successes.
     pub(crate) fn counts(&self, number: u64, successes: u64) -> Counts {
-        let is_inside = |bucket: &&Bucket| bucket.number <= number && bucket.number + BUCKETS > number;
         let mut counts = Counts {
             calls: successes,
             ..Counts::default()
         };
 
-        for bucket in self.buckets.iter().filter(is_inside) {
+        for bucket in &self.buckets {
+            let is_in_window = bucket.number <= number && number < bucket.number + BUCKETS;
+            if !is_in_window {
+                continue;
+            }
+
             counts.calls += bucket.calls;
             counts.failures += bucket.failures;
             counts.slow += bucket.slow;

@@ -24,6 +24,7 @@ struct Inner {
     per_call: u64,
 }
 
+/// A whole retry, in hundredths.
 const ONE_RETRY: u64 = 100;
 
 impl Budget {
@@ -55,12 +56,17 @@ impl Budget {
             per_call,
         } = &*self.shared;
         // The balance is usually full, and then not written.
-        let add = |current: u64| (current < *max_balance).then(|| (current + per_call).min(*max_balance));
+        let add = |current: u64| {
+            if current >= *max_balance {
+                return None;
+            }
+            Some((current + per_call).min(*max_balance))
+        };
         let _ = balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// Takes a retry from the balance, if there is one.
-    pub(super) fn withdraw(&self) -> bool {
+    pub(super) fn try_withdraw(&self) -> bool {
         let subtract = |current: u64| current.checked_sub(ONE_RETRY);
         self.shared
             .balance

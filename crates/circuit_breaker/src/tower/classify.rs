@@ -4,7 +4,8 @@ use http::Response;
 
 use crate::{CallError, Outcome};
 
-/// Classifies the result of a call. Implemented for closures `Fn(Result<&R, &E>) -> Outcome`.
+/// Classifies the result of a call, which is a response `R` or an error `E`. Implemented for closures
+/// `Fn(Result<&R, &E>) -> Outcome`.
 pub trait Classify<R, E> {
     /// Classifies `result`: what it shows about the service.
     #[doc(alias = "classify")]
@@ -32,9 +33,9 @@ impl<R, E> Classify<R, E> for ByResult {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByStatus;
 
-impl<B, E> Classify<Response<B>, E> for ByStatus {
+impl<Body, E> Classify<Response<Body>, E> for ByStatus {
     #[inline]
-    fn judge(&self, result: Result<&Response<B>, &E>) -> Outcome {
+    fn judge(&self, result: Result<&Response<Body>, &E>) -> Outcome {
         match result {
             Ok(response) if response.status().as_u16() < 500 => Outcome::Success,
             _ => Outcome::Failure,
@@ -44,9 +45,9 @@ impl<B, E> Classify<Response<B>, E> for ByStatus {
 
 /// Applies another classifier to calls that were made. Rejections are ignored.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct IgnoreRejections<J>(pub J);
+pub struct IgnoreRejections<Classifier>(pub Classifier);
 
-impl<R, E, J: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejections<J> {
+impl<R, E, Classifier: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejections<Classifier> {
     fn judge(&self, result: Result<&R, &CallError<E>>) -> Outcome {
         match result {
             Ok(response) => self.0.judge(Ok(response)),

@@ -12,31 +12,52 @@ use super::{classify::Classify, open::OnOpen};
 use crate::OwnedPermit;
 
 pin_project! {
-    #[project = StateProjection]
-    enum State<F, R, J, O, E, C>
-    where
-        C: Clock,
-    {
-        Calling { #[pin] future: F, permit: Option<OwnedPermit<C>>, classifier: J, on_open: O },
-        Rejected { response: Option<Result<R, E>> },
-    }
-}
-
-pin_project! {
     /// The future of [`CircuitBreakerService`](super::CircuitBreakerService). It contains that of the inner
     /// service without boxing it.
+    ///
+    /// - `InnerFuture` is the future of the inner service.
+    /// - `Response` and `Error` make up the output, `Result<Response, Error>`.
+    /// - `Classifier` is the [`Classify`] that decides whether the result counts as a failure.
+    /// - `OpenPolicy` is the [`OnOpen`] that converts an error of the inner service to `Error`.
+    /// - `C` is the clock of the circuit.
     #[must_use = "futures do nothing unless polled"]
-    pub struct ResponseFuture<F, R, J, O, E, C = PreciseClock>
+    pub struct ResponseFuture<InnerFuture, Response, Classifier, OpenPolicy, Error, C = PreciseClock>
     where
         C: Clock,
     {
         #[pin]
-        state: State<F, R, J, O, E, C>,
+        state: State<InnerFuture, Response, Classifier, OpenPolicy, Error, C>,
     }
 }
 
-impl<F, R, J, O, E, C: Clock> ResponseFuture<F, R, J, O, E, C> {
-    pub(super) const fn calling(future: F, permit: OwnedPermit<C>, classifier: J, on_open: O) -> Self {
+pin_project! {
+    #[project = StateProjection]
+    enum State<InnerFuture, Response, Classifier, OpenPolicy, Error, C>
+    where
+        C: Clock,
+    {
+        /// The circuit admitted the call. The permit records its outcome, and is `None` afterwards.
+        Calling {
+            #[pin]
+            future: InnerFuture,
+            permit: Option<OwnedPermit<C>>,
+            classifier: Classifier,
+            on_open: OpenPolicy,
+        },
+        /// The circuit rejected the call. The first poll takes the result.
+        Rejected { result: Option<Result<Response, Error>> },
+    }
+}
+
+impl<InnerFuture, Response, Classifier, OpenPolicy, Error, C: Clock>
+    ResponseFuture<InnerFuture, Response, Classifier, OpenPolicy, Error, C>
+{
+    pub(super) const fn calling(
+        future: InnerFuture,
+        permit: OwnedPermit<C>,
+        classifier: Classifier,
+        on_open: OpenPolicy,
+    ) -> Self {
         Self {
             state: State::Calling {
                 future,
@@ -47,23 +68,22 @@ impl<F, R, J, O, E, C: Clock> ResponseFuture<F, R, J, O, E, C> {
         }
     }
 
-    pub(super) const fn rejected(response: Result<R, E>) -> Self {
+    pub(super) const fn rejected(result: Result<Response, Error>) -> Self {
         Self {
-            state: State::Rejected {
-                response: Some(response),
-            },
+            state: State::Rejected { result: Some(result) },
         }
     }
 }
 
-impl<F, R, G, J, O, C> Future for ResponseFuture<F, R, J, O, O::Error, C>
+impl<InnerFuture, Response, InnerError, Classifier, OpenPolicy, C> Future
+    for ResponseFuture<InnerFuture, Response, Classifier, OpenPolicy, OpenPolicy::Error, C>
 where
-    F: Future<Output = Result<R, G>>,
-    J: Classify<R, G>,
-    O: OnOpen<R, G>,
+    InnerFuture: Future<Output = Result<Response, InnerError>>,
+    Classifier: Classify<Response, InnerError>,
+    OpenPolicy: OnOpen<Response, InnerError>,
     C: Clock,
 {
-    type Output = Result<R, O::Error>;
+    type Output = Result<Response, OpenPolicy::Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.project().state.project() {
@@ -75,19 +95,19 @@ where
             } => {
                 // The permit is held on the stack during the poll. If the future panics, the permit is
                 // dropped while unwinding, and so counts as a panic instead of a dropped call.
-                let held = permit.take();
+                let held_permit = permit.take();
                 let Poll::Ready(result) = future.poll(context) else {
-                    *permit = held;
+                    *permit = held_permit;
                     return Poll::Pending;
                 };
 
-                if let Some(held) = held {
-                    held.record(classifier.judge(result.as_ref()));
+                if let Some(permit) = held_permit {
+                    permit.record(classifier.judge(result.as_ref()));
                 }
                 Poll::Ready(result.map_err(|error| on_open.failed(error)))
             }
-            StateProjection::Rejected { response } => match response.take() {
-                Some(response) => Poll::Ready(response),
+            StateProjection::Rejected { result } => match result.take() {
+                Some(result) => Poll::Ready(result),
                 // Polled again after completion. Any result is allowed, and `Pending` does not panic.
                 None => Poll::Pending,
             },
@@ -95,4 +115,4 @@ where
     }
 }
 
-backends::impl_debug!(<F, R, J, O, E, C: Clock> ResponseFuture {});
+backends::impl_debug!(<InnerFuture, Response, Classifier, OpenPolicy, Error, C: Clock> ResponseFuture {});

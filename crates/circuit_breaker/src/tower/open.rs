@@ -6,7 +6,8 @@ use http::{Response, StatusCode, header::RETRY_AFTER};
 
 use crate::{CallError, Rejection};
 
-/// Determines what callers get while the circuit is open.
+/// Determines what callers get while the circuit is open. `R` and `E` are the response and the error of the
+/// inner service.
 pub trait OnOpen<R, E> {
     /// The error type of the guarded service.
     type Error;
@@ -42,11 +43,11 @@ impl<R, E> OnOpen<R, E> for AsError {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unavailable;
 
-impl<B: Default, E> OnOpen<Response<B>, E> for Unavailable {
+impl<Body: Default, E> OnOpen<Response<Body>, E> for Unavailable {
     type Error = E;
 
-    fn reject(&self, rejection: Rejection) -> Result<Response<B>, E> {
-        let mut response = Response::new(B::default());
+    fn reject(&self, rejection: Rejection) -> Result<Response<Body>, E> {
+        let mut response = Response::new(Body::default());
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         response
             .headers_mut()

@@ -37,9 +37,9 @@ use crate::{Outcome, atomic_circuit::seed};
 /// Requests are cloned before each attempt except the last. A call must be safe to repeat: it may have taken
 /// effect even if it returned an error.
 #[derive(Clone, Debug)]
-pub struct RetryLayer<J = IgnoreRejections<ByResult>> {
+pub struct RetryLayer<Classifier = IgnoreRejections<ByResult>> {
     policy: Arc<RetryPolicy>,
-    classifier: J,
+    classifier: Classifier,
 }
 
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ impl RetryLayer {
     }
 }
 
-impl<J> RetryLayer<J> {
+impl<Classifier> RetryLayer<Classifier> {
     /// Sets the maximum number of attempts, including the first one.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
@@ -95,7 +95,7 @@ impl<J> RetryLayer<J> {
     /// Repeats calls whose results `classifier` classifies as failures: `IgnoreRejections(ByStatus)` for HTTP
     /// clients behind a circuit, `ByResult` for services without one.
     #[must_use]
-    pub fn classify_with<K>(self, classifier: K) -> RetryLayer<K> {
+    pub fn classify_with<NewClassifier>(self, classifier: NewClassifier) -> RetryLayer<NewClassifier> {
         RetryLayer {
             policy: self.policy,
             classifier,
@@ -103,8 +103,8 @@ impl<J> RetryLayer<J> {
     }
 }
 
-impl<S, J: Clone> Layer<S> for RetryLayer<J> {
-    type Service = Retry<S, J>;
+impl<S, Classifier: Clone> Layer<S> for RetryLayer<Classifier> {
+    type Service = Retry<S, Classifier>;
 
     fn layer(&self, inner: S) -> Self::Service {
         Retry {
@@ -117,21 +117,21 @@ impl<S, J: Clone> Layer<S> for RetryLayer<J> {
 
 /// A service that repeats failed calls, created by [`RetryLayer`]. Clones share the budget.
 #[derive(Clone)]
-pub struct Retry<S, J = IgnoreRejections<ByResult>> {
+pub struct Retry<S, Classifier = IgnoreRejections<ByResult>> {
     inner: S,
     policy: Arc<RetryPolicy>,
-    classifier: J,
+    classifier: Classifier,
 }
 
-impl<S, J, Request> Service<Request> for Retry<S, J>
+impl<S, Classifier, Request> Service<Request> for Retry<S, Classifier>
 where
     S: Service<Request> + Clone,
-    J: Classify<S::Response, S::Error> + Clone,
+    Classifier: Classify<S::Response, S::Error> + Clone,
     Request: Clone,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = RetryFuture<S, J, Request>;
+    type Future = RetryFuture<S, Classifier, Request>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -154,7 +154,7 @@ where
     }
 }
 
-backends::impl_debug!(<S: fmt::Debug, J> Retry { inner, policy });
+backends::impl_debug!(<S: fmt::Debug, Classifier> Retry { inner, policy });
 
 pin_project! {
     #[project = StepProjection]
@@ -162,14 +162,14 @@ pin_project! {
         Calling { #[pin] future: F },
         Pausing { #[pin] pause: Sleep },
         /// Waiting until the service is ready for another attempt.
-        Waiting,
+        AwaitingReadiness,
     }
 }
 
 pin_project! {
     /// The future of [`Retry`]. It is not boxed.
     #[must_use = "futures do nothing unless polled"]
-    pub struct RetryFuture<S, J, Request>
+    pub struct RetryFuture<S, Classifier, Request>
     where
         S: Service<Request>,
     {
@@ -180,14 +180,14 @@ pin_project! {
         request: Option<Request>,
         attempts_made: u32,
         policy: Arc<RetryPolicy>,
-        classifier: J,
+        classifier: Classifier,
     }
 }
 
-impl<S, J, Request> Future for RetryFuture<S, J, Request>
+impl<S, Classifier, Request> Future for RetryFuture<S, Classifier, Request>
 where
     S: Service<Request>,
-    J: Classify<S::Response, S::Error>,
+    Classifier: Classify<S::Response, S::Error>,
     Request: Clone,
 {
     type Output = Result<S::Response, S::Error>;
@@ -195,11 +195,12 @@ where
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
         loop {
-            let next = match this.step.as_mut().project() {
+            let next_step = match this.step.as_mut().project() {
                 StepProjection::Calling { future } => {
                     let result = ready!(future.poll(context));
                     let has_failed = this.classifier.judge(result.as_ref()) == Outcome::Failure;
-                    if !has_failed || this.request.is_none() || !this.policy.budget.withdraw() {
+                    let wants_retry = has_failed && this.request.is_some();
+                    if !wants_retry || !this.policy.budget.try_withdraw() {
                         return Poll::Ready(result);
                     }
 
@@ -209,9 +210,9 @@ where
                 }
                 StepProjection::Pausing { pause } => {
                     ready!(pause.poll(context));
-                    Step::Waiting
+                    Step::AwaitingReadiness
                 }
-                StepProjection::Waiting => {
+                StepProjection::AwaitingReadiness => {
                     if let Err(error) = ready!(this.service.poll_ready(context)) {
                         return Poll::Ready(Err(error));
                     }
@@ -235,23 +236,35 @@ where
                 }
             };
 
-            this.step.set(next);
+            this.step.set(next_step);
         }
     }
 }
 
-backends::impl_debug!(<S: Service<Request>, J, Request> RetryFuture { attempts_made });
+backends::impl_debug!(<S: Service<Request>, Classifier, Request> RetryFuture { attempts_made });
+
+/// Keeps the factor of the backoff within a `u32`.
+const MAX_DOUBLINGS: u32 = 30;
 
 impl RetryPolicy {
     /// The pause before the next attempt: between half of the current backoff and all of it.
     fn pause(&self, attempts_made: u32) -> Duration {
-        let doubled = self
+        let doublings = attempts_made.saturating_sub(1).min(MAX_DOUBLINGS);
+        let backoff = self
             .first_pause
-            .saturating_mul(1 << attempts_made.saturating_sub(1).min(30));
-        let max = doubled.min(self.max_pause);
+            .saturating_mul(1 << doublings)
+            .min(self.max_pause);
+        let half = backoff / 2;
+        half + half.mul_f64(self.random_fraction())
+    }
 
-        // The remaining budget differs from call to call, and so adds randomness. The result is below 1,024.
-        let random = (self.seed ^ self.budget.remaining()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54;
-        max / 2 + (max / 2).mul_f64(random as f64 / 1_024.0)
+    /// A number from 0 to below 1. The remaining budget differs from call to call, and so adds randomness.
+    fn random_fraction(&self) -> f64 {
+        const FRACTION_BITS: u32 = 10;
+
+        // Fibonacci hashing, whose upper bits are well mixed.
+        let hash = (self.seed ^ self.budget.remaining()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let upper_bits = hash >> (u64::BITS - FRACTION_BITS);
+        upper_bits as f64 / f64::from(1_u32 << FRACTION_BITS)
     }
 }

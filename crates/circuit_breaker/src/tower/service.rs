@@ -5,7 +5,7 @@
 
 use std::{
     fmt,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
 use clock::{Clock, PreciseClock};
@@ -21,11 +21,14 @@ use crate::{CircuitBreaker, Dropped, Outcome};
 
 /// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones
 /// share the circuit.
-pub struct CircuitBreakerService<S, J = ByResult, O = AsError, C: Clock = PreciseClock> {
+///
+/// `Classifier` is the [`Classify`] that decides which results are failures. `OpenPolicy` is the [`OnOpen`]
+/// that decides what callers get while the circuit is open.
+pub struct CircuitBreakerService<S, Classifier = ByResult, OpenPolicy = AsError, C: Clock = PreciseClock> {
     inner: S,
     breaker: CircuitBreaker<C>,
-    classifier: J,
-    on_open: O,
+    classifier: Classifier,
+    on_open: OpenPolicy,
     /// How a dropped call is counted, unless the circuit has a setting for it.
     on_drop: Dropped,
     readiness: Readiness,
@@ -36,19 +39,19 @@ pub struct CircuitBreakerService<S, J = ByResult, O = AsError, C: Clock = Precis
 enum Readiness {
     /// It was not polled.
     Unknown,
-    /// It was polled, and the caller with this number waits.
+    /// It was polled, and is not ready yet. The caller waits under this id in `ReadinessWaiters`.
     Awaited(u64),
     Ready,
     /// It was not polled, because the circuit was open.
     Skipped,
 }
 
-impl<S, J, O, C: Clock> CircuitBreakerService<S, J, O, C> {
+impl<S, Classifier, OpenPolicy, C: Clock> CircuitBreakerService<S, Classifier, OpenPolicy, C> {
     pub(super) const fn new(
         inner: S,
         breaker: CircuitBreaker<C>,
-        classifier: J,
-        on_open: O,
+        classifier: Classifier,
+        on_open: OpenPolicy,
         on_drop: Dropped,
     ) -> Self {
         Self {
@@ -66,10 +69,21 @@ impl<S, J, O, C: Clock> CircuitBreakerService<S, J, O, C> {
         &self.breaker
     }
 
+    /// Registers the caller to be woken when the circuit opens.
+    fn register_waiter(&mut self, waker: &Waker) {
+        let waiter_id = match self.readiness {
+            Readiness::Awaited(waiter_id) => waiter_id,
+            _ => ReadinessWaiters::new_id(),
+        };
+
+        self.readiness = Readiness::Awaited(waiter_id);
+        self.breaker.circuit.readiness_waiters.register(waiter_id, waker);
+    }
+
     /// Sets the readiness, and removes the waiting caller if there is one.
     fn set_readiness(&mut self, readiness: Readiness) {
-        if let Readiness::Awaited(number) = self.readiness {
-            self.breaker.circuit.waiting.leave(number);
+        if let Readiness::Awaited(waiter_id) = self.readiness {
+            self.breaker.circuit.readiness_waiters.unregister(waiter_id);
         }
         self.readiness = readiness;
     }
@@ -83,18 +97,19 @@ impl<S, J, O, C: Clock> CircuitBreakerService<S, J, O, C> {
     }
 }
 
-impl<S, J, O, C, Request> Service<Request> for CircuitBreakerService<S, J, O, C>
+impl<S, Classifier, OpenPolicy, C, Request> Service<Request>
+    for CircuitBreakerService<S, Classifier, OpenPolicy, C>
 where
     S: Service<Request>,
-    J: Classify<S::Response, S::Error> + Clone,
-    O: OnOpen<S::Response, S::Error> + Clone,
+    Classifier: Classify<S::Response, S::Error> + Clone,
+    OpenPolicy: OnOpen<S::Response, S::Error> + Clone,
     C: Clock,
 {
     type Response = S::Response;
-    type Error = O::Error;
-    type Future = ResponseFuture<S::Future, S::Response, J, O, O::Error, C>;
+    type Error = OpenPolicy::Error;
+    type Future = ResponseFuture<S::Future, S::Response, Classifier, OpenPolicy, OpenPolicy::Error, C>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), O::Error>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), OpenPolicy::Error>> {
         // Reports readiness, so that the caller goes on to `call`, which rejects.
         if self.breaker.circuit.is_open() {
             self.set_readiness(Readiness::Skipped);
@@ -112,13 +127,7 @@ where
                 Poll::Ready(Err(self.on_open.failed(error)))
             }
             Poll::Pending => {
-                let number = match self.readiness {
-                    Readiness::Awaited(number) => number,
-                    _ => ReadinessWaiters::number(),
-                };
-
-                self.readiness = Readiness::Awaited(number);
-                self.breaker.circuit.waiting.enter(number, context.waker());
+                self.register_waiter(context.waker());
 
                 // The circuit may have opened before this caller was registered for wake-ups.
                 if self.breaker.circuit.is_open() {
@@ -153,7 +162,9 @@ where
 }
 
 /// A clone starts without readiness, which belongs to the instance that was polled.
-impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for CircuitBreakerService<S, J, O, C> {
+impl<S: Clone, Classifier: Clone, OpenPolicy: Clone, C: Clock> Clone
+    for CircuitBreakerService<S, Classifier, OpenPolicy, C>
+{
     fn clone(&self) -> Self {
         let classifier = self.classifier.clone();
         let on_open = self.on_open.clone();
@@ -168,19 +179,19 @@ impl<S: Clone, J: Clone, O: Clone, C: Clock> Clone for CircuitBreakerService<S, 
     }
 }
 
-impl<S, J, O, C: Clock> Drop for CircuitBreakerService<S, J, O, C> {
+impl<S, Classifier, OpenPolicy, C: Clock> Drop for CircuitBreakerService<S, Classifier, OpenPolicy, C> {
     fn drop(&mut self) {
         // The caller has given up waiting for the service.
         if matches!(self.readiness, Readiness::Awaited(_)) {
             self.set_readiness(Readiness::Unknown);
-            let is_failure = self.on_drop == Dropped::Failure;
-            self.count_not_ready(if is_failure {
+            let default = if self.on_drop == Dropped::Failure {
                 Outcome::Failure
             } else {
                 Outcome::Ignored
-            });
+            };
+            self.count_not_ready(default);
         }
     }
 }
 
-backends::impl_debug!(<S: fmt::Debug, J, O, C: Clock> CircuitBreakerService { inner, breaker });
+backends::impl_debug!(<S: fmt::Debug, Classifier, OpenPolicy, C: Clock> CircuitBreakerService { inner, breaker });

@@ -16,22 +16,22 @@ pub(crate) struct ReadinessWaiters {
 }
 
 impl ReadinessWaiters {
-    /// A unique number for a caller.
-    pub(super) fn number() -> u64 {
+    /// A unique id for a caller.
+    pub(super) fn new_id() -> u64 {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         NEXT.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn enter(&self, number: u64, waker: &Waker) {
-        self.wakers.lock().insert(number, waker.clone());
+    pub(super) fn register(&self, waiter_id: u64, waker: &Waker) {
+        self.wakers.lock().insert(waiter_id, waker.clone());
     }
 
-    pub(super) fn leave(&self, number: u64) {
-        self.wakers.lock().remove(&number);
+    pub(super) fn unregister(&self, waiter_id: u64) {
+        self.wakers.lock().remove(&waiter_id);
     }
 
     /// Wakes all callers, because the circuit has opened.
-    pub(crate) fn wake(&self) {
+    pub(crate) fn wake_all(&self) {
         // Called without the lock, because a waker may run the woken task.
         let wakers = std::mem::take(&mut *self.wakers.lock());
         for waker in wakers.into_values() {
