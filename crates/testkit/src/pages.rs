@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use axum::{Router, extract::Request};
+use axum::{Router, extract::Request, http::StatusCode, response::IntoResponse};
 use tokio::{net::TcpListener, runtime::Handle, task::block_in_place};
 use tower_service::Service as _;
 
@@ -21,19 +21,19 @@ pub type Case = (&'static str, fn(&mut Browser, u32) -> Result<(), Failed>);
 /// Returns a trial for each case, which runs it on both screens.
 #[must_use]
 pub fn trials(cases: &[Case]) -> Trials {
-    let setup = Setup::asynchronous(async |&(_, test): &Case, browser| {
-        Browser::with(browser, |browser| {
+    let setup = Setup::asynchronous(async |&(_, test): &Case, program| {
+        Browser::with(program, |browser| {
             WIDTHS.into_iter().try_for_each(|width| test(browser, width))
         })
     });
 
-    Suite::new(cases.to_vec(), |case| case.0)
+    Suite::new(cases.to_vec(), |&(name, _)| name)
         .on(Backend::Chromium, setup)
         .deadline(DEADLINE)
         .into()
 }
 
-/// Serves the router that `make` returns for the address.
+/// Serves the router that `make` returns for its address, and returns that address.
 ///
 /// # Errors
 ///
@@ -48,14 +48,20 @@ pub fn serve(make: impl FnOnce(&str) -> Router) -> Result<String, Failed> {
     Ok(address)
 }
 
-/// Serves a router below a path, as a proxy does.
+/// Serves a router below `prefix`, as a proxy does: the prefix is removed from requests. Requests without it
+/// get the status 404, so a page that forgets the prefix in a link fails its test.
 #[expect(clippy::missing_panics_doc, reason = "a part of a URI is a URI")]
-pub fn below(path: &'static str, router: Router) -> Router {
+pub fn below(prefix: &'static str, router: Router) -> Router {
     Router::new().fallback(async move |mut request: Request| {
         let uri = request.uri().to_string();
-        let own = uri.strip_prefix(path).unwrap_or(&uri);
-        let slash = if own.starts_with('/') { "" } else { "/" };
-        *request.uri_mut() = format!("{slash}{own}").parse().expect("a part of a URI is a URI");
+        let Some(inner_uri) = uri.strip_prefix(prefix) else {
+            return Ok(StatusCode::NOT_FOUND.into_response());
+        };
+
+        let slash = if inner_uri.starts_with('/') { "" } else { "/" };
+        *request.uri_mut() = format!("{slash}{inner_uri}")
+            .parse()
+            .expect("a part of a URI is a URI");
         router.clone().call(request).await
     })
 }
@@ -66,7 +72,8 @@ pub fn settled<T>(future: impl Future<Output = T>) -> T {
     block_in_place(|| Handle::current().block_on(future))
 }
 
-/// Checks what holds for every page at any time.
+/// Waits until the page has loaded, and checks what must hold for every page: [`Page::check`] passes, and no
+/// style overrides the attribute `hidden`.
 ///
 /// # Errors
 ///
@@ -80,10 +87,10 @@ pub fn look(page: &mut Page<'_>) -> Result<(), Failed> {
     // The `hidden` attribute must win over every style.
     let shown = page.value(
         "[...document.body.querySelectorAll('*')].filter(element => {
-            const was = element.hasAttribute('hidden');
+            const wasHidden = element.hasAttribute('hidden');
             element.toggleAttribute('hidden', true);
             const { display } = getComputedStyle(element);
-            element.toggleAttribute('hidden', was);
+            element.toggleAttribute('hidden', wasHidden);
             return display !== 'none';
         }).map(element => element.outerHTML)",
     )?;

@@ -2,13 +2,12 @@
 
 use std::fs;
 
-use axum::{Router, extract::Request, response::Html, routing::get};
+use axum::{Router, response::Html, routing::get};
 use service::page::document;
 use testkit::{
     Browser, Failed, Scratch, Trials,
-    pages::{self, look, serve, settled},
+    pages::{self, below, look, serve, settled},
 };
-use tower_service::Service as _;
 use url_shortener::{
     Code, CreateRequest, Key, Memory, Numbering, Shortener,
     http::{Owners, Service},
@@ -28,7 +27,8 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     })?;
 
     let base = serve(|base| {
-        below_go(
+        below(
+            "/go",
             Service::new(shortener.clone(), &format!("{base}/go"))
                 .unwrap()
                 .router(),
@@ -160,13 +160,4 @@ fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until(
         "location.pathname === '/login' && decodeURIComponent(location.search).endsWith('/?q=example')",
     )
-}
-
-/// Removes the path `/go` from requests, as a proxy does.
-fn below_go(routes: Router) -> Router {
-    Router::new().fallback(async move |mut request: Request| {
-        let path = request.uri().path_and_query().unwrap().as_str();
-        *request.uri_mut() = path.strip_prefix("/go").unwrap().parse().unwrap();
-        routes.clone().call(request).await
-    })
 }
