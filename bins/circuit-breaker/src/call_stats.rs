@@ -23,7 +23,7 @@ use crate::{
 /// The outcome of a call. For a rejected call, it includes what the dependency would have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallOutcome {
-    Answered,
+    Succeeded,
     Late,
     Failed,
     /// Rejected; the call would have failed or been late.
@@ -37,12 +37,21 @@ const LATE_MICROS: u64 = 200_000;
 
 impl CallOutcome {
     pub(crate) const fn new(response: Response, was_admitted: bool) -> Self {
-        match (was_admitted, response.fails, response.duration > LATE_MICROS) {
-            (true, true, _) => Self::Failed,
-            (true, false, true) => Self::Late,
-            (true, false, false) => Self::Answered,
-            (false, false, false) => Self::RejectedGood,
-            (false, ..) => Self::RejectedBad,
+        let is_late = response.duration > LATE_MICROS;
+        if !was_admitted {
+            return if response.fails || is_late {
+                Self::RejectedBad
+            } else {
+                Self::RejectedGood
+            };
+        }
+
+        if response.fails {
+            Self::Failed
+        } else if is_late {
+            Self::Late
+        } else {
+            Self::Succeeded
         }
     }
 }
@@ -51,7 +60,7 @@ impl CallOutcome {
 pub(crate) const INTERVALS: usize = 200;
 
 /// The clock is read for one call in this many, because a reading costs as much as a call.
-const TIME_EVERY: u64 = 16;
+const TIMING_SAMPLE_PERIOD: u64 = 16;
 
 /// The calls in one interval of the timeline.
 #[derive(Clone, Debug, Default)]
@@ -88,55 +97,21 @@ struct Shard {
     reported: u64,
 }
 
+/// What all callers saw during a run.
 #[derive(Debug)]
 pub(crate) struct CallStats {
     shards: Box<[Mutex<Shard>]>,
     /// The time that the circuit itself takes.
-    pub(crate) circuit: Stage,
+    pub(crate) circuit_time: Stage,
     pub(crate) probes: Probes,
-    /// The epochs in which calls went through.
-    epochs: Mutex<BTreeSet<u64>>,
+
+    epochs_with_calls: Mutex<BTreeSet<u64>>,
     events: Mutex<Vec<Event>>,
     pub(crate) rules: RuleArgs,
 }
 
-/// Counts the probes in flight. They are counted by epoch, since the circuit begins a new epoch and admits
-/// new probes when earlier ones have not returned within their lease.
-#[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<ProbeCounts>);
-
-#[derive(Debug, Default)]
-struct ProbeCounts {
-    by_epoch: BTreeMap<u64, u32>,
-    max_in_flight: u32,
-}
-
-impl Probes {
-    /// Called after the probe was admitted.
-    pub(crate) fn enter(&self, epoch: u64) {
-        let ProbeCounts {
-            by_epoch,
-            max_in_flight,
-        } = &mut *self.0.lock();
-        let count = by_epoch.entry(epoch).or_default();
-        *count += 1;
-        *max_in_flight = (*max_in_flight).max(*count);
-    }
-
-    /// Called before the outcome of the probe is reported.
-    pub(crate) fn leave(&self, epoch: u64) {
-        if let Some(count) = self.0.lock().by_epoch.get_mut(&epoch) {
-            *count -= 1;
-        }
-    }
-
-    fn max_in_flight(&self) -> u32 {
-        self.0.lock().max_in_flight
-    }
-}
-
 /// An empty histogram for waiting times in microseconds.
-fn waits() -> Option<Histogram<u64>> {
+fn new_wait_histogram() -> Option<Histogram<u64>> {
     const MINUTE: u64 = 60_000_000;
     Histogram::new_with_bounds(1, MINUTE, 2).ok()
 }
@@ -149,30 +124,30 @@ impl CallStats {
         let shard = || {
             Mutex::new(Shard {
                 intervals: vec![Interval::default(); INTERVALS],
-                waits_without_circuit: waits(),
+                waits_without_circuit: new_wait_histogram(),
                 reported: 0,
             })
         };
 
         Ok(Self {
-            circuit: Stage::new(TIME_EVERY)?,
+            circuit_time: Stage::new(TIMING_SAMPLE_PERIOD)?,
             shards: (0..callers.clamp(1, 4)).map(|_| shard()).collect(),
             probes: Probes::default(),
-            epochs: Mutex::default(),
+            epochs_with_calls: Mutex::default(),
             events: Mutex::default(),
             rules: rules.clone(),
         })
     }
 
-    /// Notes that the outcomes of `ends` calls were reported to the circuit.
-    pub(crate) fn note_reported(&self, caller: usize, ends: usize) {
-        if ends > 0 {
-            self.shards[caller % self.shards.len()].lock().reported += ends as u64;
+    /// Notes that the outcomes of `calls` calls were reported to the circuit.
+    pub(crate) fn add_reported(&self, caller: usize, calls: usize) {
+        if calls > 0 {
+            self.shards[caller % self.shards.len()].lock().reported += calls as u64;
         }
     }
 
     /// Records a call at `now`, in microseconds of the script.
-    pub(crate) fn count(&self, caller: usize, now: u64, outcome: CallOutcome, response: Response) {
+    pub(crate) fn record_call(&self, caller: usize, now: u64, outcome: CallOutcome, response: Response) {
         let mut shard = self.shards[caller % self.shards.len()].lock();
         if let Some(waits_without_circuit) = &mut shard.waits_without_circuit {
             waits_without_circuit.saturating_record(response.duration);
@@ -190,7 +165,7 @@ impl CallStats {
         };
 
         if interval.waits.is_none() {
-            interval.waits = waits();
+            interval.waits = new_wait_histogram();
         }
 
         if let Some(waits) = &mut interval.waits {
@@ -201,12 +176,12 @@ impl CallStats {
     /// Notes that a call went through in this epoch, and collects the new events of the circuit. Each caller
     /// calls it once for each epoch.
     pub(crate) fn record_epoch(&self, epoch: u64, breaker: &CircuitBreaker<Timeline>) {
-        self.epochs.lock().insert(epoch);
-        self.collect(breaker);
+        self.epochs_with_calls.lock().insert(epoch);
+        self.collect_events(breaker);
     }
 
     /// Copies the events of the circuit that are not in `events` yet.
-    fn collect(&self, breaker: &CircuitBreaker<Timeline>) {
+    fn collect_events(&self, breaker: &CircuitBreaker<Timeline>) {
         let mut events = self.events.lock();
         let last = events.last().map_or(0, |event| event.number);
         events.extend(breaker.events(last));
@@ -219,15 +194,15 @@ impl CallStats {
 
     /// The calls of each interval.
     pub(crate) fn intervals(&self) -> Vec<Interval> {
-        let mut sum = vec![Interval::default(); INTERVALS];
+        let mut sums = vec![Interval::default(); INTERVALS];
         for shard in &self.shards {
-            for (sum, interval) in sum.iter_mut().zip(&shard.lock().intervals) {
+            for (sum, interval) in sums.iter_mut().zip(&shard.lock().intervals) {
                 add_counts(&mut sum.counts, interval.counts);
                 add_histogram(&mut sum.waits, interval.waits.as_ref());
             }
         }
 
-        sum
+        sums
     }
 
     /// How long callers would have waited without a circuit, in microseconds.
@@ -242,18 +217,18 @@ impl CallStats {
 
     /// Checks the guarantees of the circuit against what the callers saw.
     pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Invariant> {
-        self.collect(breaker);
-        let mut invariants = vec![self.no_call_while_open(), self.probes_within_limit()];
+        self.collect_events(breaker);
+        let mut invariants = vec![self.check_no_call_while_open(), self.check_probe_limit()];
         if run.interrupted {
             return invariants;
         }
 
         let intervals = self.intervals();
-        invariants.push(self.counted_once(breaker, &intervals));
+        invariants.push(self.check_counted_once(breaker, &intervals));
 
         if self.must_react(&intervals) {
             let state = breaker.state();
-            invariants.push(self.opened_in_outages());
+            invariants.push(self.check_opened_in_outages());
             invariants.push(Invariant::new(
                 "the circuit was closed after the last recovery",
                 state == State::Closed,
@@ -272,23 +247,23 @@ impl CallStats {
             .collect()
     }
 
-    fn no_call_while_open(&self) -> Invariant {
+    fn check_no_call_while_open(&self) -> Invariant {
         let openings = self.openings();
-        let epochs_with_calls = self.epochs.lock();
-        let wrong = openings
+        let epochs_with_calls = self.epochs_with_calls.lock();
+        let violations = openings
             .iter()
             .filter(|event| epochs_with_calls.contains(&event.epoch))
             .count();
 
-        let detail = format!("{wrong} of {} times that it was open", openings.len());
+        let detail = format!("{violations} of {} times that it was open", openings.len());
         Invariant::new(
             "no call went through while the circuit was open",
-            wrong == 0,
+            violations == 0,
             detail,
         )
     }
 
-    fn probes_within_limit(&self) -> Invariant {
+    fn check_probe_limit(&self) -> Invariant {
         let max = self.probes.max_in_flight();
         let allowed = self.rules.probes;
 
@@ -299,7 +274,7 @@ impl CallStats {
         )
     }
 
-    fn counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Invariant {
+    fn check_counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Invariant {
         let rejected: u64 = intervals.iter().map(Interval::rejected).sum();
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
 
@@ -336,11 +311,12 @@ impl CallStats {
 
         // Without the calls of the warm-up, which are all in the first interval.
         let calls: u64 = intervals[1..].iter().map(Interval::calls).sum();
+        let calls_in_shortest = calls * shortest / SCRIPT_MICROS;
         self.rules
-            .must_react_within(Duration::from_micros(shortest), calls * shortest / SCRIPT_MICROS)
+            .must_react_within(Duration::from_micros(shortest), calls_in_shortest)
     }
 
-    fn opened_in_outages(&self) -> Invariant {
+    fn check_opened_in_outages(&self) -> Invariant {
         let openings = self.openings();
         let outages = PHASES
             .iter()
@@ -351,22 +327,57 @@ impl CallStats {
                 .any(|event| (phase.from..phase.to).contains(&event.at.as_micros()))
         };
 
-        let all = outages.clone().count();
+        let total = outages.clone().count();
         let opened = outages.filter(has_opening).count();
         Invariant::new(
             "the circuit opened in each outage",
-            opened == all,
-            format!("{opened} of {all}"),
+            opened == total,
+            format!("{opened} of {total}"),
         )
     }
 }
 
-/// Adds `more` to `sum`, which may still be empty.
-pub(crate) fn add_histogram(sum: &mut Option<Histogram<u64>>, more: Option<&Histogram<u64>>) {
-    match (sum, more) {
+/// Adds `other` to `sum`, which may still be empty.
+pub(crate) fn add_histogram(sum: &mut Option<Histogram<u64>>, other: Option<&Histogram<u64>>) {
+    match (sum, other) {
         // Both have the same bounds, so this cannot fail.
-        (Some(sum), Some(more)) => _ = sum.add(more),
-        (sum @ None, Some(more)) => *sum = Some(more.clone()),
+        (Some(sum), Some(other)) => _ = sum.add(other),
+        (sum @ None, Some(other)) => *sum = Some(other.clone()),
         (_, None) => {}
+    }
+}
+
+/// Counts the probes in flight. They are counted by epoch, since the circuit begins a new epoch and admits
+/// new probes when earlier ones have not returned within their lease.
+#[derive(Debug, Default)]
+pub(crate) struct Probes(Mutex<ProbeCounts>);
+
+#[derive(Debug, Default)]
+struct ProbeCounts {
+    by_epoch: BTreeMap<u64, u32>,
+    max_in_flight: u32,
+}
+
+impl Probes {
+    /// Called after the probe was admitted.
+    pub(crate) fn enter(&self, epoch: u64) {
+        let ProbeCounts {
+            by_epoch,
+            max_in_flight,
+        } = &mut *self.0.lock();
+        let count = by_epoch.entry(epoch).or_default();
+        *count += 1;
+        *max_in_flight = (*max_in_flight).max(*count);
+    }
+
+    /// Called before the outcome of the probe is reported.
+    pub(crate) fn leave(&self, epoch: u64) {
+        if let Some(count) = self.0.lock().by_epoch.get_mut(&epoch) {
+            *count -= 1;
+        }
+    }
+
+    fn max_in_flight(&self) -> u32 {
+        self.0.lock().max_in_flight
     }
 }

@@ -7,6 +7,7 @@ use clock::ManualClock;
 
 use crate::rules::RuleArgs;
 
+/// The operation whose speed is measured.
 struct ClosedCircuit(&'static CircuitBreaker<ManualClock>);
 
 impl Part for ClosedCircuit {
@@ -19,6 +20,8 @@ impl Part for ClosedCircuit {
     }
 }
 
+/// Measures the rate of such calls. It is the *ceiling* in the report: an upper bound for the rate of the
+/// run.
 pub(crate) fn measure(config: &Config, rules: &RuleArgs) -> anyhow::Result<Ceiling> {
     binkit::alone(
         config,

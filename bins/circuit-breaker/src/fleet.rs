@@ -72,10 +72,9 @@ struct Process {
 
 impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
+        let is_compiled = |feature: &str| feature == "redis";
         self.backend
-            .check(self.url.as_deref(), "circuit-breaker", |feature| {
-                feature == "redis"
-            })?;
+            .check(self.url.as_deref(), "circuit-breaker", is_compiled)?;
 
         if self.agree >= processes {
             return Err(
@@ -89,8 +88,8 @@ impl FleetArgs {
 
 impl Dependency {
     async fn call(&self, process: u32) -> Result<(), ()> {
-        self.max_in_flight
-            .fetch_max(self.in_flight.fetch_add(1, Relaxed) + 1, Relaxed);
+        let in_flight = self.in_flight.fetch_add(1, Relaxed) + 1;
+        self.max_in_flight.fetch_max(in_flight, Relaxed);
         sleep(CALL_TIME).await;
         self.in_flight.fetch_sub(1, Relaxed);
 
@@ -133,12 +132,12 @@ async fn start_processes(
         // Each process opens its own circuit after 5 failures in a row.
         let breaker = CircuitBreaker::new(5, OPEN_FOR);
         let member = FleetMember::join(&breaker, store, "dependency", rules);
-        let calling = breaker.clone();
+        let task_breaker = breaker.clone();
         let dependency = Arc::clone(dependency);
 
         callers.spawn(async move {
             loop {
-                let _ = calling.call_async(|| dependency.call(number)).await;
+                let _ = task_breaker.call_async(|| dependency.call(number)).await;
                 sleep(CALL_TIME).await;
             }
         });
@@ -157,47 +156,15 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     let dependency = Arc::<Dependency>::default();
     let (mut processes, _callers) = start_processes(args, count, &dependency).await?;
 
-    // One process too few to open the circuit for the others.
-    dependency.cut_off.store(args.agree - 1, Relaxed);
-    sleep(2 * OPEN_FOR).await;
-    let others = &processes[args.agree as usize - 1..];
-    let stopped_others = others
-        .iter()
-        .filter(|process| process.breaker.stats().opened > 0)
-        .count();
-
-    dependency.cut_off.store(0, Relaxed);
-    wait_for_state(&processes, State::Closed).await?;
+    let stopped_others = count_stopped_by_too_few(&processes, &dependency, args.agree).await?;
 
     let mut stop_delays = Vec::new();
     let mut recovery_times = Vec::new();
     let mut probes = 0;
-
     for _ in 0..args.outages {
-        // Discard the events of the previous outage.
-        for process in &mut processes {
-            process.new_events();
-        }
-
-        dependency.cut_off.store(args.agree, Relaxed);
-        wait_for_state(&processes, State::Open).await?;
-        stop_delays.extend(delays(&mut processes, args.agree as usize));
-
-        // Now no process can reach it, and only probes are sent.
-        dependency.cut_off.store(count, Relaxed);
-        while dependency.in_flight.load(Relaxed) > 0 {
-            sleep(CALL_TIME).await;
-        }
-
-        dependency.max_in_flight.store(0, Relaxed);
-        sleep(3 * OPEN_FOR).await;
-        probes = probes.max(dependency.max_in_flight.load(Relaxed));
-
-        let clock = PreciseClock::new();
-        let began = PreciseClock::new().now();
-        dependency.cut_off.store(0, Relaxed);
-        wait_for_state(&processes, State::Closed).await?;
-        recovery_times.push(clock.now().since(began));
+        stop_delays.extend(measure_stop_delays(&mut processes, &dependency, args.agree).await?);
+        probes = probes.max(measure_concurrent_probes(&dependency, count).await);
+        recovery_times.push(measure_recovery(&processes, &dependency).await?);
     }
 
     let mut text = format!(
@@ -226,6 +193,76 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     })
 }
 
+/// Step 1: cuts off one process fewer than have to agree. Returns how many other circuits opened.
+async fn count_stopped_by_too_few(
+    processes: &[Process],
+    dependency: &Dependency,
+    agree: u32,
+) -> anyhow::Result<usize> {
+    let too_few = agree - 1;
+    dependency.cut_off.store(too_few, Relaxed);
+    sleep(2 * OPEN_FOR).await;
+
+    let others = &processes[too_few as usize..];
+    let stopped = others
+        .iter()
+        .filter(|process| process.breaker.stats().opened > 0)
+        .count();
+
+    dependency.cut_off.store(0, Relaxed);
+    wait_for_state(processes, State::Closed).await?;
+    Ok(stopped)
+}
+
+/// Step 2: cuts off the first `agree` processes. Returns how long after the last of them had detected the
+/// outage each other circuit opened.
+async fn measure_stop_delays(
+    processes: &mut [Process],
+    dependency: &Dependency,
+    agree: u32,
+) -> anyhow::Result<Vec<Duration>> {
+    // Discard the events of the previous outage.
+    for process in processes.iter_mut() {
+        process.take_new_events();
+    }
+
+    dependency.cut_off.store(agree, Relaxed);
+    wait_for_state(processes, State::Open).await?;
+
+    let (cut_off, others) = processes.split_at_mut(agree as usize);
+    let mut detected_at = Time::ZERO;
+    for opening in cut_off.iter_mut().filter_map(Process::take_opening) {
+        // A circuit that the fleet opened has not detected the outage itself.
+        if opening.cause != Cause::Fleet {
+            detected_at = detected_at.max(opening.at);
+        }
+    }
+
+    let openings = others.iter_mut().filter_map(Process::take_opening);
+    Ok(openings.map(|opening| opening.at.since(detected_at)).collect())
+}
+
+/// Step 3: cuts off all processes, so that only probes are sent. Returns the largest number at a time.
+async fn measure_concurrent_probes(dependency: &Dependency, process_count: u32) -> u32 {
+    dependency.cut_off.store(process_count, Relaxed);
+    while dependency.in_flight.load(Relaxed) > 0 {
+        sleep(CALL_TIME).await;
+    }
+
+    dependency.max_in_flight.store(0, Relaxed);
+    sleep(3 * OPEN_FOR).await;
+    dependency.max_in_flight.load(Relaxed)
+}
+
+/// Step 4: ends the outage. Returns the time until all circuits are closed.
+async fn measure_recovery(processes: &[Process], dependency: &Dependency) -> anyhow::Result<Duration> {
+    let clock = PreciseClock::new();
+    let began = clock.now();
+    dependency.cut_off.store(0, Relaxed);
+    wait_for_state(processes, State::Closed).await?;
+    Ok(clock.now().since(began))
+}
+
 /// Waits until all circuits are in `state`.
 async fn wait_for_state(processes: &[Process], state: State) -> anyhow::Result<()> {
     let wait = async {
@@ -239,35 +276,18 @@ async fn wait_for_state(processes: &[Process], state: State) -> anyhow::Result<(
 }
 
 impl Process {
-    fn new_events(&mut self) -> Vec<Event> {
+    fn take_new_events(&mut self) -> Vec<Event> {
         let events = self.breaker.events(self.last_event);
         self.last_event = events.last().map_or(self.last_event, |last| last.number);
         events
     }
-}
 
-/// The time until each other process was informed, after the last of the first `agree` processes had detected
-/// the outage.
-fn delays(processes: &mut [Process], agree: usize) -> Vec<Duration> {
-    // When a circuit opened, and whether the fleet has opened it rather than its own failures.
-    let opened = |process: &mut Process| {
-        let events = process.new_events();
-        let opened = events.iter().find(|event| event.to == State::Open);
-        opened.map(|event| (event.at, event.cause == Cause::Fleet))
-    };
-
-    let (first, others) = processes.split_at_mut(agree);
-    let detected = first
-        .iter_mut()
-        .filter_map(opened)
-        .filter(|(_, is_from_fleet)| !is_from_fleet);
-    let detected = detected.map(|(at, _)| at).max().unwrap_or(Time::ZERO);
-
-    others
-        .iter_mut()
-        .filter_map(opened)
-        .map(|(at, _)| at.since(detected))
-        .collect()
+    /// Takes the new events, and returns the first by which the circuit opened.
+    fn take_opening(&mut self) -> Option<Event> {
+        self.take_new_events()
+            .into_iter()
+            .find(|event| event.to == State::Open)
+    }
 }
 
 fn median_and_max(mut times: Vec<Duration>) -> String {

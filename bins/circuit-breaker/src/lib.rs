@@ -33,14 +33,14 @@ Examples:
                                                an HTML page with the timeline
   circuit-breaker --virtual-time --seed 7      one call after the other: the same outcome each time";
 
-const SCRIPT: &str = "\
+const SCRIPT_HELP: &str = "\
 The simulated service is healthy, slow, healthy, failing, healthy, flapping, recovering and healthy again. Slow calls \
 take 300 to 800 ms. Failing ones are refused at once or time out after 1 s, and a few hang until long after the \
 recovery. Rejected calls are judged, too: a bad call would have been slow or failed, a good one would have succeeded.";
 
 /// Circuit breaker: stops calls to a failing or slow service
 #[derive(Debug, Parser)]
-#[command(name = "circuit-breaker", version, after_help = format!("{EXAMPLES}\n\n{SCRIPT}\n\n{}", ExitStatus::HELP))]
+#[command(name = "circuit-breaker", version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     #[command(flatten)]
     rules: RuleArgs,
@@ -50,7 +50,7 @@ pub struct Args {
     run: RunArgs,
 }
 
-/// Runs the script once.
+/// Runs the scripted outages once, or the measurement of a fleet if `--fleet` is given.
 ///
 /// # Errors
 ///
@@ -69,11 +69,11 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let call_stats = Arc::new(call_stats);
     let workload = CallWorkload::new(breaker, timeline, Arc::clone(&call_stats));
 
-    let complete = |report: &mut Report| {
+    let complete_report = |report: &mut Report| {
         args.rules.describe(report);
         report.ceilings.push(ceiling);
-        report::add(&call_stats, breaker, report);
+        report::add_results(&call_stats, breaker, report);
     };
 
-    binkit::drive("circuit-breaker", &args.run, &config, workload, complete)
+    binkit::drive("circuit-breaker", &args.run, &config, workload, complete_report)
 }

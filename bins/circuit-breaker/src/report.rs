@@ -39,7 +39,7 @@ impl Rejections {
         Self {
             bad: bad_rejected + count(CallOutcome::Late) + count(CallOutcome::Failed),
             bad_rejected,
-            good: good_rejected + count(CallOutcome::Answered),
+            good: good_rejected + count(CallOutcome::Succeeded),
             good_rejected,
         }
     }
@@ -60,19 +60,22 @@ pub(crate) fn measures(call_stats: &CallStats) -> Vec<Measurement> {
 
     let events = call_stats.events();
     for (outage, next) in outages().filter(|(outage, _)| outage.health == Health::Failing) {
-        let opened = time_to_open(&events, outage);
         // A circuit that never opened has nothing to recover from.
-        let recovered = opened.and(recovery(&events, outage.to, next.to));
+        let Some(time) = time_to_open(&events, outage) else {
+            continue;
+        };
+        measures.push(Measurement::time("time_to_open", "time to open", time));
 
-        measures.extend(opened.map(|time| Measurement::time("time_to_open", "time to open", time)));
-        measures.extend(recovered.map(|time| Measurement::time("time_to_recover", "time to recover", time)));
+        if let Some(time) = time_to_recover(&events, outage.to, next.to) {
+            measures.push(Measurement::time("time_to_recover", "time to recover", time));
+        }
     }
 
     measures
 }
 
 /// Adds the facts, the waiting times and the timeline of the script to the report.
-pub(crate) fn add(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
+pub(crate) fn add_results(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
     let intervals = call_stats.intervals();
 
     add_rejections(&Rejections::of(&intervals), report);
@@ -87,9 +90,12 @@ pub(crate) fn add(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, re
 
     report.add_fact(
         "each second, dependency",
-        seconds(|at| letter(phase_at(at).health)),
+        symbol_per_second(|at| health_symbol(phase_at(at).health)),
     );
-    report.add_fact("each second, circuit", seconds(|at| mark(&intervals, at)));
+    report.add_fact(
+        "each second, circuit",
+        symbol_per_second(|at| rejection_symbol(&intervals, at)),
+    );
     report.add_fact(
         "signs",
         ". well  ~ slow  x failing  / flapping  - recovering;  . closed  o some rejected  O most",
@@ -104,10 +110,10 @@ pub(crate) fn add(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, re
 }
 
 fn add_rejections(calls: &Rejections, report: &mut Report) {
-    let describe = |count: u64, all: u64, which: &str| {
-        let percent = 100.0 * count as f64 / all.max(1) as f64;
+    let describe = |count: u64, total: u64, outcome: &str| {
+        let percent = 100.0 * count as f64 / total.max(1) as f64;
         format!(
-            "{} ({percent:.2} % of those that would have {which})",
+            "{} ({percent:.2} % of those that would have {outcome})",
             grouped(count)
         )
     };
@@ -126,12 +132,12 @@ fn add_reaction_times(events: &[Event], report: &mut Report) {
     for (outage, _) in outages().filter(|(outage, _)| matches!(outage.health, Health::Slow | Health::Failing))
     {
         let name = format!("time to open, {}", outage.health.name());
-        report.add_fact(&name, shown(time_to_open(events, outage)));
+        report.add_fact(&name, format_time(time_to_open(events, outage)));
     }
 
     for (outage, next) in outages() {
         let name = format!("time to recover, {}", outage.health.name());
-        report.add_fact(&name, shown(recovery(events, outage.to, next.to)));
+        report.add_fact(&name, format_time(time_to_recover(events, outage.to, next.to)));
     }
 }
 
@@ -147,7 +153,10 @@ fn add_waiting_times(call_stats: &CallStats, intervals: &[Interval], report: &mu
         ("callers", with_circuit),
         ("no circuit", call_stats.waits_without_circuit()),
     ] {
-        if let Some(latency) = waits.as_ref().and_then(nanos).as_ref().and_then(Latency::of) {
+        if let Some(micros) = waits
+            && let Some(nanos) = to_nanos(&micros)
+            && let Some(latency) = Latency::of(&nanos)
+        {
             report.stages.push(StageReport {
                 name: name.to_owned(),
                 latency,
@@ -155,7 +164,7 @@ fn add_waiting_times(call_stats: &CallStats, intervals: &[Interval], report: &mu
         }
     }
 
-    report.stages.extend(call_stats.circuit.report("circuit"));
+    report.stages.extend(call_stats.circuit_time.report("circuit"));
 }
 
 fn script_phase(phase: &Phase) -> ScriptPhase {
@@ -177,46 +186,50 @@ fn time_to_open(events: &[Event], outage: Phase) -> Option<Duration> {
 }
 
 /// The time from `from` until the first matching event before `to`.
-fn time_to_first(events: &[Event], from: u64, to: u64, is: impl Fn(&Event) -> bool) -> Option<Duration> {
-    let at = events
+fn time_to_first(events: &[Event], from: u64, to: u64, matches: impl Fn(&Event) -> bool) -> Option<Duration> {
+    let first_at = events
         .iter()
-        .filter(|event| is(event))
-        .map(|event| event.at.as_micros());
-    at.filter(|at| (from..to).contains(at))
-        .min()
-        .map(|at| Duration::from_micros(at - from))
+        .filter(|event| matches(event))
+        .map(|event| event.at.as_micros())
+        .filter(|at| (from..to).contains(at))
+        .min()?;
+    Some(Duration::from_micros(first_at - from))
 }
 
 /// The time from `from`, the end of an outage, until the circuit admitted all calls again after its last
 /// opening before `to`. `None` if it had not recovered by `to`.
-fn recovery(events: &[Event], from: u64, to: u64) -> Option<Duration> {
-    let admits_all = |event: &Event| match event.cause {
+fn time_to_recover(events: &[Event], from: u64, to: u64) -> Option<Duration> {
+    let admits_all = |event: &Event| admits_all_calls_after(event, events);
+    let last_before = events.iter().rfind(|event| event.at.as_micros() < from);
+    let last_opening = events
+        .iter()
+        .rfind(|event| event.to == State::Open && (from..to).contains(&event.at.as_micros()));
+
+    // The circuit admitted all calls already, and did not open again.
+    if last_opening.is_none() && last_before.is_none_or(admits_all) {
+        return Some(Duration::ZERO);
+    }
+
+    let opened_at = last_opening.map_or(from, |event| event.at.as_micros());
+    let until_opening = Duration::from_micros(opened_at - from);
+    let after_opening = time_to_first(events, opened_at, to, admits_all)?;
+    Some(until_opening + after_opening)
+}
+
+/// Whether the circuit admitted all calls after `event`, which is one of `events`.
+fn admits_all_calls_after(event: &Event, events: &[Event]) -> bool {
+    match event.cause {
         Cause::RampedUp | Cause::ByHand => true,
-        // Without a ramp-up, no event follows until the circuit opens again.
+        // The circuit has closed. It admits all calls, unless the next event shows that a ramp-up followed.
         Cause::ProbesPassed => {
             let next = events.iter().find(|next| next.number == event.number + 1);
             next.is_none_or(|next| next.cause != Cause::RampedUp)
         }
         _ => false,
-    };
-
-    let before = events.iter().rfind(|event| event.at.as_micros() < from);
-    let last_opening = events
-        .iter()
-        .rfind(|event| event.to == State::Open && (from..to).contains(&event.at.as_micros()));
-
-    match (before, last_opening) {
-        // The circuit admitted all calls already, and did not open again.
-        (before, None) if before.is_none_or(admits_all) => Some(Duration::ZERO),
-        (_, last) => {
-            let after = last.map_or(from, |event| event.at.as_micros());
-            let recovered = time_to_first(events, after, to, admits_all)?;
-            Some(recovered + Duration::from_micros(after - from))
-        }
     }
 }
 
-fn shown(time: Option<Duration>) -> String {
+fn format_time(time: Option<Duration>) -> String {
     time.map_or_else(
         || "never".to_owned(),
         |time| format!("{:.3} s", time.as_secs_f64()),
@@ -224,13 +237,13 @@ fn shown(time: Option<Duration>) -> String {
 }
 
 /// One letter for each second of the script.
-fn seconds(letter: impl Fn(u64) -> char) -> String {
+fn symbol_per_second(symbol_at: impl Fn(u64) -> char) -> String {
     (0..SCRIPT_MICROS / 1_000_000)
-        .map(|second| letter(second * 1_000_000))
+        .map(|second| symbol_at(second * 1_000_000))
         .collect()
 }
 
-const fn letter(health: Health) -> char {
+const fn health_symbol(health: Health) -> char {
     match health {
         Health::Healthy => '.',
         Health::Slow => '~',
@@ -242,52 +255,50 @@ const fn letter(health: Health) -> char {
 
 /// A mark for the second that begins at `at`: blank without calls, `.` if none was rejected, `o` if fewer
 /// than half were, and otherwise `O`.
-fn mark(intervals: &[Interval], at: u64) -> char {
+fn rejection_symbol(intervals: &[Interval], at: u64) -> char {
     let index_of = |micros: u64| (micros * INTERVALS as u64 / SCRIPT_MICROS) as usize;
     let second = &intervals[index_of(at)..index_of(at + 1_000_000)];
     let rejected: u64 = second.iter().map(Interval::rejected).sum();
     let calls: u64 = second.iter().map(Interval::calls).sum();
 
-    match rejected {
-        _ if calls == 0 => ' ',
-        0 => '.',
-        _ if 2 * rejected < calls => 'o',
-        _ => 'O',
+    if calls == 0 {
+        ' '
+    } else if rejected == 0 {
+        '.'
+    } else if 2 * rejected < calls {
+        'o'
+    } else {
+        'O'
     }
 }
 
 /// The samples for the plots, up to the last interval that has calls.
 fn timeline(intervals: &[Interval]) -> Vec<Sample> {
-    let length = SCRIPT_MICROS as f64 / 1e6 / INTERVALS as f64;
-    // The number of intervals up to and including that one.
-    let last = intervals
-        .iter()
-        .rposition(|interval| interval.calls() > 0)
-        .map_or(0, |index| index + 1);
+    let Some(last) = intervals.iter().rposition(|interval| interval.calls() > 0) else {
+        return Vec::new();
+    };
+    (0..=last).map(|index| sample(index, &intervals[index])).collect()
+}
 
-    let sample = |(index, interval): (usize, &Interval)| {
-        let at = |quantile| {
-            interval
-                .waits
-                .as_ref()
-                .map_or(0, |waits| waits.value_at_quantile(quantile) * 1_000)
-        };
-
-        Sample {
-            at_s: (index + 1) as f64 * length,
-            ops_per_s: interval.calls() as f64 / length,
-            counts: interval.counts.to_vec(),
-            p50_ns: at(0.5),
-            p99_ns: at(0.99),
-            max_ns: at(1.0),
-        }
+fn sample(index: usize, interval: &Interval) -> Sample {
+    let interval_seconds = SCRIPT_MICROS as f64 / 1e6 / INTERVALS as f64;
+    let wait_nanos = |quantile| match &interval.waits {
+        Some(micros) => micros.value_at_quantile(quantile) * 1_000,
+        None => 0,
     };
 
-    intervals[..last].iter().enumerate().map(sample).collect()
+    Sample {
+        at_s: (index + 1) as f64 * interval_seconds,
+        ops_per_s: interval.calls() as f64 / interval_seconds,
+        counts: interval.counts.to_vec(),
+        p50_ns: wait_nanos(0.5),
+        p99_ns: wait_nanos(0.99),
+        max_ns: wait_nanos(1.0),
+    }
 }
 
 /// Converts microseconds to nanoseconds.
-fn nanos(micros: &Histogram<u64>) -> Option<Histogram<u64>> {
+fn to_nanos(micros: &Histogram<u64>) -> Option<Histogram<u64>> {
     const MINUTE: u64 = 60_000_000_000;
 
     let mut nanos = Histogram::new_with_bounds(1, MINUTE, 3).ok()?;

@@ -26,7 +26,7 @@ pub(crate) struct RuleArgs {
     #[arg(long, default_value = "200ms", value_name = "TIME", value_parser = parse_duration)]
     slow_after: Duration,
     /// Length of the window: a time, or a number of calls
-    #[arg(long, default_value = "2s", value_name = "TIME|N", value_parser = window)]
+    #[arg(long, default_value = "2s", value_name = "TIME|N", value_parser = parse_window)]
     window: Window,
     /// Least number of calls in the window before shares count
     #[arg(long, default_value = "20", value_name = "N", value_parser = parse_count)]
@@ -66,12 +66,12 @@ enum ModeFlag {
 
 binkit::shown_as_flags!(ModeFlag);
 
-fn window(text: &str) -> Result<Window, String> {
-    let wrong = |_| format!("{text:?} is neither a time, like 2s, nor a number of calls, like 100");
+fn parse_window(text: &str) -> Result<Window, String> {
+    let to_message = |_| format!("{text:?} is neither a time, like 2s, nor a number of calls, like 100");
     parse_duration(text)
         .map(Window::Time)
         .or_else(|_| parse_count(text).map(Window::Calls))
-        .map_err(wrong)
+        .map_err(to_message)
 }
 
 impl RuleArgs {
@@ -122,12 +122,12 @@ impl RuleArgs {
 
         // The margins in time and in calls are generous, so that a correct circuit passes on any machine.
         let reaction_time = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
-        self.mode == ModeFlag::Automatic
-            && reaction_time + Duration::from_secs(2) < length
-            && self.min_calls <= calls / 100
-            && u64::from(self.probes) <= calls / 100
-            // The script's slow calls take at least 300 ms, and must count as slow.
-            && self.slow_after < Duration::from_millis(300)
+        let has_enough_time = reaction_time + Duration::from_secs(2) < length;
+        let has_enough_calls = self.min_calls <= calls / 100 && u64::from(self.probes) <= calls / 100;
+        // The slow calls of the simulated service take at least 300 ms.
+        let detects_slow_calls = self.slow_after < Duration::from_millis(300);
+
+        self.mode == ModeFlag::Automatic && has_enough_time && has_enough_calls && detects_slow_calls
     }
 
     /// Adds the flags that affect the measurement to the report.

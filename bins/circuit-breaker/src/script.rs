@@ -1,8 +1,10 @@
 //! The *script*: how the simulated service behind the circuit responds, as a function of time and a random
 //! number. Times are microseconds.
 
+const SECOND: u64 = 1_000_000;
+
 /// The length of the script.
-pub(crate) const SCRIPT_MICROS: u64 = 100_000_000;
+pub(crate) const SCRIPT_MICROS: u64 = 100 * SECOND;
 
 /// The state of the dependency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +30,8 @@ pub(crate) struct Phase {
 const fn phase(health: Health, from: u64, to: u64) -> Phase {
     Phase {
         health,
-        from: from * 1_000_000,
-        to: to * 1_000_000,
+        from: from * SECOND,
+        to: to * SECOND,
     }
 }
 
@@ -77,42 +79,55 @@ pub(crate) fn response_at(at: u64, random: u64) -> Response {
     // Two draws from 0 to 999: `chance` selects the kind of response, and `spread` varies its duration.
     let chance = random % 1_000;
     let spread = (random >> 32) % 1_000;
-    // 1 to 5 ms, and one call in a thousand fails.
-    let healthy = Response {
+
+    let is_down = match health {
+        Health::Healthy => false,
+        Health::Slow => return slow_response(spread),
+        Health::Failing => true,
+        Health::Flapping => at % SECOND < SECOND / 2,
+        Health::Recovering => {
+            // The probability of a failure falls from 1 to 0 over the phase. The draw is shifted, so that it
+            // does not follow `chance`.
+            let recovers_after = (random >> 16) % (to - from);
+            at - from <= recovers_after
+        }
+    };
+
+    if is_down {
+        failed_response(chance, spread)
+    } else {
+        healthy_response(chance, spread)
+    }
+}
+
+/// Takes 1 to 5 ms. One call in a thousand fails.
+const fn healthy_response(chance: u64, spread: u64) -> Response {
+    Response {
         duration: 1_000 + 4 * spread,
         fails: chance == 0,
-    };
+    }
+}
 
-    // A service that is down hangs, times out after 1 s, or refuses at once.
-    let down = match chance {
-        // Long enough to end after any recovery.
-        0 => Response {
-            duration: 20_000_000,
-            fails: true,
-        },
-        1..=499 => Response {
-            duration: 1_000_000,
-            fails: true,
-        },
-        _ => Response {
-            duration: 500 + spread,
-            fails: true,
-        },
-    };
+/// Takes 300 to 800 ms.
+const fn slow_response(spread: u64) -> Response {
+    Response {
+        duration: 300_000 + 500 * spread,
+        fails: false,
+    }
+}
 
-    match health {
-        Health::Healthy => healthy,
-        Health::Slow => Response {
-            duration: 300_000 + 500 * spread,
-            fails: false,
-        },
-        Health::Failing => down,
-        Health::Flapping if at % 1_000_000 < 500_000 => down,
-        Health::Flapping => healthy,
-        // The probability of a failure falls from 1 to 0 over the phase. The draw is shifted, so that it does
-        // not follow `chance`.
-        Health::Recovering if (random >> 16) % (to - from) >= at - from => down,
-        Health::Recovering => healthy,
+const fn failed_response(chance: u64, spread: u64) -> Response {
+    let duration = match chance {
+        // It hangs, long enough to end after any recovery.
+        0 => 20 * SECOND,
+        // It times out.
+        1..=499 => SECOND,
+        // It is refused at once.
+        _ => 500 + spread,
+    };
+    Response {
+        duration,
+        fails: true,
     }
 }
 
@@ -128,10 +143,10 @@ mod tests {
 
     #[test]
     fn the_dependency_is_as_its_phases_say() {
-        let share = |second: u64, is: fn(Response) -> bool| {
+        let percent_of = |second: u64, matches: fn(Response) -> bool| {
             let mut rng = bench::Rng::new(1, second);
             let count = (0..1_000)
-                .filter(|_| is(response_at(second * 1_000_000, rng.next_u64())))
+                .filter(|_| matches(response_at(second * 1_000_000, rng.next_u64())))
                 .count();
             count / 10
         };
@@ -145,11 +160,11 @@ mod tests {
             (200, 0, 0),
         ] {
             assert!(
-                share(second, |response| response.fails).abs_diff(failures) <= 6,
+                percent_of(second, |response| response.fails).abs_diff(failures) <= 6,
                 "{second} s"
             );
             assert!(
-                share(second, |response| response.duration > 200_000).abs_diff(slow) <= 6,
+                percent_of(second, |response| response.duration > 200_000).abs_diff(slow) <= 6,
                 "{second} s"
             );
         }

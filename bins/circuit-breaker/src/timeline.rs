@@ -24,13 +24,14 @@ struct Inner {
 
 #[derive(Debug)]
 enum Pace {
-    /// Nanoseconds per call.
-    Calls(f64),
+    Calls {
+        nanos_per_call: f64,
+    },
     /// Real time since the first call, accelerated by `speed`.
     Real {
         speed: f64,
         clock: PreciseClock,
-        first: OnceLock<Time>,
+        first_call_at: OnceLock<Time>,
     },
 }
 
@@ -41,15 +42,17 @@ const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 
 impl Timeline {
     pub(crate) fn new(config: &Config) -> Self {
-        let length = (SCRIPT_MICROS * 1_000) as f64;
+        let script_nanos = (SCRIPT_MICROS * 1_000) as f64;
         let pace = match config.amount {
-            Amount::Requests(requests) => Pace::Calls(length / requests.max(1) as f64),
+            Amount::Requests(requests) => Pace::Calls {
+                nanos_per_call: script_nanos / requests.max(1) as f64,
+            },
             Amount::Duration(duration) => {
-                let speed = length / duration.as_nanos().max(1) as f64;
+                let speed = script_nanos / duration.as_nanos().max(1) as f64;
                 Pace::Real {
                     speed,
                     clock: config.clock.clone(),
-                    first: OnceLock::new(),
+                    first_call_at: OnceLock::new(),
                 }
             }
         };
@@ -61,19 +64,25 @@ impl Timeline {
     }
 
     /// Advances the time to that of call number `index`. The time does not advance during a warm-up.
-    pub(crate) fn pass(&self, index: u64) {
+    pub(crate) fn advance_to(&self, index: u64) {
         if index >= FIRST_WARMUP_INDEX {
             return;
         }
 
         let nanos = match &self.0.pace {
-            Pace::Calls(each) => (index + 1) as f64 * each,
-            Pace::Real { speed, clock, first } => {
+            Pace::Calls { nanos_per_call } => (index + 1) as f64 * nanos_per_call,
+            Pace::Real {
+                speed,
+                clock,
+                first_call_at,
+            } => {
                 let now = clock.now();
-                now.since(*first.get_or_init(|| now)).as_nanos() as f64 * speed
+                let elapsed = now.since(*first_call_at.get_or_init(|| now));
+                elapsed.as_nanos() as f64 * speed
             }
         };
 
+        // Rounded down to the resolution.
         let nanos = nanos as u64 / RESOLUTION_NANOS * RESOLUTION_NANOS;
         // The load avoids a write to the shared cache line if the time is current.
         if nanos > self.0.nanos.load(Ordering::Relaxed) {

@@ -49,7 +49,7 @@ const CLASSES: [Class; 5] = [
     },
 ];
 
-/// A caller.
+/// One of the concurrent callers.
 #[derive(Debug)]
 pub(crate) struct Caller {
     id: usize,
@@ -66,11 +66,12 @@ pub(crate) struct Caller {
 #[derive(Debug)]
 struct RunningCall {
     /// When the dependency responds, in microseconds of the script.
-    ends: u64,
+    ends_at: u64,
     outcome: Outcome,
     permit: Permit<'static, Timeline>,
 }
 
+/// The input of an operation: its number in the run, and the random number that decides its response.
 #[derive(Debug, Hash)]
 pub(crate) struct Call {
     index: u64,
@@ -134,25 +135,15 @@ impl Workload for CallWorkload {
     }
 
     async fn op(&self, caller: &mut Caller, call: &Call) -> CallRecord {
-        self.timeline.pass(call.index);
+        self.timeline.advance_to(call.index);
         let at = self.timeline.now().as_micros();
-        while caller.in_flight.peek().is_some_and(|call| call.ends <= at) {
-            caller.ended.extend(caller.in_flight.pop());
-        }
+        caller.collect_ended_calls(at);
 
-        caller.reported += caller.ended.len();
         // Measure the time that the circuit takes to record these outcomes and to admit the new call.
-        let began = self.call_stats.circuit.begin();
-
-        for RunningCall { outcome, permit, .. } in caller.ended.drain(..) {
-            if permit.is_probe() {
-                self.call_stats.probes.leave(permit.epoch());
-            }
-            permit.record(outcome);
-        }
-
+        let began = self.call_stats.circuit_time.begin();
+        caller.report_ended_calls();
         let admission = self.breaker.try_acquire();
-        self.call_stats.circuit.end(began);
+        self.call_stats.circuit_time.end(began);
 
         let Ok(permit) = admission else {
             return CallRecord {
@@ -165,7 +156,8 @@ impl Workload for CallWorkload {
             self.call_stats.probes.enter(permit.epoch());
         }
 
-        if caller.epoch.replace(permit.epoch()) != Some(permit.epoch()) {
+        if caller.epoch != Some(permit.epoch()) {
+            caller.epoch = Some(permit.epoch());
             self.call_stats.record_epoch(permit.epoch(), self.breaker);
         }
 
@@ -177,7 +169,7 @@ impl Workload for CallWorkload {
         };
 
         caller.in_flight.push(RunningCall {
-            ends: at + response.duration,
+            ends_at: at + response.duration,
             outcome,
             permit,
         });
@@ -188,12 +180,13 @@ impl Workload for CallWorkload {
         }
     }
 
-    fn settle(&self, caller: &mut Caller, call: Call, made: CallRecord) -> bench::Outcome {
-        let response = script::response_at(made.at, call.random);
-        let outcome = CallOutcome::new(response, made.was_admitted);
-        self.call_stats.count(caller.id, made.at, outcome, response);
+    fn settle(&self, caller: &mut Caller, call: Call, record: CallRecord) -> bench::Outcome {
+        let response = script::response_at(record.at, call.random);
+        let outcome = CallOutcome::new(response, record.was_admitted);
         self.call_stats
-            .note_reported(caller.id, mem::take(&mut caller.reported));
+            .record_call(caller.id, record.at, outcome, response);
+        self.call_stats
+            .add_reported(caller.id, mem::take(&mut caller.reported));
         bench::Outcome::Class(outcome as u8)
     }
 
@@ -206,19 +199,40 @@ impl Workload for CallWorkload {
     }
 }
 
+impl Caller {
+    /// Moves the calls that have ended by `now` from `in_flight` to `ended`.
+    fn collect_ended_calls(&mut self, now: u64) {
+        while self.in_flight.peek().is_some_and(|call| call.ends_at <= now) {
+            self.ended.extend(self.in_flight.pop());
+        }
+        self.reported += self.ended.len();
+    }
+
+    /// Reports the outcomes of the calls in `ended` to the circuit.
+    #[inline]
+    fn report_ended_calls(&mut self) {
+        for RunningCall { outcome, permit, .. } in self.ended.drain(..) {
+            if permit.is_probe() {
+                self.call_stats.probes.leave(permit.epoch());
+            }
+            permit.record(outcome);
+        }
+    }
+}
+
 /// The permits of calls in progress are dropped with the caller. The circuit counts them as ended, so they
 /// must count as reported here.
 impl Drop for Caller {
     fn drop(&mut self) {
         self.call_stats
-            .note_reported(self.id, self.reported + self.in_flight.len());
+            .add_reported(self.id, self.reported + self.in_flight.len());
     }
 }
 
 /// Reversed, so that a `BinaryHeap` has the call that ends first on top.
 impl Ord for RunningCall {
     fn cmp(&self, other: &Self) -> Ordering {
-        other.ends.cmp(&self.ends)
+        other.ends_at.cmp(&self.ends_at)
     }
 }
 
@@ -230,7 +244,7 @@ impl PartialOrd for RunningCall {
 
 impl PartialEq for RunningCall {
     fn eq(&self, other: &Self) -> bool {
-        self.ends == other.ends
+        self.ends_at == other.ends_at
     }
 }
 

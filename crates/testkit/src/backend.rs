@@ -103,22 +103,22 @@ impl Backend {
     ///
     /// Returns the reason and the remedy in one line if there is no such server.
     pub fn locate(self) -> Result<String, String> {
-        self.locate_by(|variable| env::var(variable).ok())
+        self.locate_with_env(|variable| env::var(variable).ok())
     }
 
-    /// Does the work of `locate`, with `variable` to look up environment variables.
-    fn locate_by(self, variable: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+    /// Does the work of `locate`, with `env_var` to look up environment variables.
+    fn locate_with_env(self, env_var: impl Fn(&str) -> Option<String>) -> Result<String, String> {
         if self == Self::Chromium {
             return Browser::find();
         }
 
-        let explicit = variable(&self.url_variable()).filter(|url| !url.is_empty());
+        let explicit = env_var(&self.url_variable()).filter(|url| !url.is_empty());
         if let Some(url) = explicit {
             return Ok(url);
         }
 
         if !matches!(self, Self::Memory | Self::Disk) {
-            let home = variable("BACKENDS_HOME").map_or_else(launcher::backends_home, PathBuf::from);
+            let home = env_var("BACKENDS_HOME").map_or_else(launcher::backends_home, PathBuf::from);
             record::check(&home, self)?;
         }
         Ok(self.default_url().to_owned())
@@ -210,8 +210,8 @@ mod tests {
 
     #[test]
     fn an_explicit_url_is_used_unseen_and_an_empty_one_is_none() {
-        let url =
-            Backend::Kafka.locate_by(|name| (name == "KAFKA_TEST_URL").then(|| "kafka://there:1".into()));
+        let url = Backend::Kafka
+            .locate_with_env(|name| (name == "KAFKA_TEST_URL").then(|| "kafka://there:1".into()));
         assert_eq!(url.unwrap(), "kafka://there:1");
 
         let nothing = |name: &str| {
@@ -222,7 +222,7 @@ mod tests {
             })
         };
 
-        assert!(Backend::Kafka.locate_by(nothing).is_err());
-        assert_eq!(Backend::Memory.locate_by(nothing).unwrap(), "memory:");
+        assert!(Backend::Kafka.locate_with_env(nothing).is_err());
+        assert_eq!(Backend::Memory.locate_with_env(nothing).unwrap(), "memory:");
     }
 }

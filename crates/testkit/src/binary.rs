@@ -26,8 +26,8 @@ pub struct Binary {
 #[derive(Debug)]
 pub struct Running {
     child: Child,
-    /// The part of its standard error that was read so far.
-    said: Vec<u8>,
+    /// The part of its standard error that was read already.
+    stderr_start: Vec<u8>,
 }
 
 /// The result of a binary that has ended.
@@ -41,7 +41,9 @@ pub struct Ended {
     pub stderr: String,
 }
 
-/// The JSON report of a run.
+/// The JSON report of a load test. It has lists of *facts* (named texts), *invariants* (checks that held or
+/// not), *measures* (numbers), *ceilings* (the speed of one part alone) and *classes* (outcomes of
+/// operations).
 #[derive(Debug)]
 pub struct Report(Value);
 
@@ -58,8 +60,9 @@ impl Binary {
     pub fn command(&self, flags: &str) -> Command {
         let mut command = Command::new(self.path);
         // After splitting at the quotes, the parts at odd positions are those between quotes.
-        for (place, part) in flags.split('\'').enumerate() {
-            if place % 2 == 1 {
+        for (index, part) in flags.split('\'').enumerate() {
+            let is_quoted = index % 2 == 1;
+            if is_quoted {
                 command.arg(part);
             } else {
                 command.args(part.split_whitespace());
@@ -71,27 +74,27 @@ impl Binary {
             command.env_remove(name);
         }
 
-        heed_interrupts(&mut command);
+        restore_default_sigint(&mut command);
         command
     }
 
     /// Runs the binary with `flags` until it ends.
     #[must_use]
     pub fn run(&self, flags: &str) -> Ended {
-        Ended::of(self.started(self.command(flags).output()))
+        Ended::from_output(self.unwrap_io(self.command(flags).output()))
     }
 
     /// Runs the binary with `flags`, and checks that it refuses them: with the exit code `code`, a single
-    /// line that contains `why`, and no other output.
+    /// line that contains `reason`, and no other output.
     ///
     /// # Panics
     ///
     /// Panics if the binary does anything else.
     #[track_caller]
-    pub fn refuses(&self, flags: &str, code: i32, why: &str) {
+    pub fn refuses(&self, flags: &str, code: i32, reason: &str) {
         let ended = self.run(flags);
         assert_eq!(ended.code, Some(code), "{flags}: {}", ended.stderr);
-        assert!(ended.stderr.contains(why), "{flags}: {}", ended.stderr);
+        assert!(ended.stderr.contains(reason), "{flags}: {}", ended.stderr);
         assert_eq!(ended.stderr.lines().count(), 1, "{flags}: {}", ended.stderr);
         assert!(ended.stdout.is_empty(), "{flags}: {}", ended.stdout);
     }
@@ -105,7 +108,7 @@ impl Binary {
     #[must_use]
     #[track_caller]
     pub fn report(&self, flags: &str) -> (i32, Report, String) {
-        let scratch = self.started(Scratch::new());
+        let scratch = self.unwrap_io(Scratch::new());
         let path = scratch.path().join("report.json");
 
         let output = self
@@ -115,7 +118,7 @@ impl Binary {
             .arg(&path)
             .output();
 
-        let Ended { code, stderr, .. } = Ended::of(self.started(output));
+        let Ended { code, stderr, .. } = Ended::from_output(self.unwrap_io(output));
         let json = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?));
         match (code, json) {
             (Some(code), Ok(json)) => (code, Report(json), stderr),
@@ -133,14 +136,14 @@ impl Binary {
             .spawn();
 
         Running {
-            child: self.started(child),
-            said: Vec::new(),
+            child: self.unwrap_io(child),
+            stderr_start: Vec::new(),
         }
     }
 
     /// Unwraps `result`, or panics with the path of the binary.
     #[track_caller]
-    fn started<T>(&self, result: io::Result<T>) -> T {
+    fn unwrap_io<T>(&self, result: io::Result<T>) -> T {
         result.unwrap_or_else(|error| panic!("{}: {error}", self.path))
     }
 }
@@ -150,7 +153,7 @@ impl Binary {
     unsafe_code,
     reason = "the standard library has no other way, and a shell may not undo it"
 )]
-fn heed_interrupts(command: &mut Command) {
+fn restore_default_sigint(command: &mut Command) {
     // SAFETY: between fork and exec, only async-signal-safe functions may be called; `signal` is one.
     unsafe {
         command.pre_exec(|| match libc::signal(libc::SIGINT, libc::SIG_DFL) {
@@ -170,8 +173,8 @@ impl Running {
 
         let mut byte = [0];
         // Read only up to the end of the line; `end` reads the rest.
-        while self.said.last() != Some(&b'\n') && stderr.read_exact(&mut byte).is_ok() {
-            self.said.extend(byte);
+        while self.stderr_start.last() != Some(&b'\n') && stderr.read_exact(&mut byte).is_ok() {
+            self.stderr_start.extend(byte);
         }
         self
     }
@@ -199,8 +202,8 @@ impl Running {
     #[track_caller]
     pub fn end(self) -> Ended {
         match self.child.wait_with_output() {
-            Ok(output) => Ended::of(Output {
-                stderr: [self.said, output.stderr].concat(),
+            Ok(output) => Ended::from_output(Output {
+                stderr: [self.stderr_start, output.stderr].concat(),
                 ..output
             }),
             Err(error) => panic!("{error}"),
@@ -209,7 +212,7 @@ impl Running {
 }
 
 impl Ended {
-    fn of(output: Output) -> Self {
+    fn from_output(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap_or_else(|error| panic!("{error}"));
         Self {
             code: output.status.code(),
@@ -223,13 +226,13 @@ impl Report {
     /// The value of a fact.
     #[must_use]
     pub fn fact(&self, name: &str) -> Option<&str> {
-        self.named("facts", name)?["value"].as_str()
+        self.find_entry("facts", name)?["value"].as_str()
     }
 
     /// Whether an invariant held; `None` if the report does not list it.
     #[must_use]
     pub fn held(&self, invariant: &str) -> Option<bool> {
-        self.named("invariants", invariant)?["held"].as_bool()
+        self.find_entry("invariants", invariant)?["held"].as_bool()
     }
 
     /// The value of the measurement with this id.
@@ -242,24 +245,27 @@ impl Report {
     /// The names of the invariants, facts and ceilings that have no id.
     #[must_use]
     pub fn entries_without_id(&self) -> Vec<&str> {
-        let lists = ["invariants", "facts", "ceilings"].map(|list| self.0[list].as_array());
-        let entries = lists.into_iter().flatten().flatten();
-        entries
-            .filter(|entry| entry["id"].is_null())
-            .filter_map(|entry| entry["name"].as_str())
-            .collect()
+        let mut names = Vec::new();
+        for list in ["invariants", "facts", "ceilings"] {
+            for entry in self.0[list].as_array().into_iter().flatten() {
+                if entry["id"].is_null() {
+                    names.extend(entry["name"].as_str());
+                }
+            }
+        }
+        names
     }
 
     /// The number of operations in a class.
     #[must_use]
     pub fn count(&self, class: &str) -> u64 {
-        self.named("classes", class)
+        self.find_entry("classes", class)
             .and_then(|class| class["count"].as_u64())
             .unwrap_or(0)
     }
 
     /// The entry with this name in the top-level array `list`.
-    fn named(&self, list: &str, name: &str) -> Option<&Value> {
+    fn find_entry(&self, list: &str, name: &str) -> Option<&Value> {
         self.0[list].as_array()?.iter().find(|item| item["name"] == name)
     }
 }

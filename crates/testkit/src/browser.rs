@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use launcher::{Scratch, poll};
 
 /// How long a page may take to reach an expected state.
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A shell script that runs Chromium. Its arguments are the directory of the profile, and the command line.
 ///
@@ -28,10 +28,10 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// standard input and output. Chromium ends when the pipe to the test closes, however the test ends; then its
 /// profile is removed.
 const SUPERVISOR: &str = r#"
-folder=$1
+profile=$1
 shift
 "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1
-rm -rf "$folder"
+rm -rf "$profile"
 "#;
 
 /// Runs without a window, and without the background requests of the browser.
@@ -53,9 +53,8 @@ const FLAGS: [&str; 9] = [
 pub struct Browser {
     child: Child,
     commands: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    /// The id of the last command.
-    last: u64,
+    responses: BufReader<ChildStdout>,
+    last_command_id: u64,
     /// The console output of pages since the last check.
     console: Vec<String>,
     _profile: Scratch,
@@ -85,12 +84,15 @@ impl Browser {
         }
 
         let path = env::var_os("PATH").unwrap_or_default();
-        ["chromium", "chromium-browser", "google-chrome"]
-            .into_iter()
-            .flat_map(|name| env::split_paths(&path).map(move |folder| folder.join(name)))
-            .find(|candidate| candidate.is_file())
-            .map(|found| found.to_string_lossy().into_owned())
-            .ok_or_else(|| "no chromium: install it, or set CHROMIUM_BIN".to_owned())
+        for name in ["chromium", "chromium-browser", "google-chrome"] {
+            for directory in env::split_paths(&path) {
+                let program = directory.join(name);
+                if program.is_file() {
+                    return Ok(program.to_string_lossy().into_owned());
+                }
+            }
+        }
+        Err("no chromium: install it, or set CHROMIUM_BIN".to_owned())
     }
 
     /// Runs `trial` with the browser of this program, which the first trial starts. Trials take turns.
@@ -133,16 +135,16 @@ impl Browser {
             .stdout(Stdio::piped())
             .spawn()?;
 
-        let (Some(commands), Some(answers)) = (child.stdin.take(), child.stdout.take()) else {
+        let (Some(commands), Some(responses)) = (child.stdin.take(), child.stdout.take()) else {
             unreachable!("both are piped");
         };
 
-        let answers = BufReader::new(answers);
+        let responses = BufReader::new(responses);
         Ok(Self {
             child,
             commands,
-            answers,
-            last: 0,
+            responses,
+            last_command_id: 0,
             console: Vec::new(),
             _profile: profile,
         })
@@ -154,15 +156,11 @@ impl Browser {
     ///
     /// Returns an error if the browser does not respond, or cannot reach the URL.
     pub fn open(&mut self, url: &str, width: u32) -> Result<Page<'_>, Failed> {
-        let text = |answer: &Value, name: &str| answer[name].as_str().unwrap_or_default().to_owned();
-        let context = text(
-            &self.ask("", "Target.createBrowserContext", &json!({}))?,
-            "browserContextId",
-        );
-        let target = json!({"url": "about:blank", "browserContextId": context});
-        let target = text(&self.ask("", "Target.createTarget", &target)?, "targetId");
-        let attach = json!({"targetId": target, "flatten": true});
-        let session = text(&self.ask("", "Target.attachToTarget", &attach)?, "sessionId");
+        let context = self.create("Target.createBrowserContext", &json!({}), "browserContextId")?;
+        let blank_page = json!({"url": "about:blank", "browserContextId": context});
+        let target = self.create("Target.createTarget", &blank_page, "targetId")?;
+        let attachment = json!({"targetId": target, "flatten": true});
+        let session = self.create("Target.attachToTarget", &attachment, "sessionId")?;
 
         self.console.clear();
 
@@ -173,50 +171,66 @@ impl Browser {
             width,
         };
 
-        for domain in ["Runtime.enable", "Log.enable", "Page.enable"] {
-            page.ask(domain, &json!({}))?;
+        for method in ["Runtime.enable", "Log.enable", "Page.enable"] {
+            page.send_command(method, &json!({}))?;
         }
 
         let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600});
-        page.ask("Emulation.setDeviceMetricsOverride", &screen)?;
+        page.send_command("Emulation.setDeviceMetricsOverride", &screen)?;
         page.go(url)?;
         Ok(page)
     }
 
-    /// Sends a command to the page with this `session`, or to the browser itself if that is empty. Returns
+    /// Sends a command that creates something in the browser, and returns the member `id_name` of the
+    /// response.
+    fn create(&mut self, method: &str, parameters: &Value, id_name: &str) -> Result<String, Failed> {
+        let response = self.send_command(None, method, parameters)?;
+        Ok(response[id_name].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Sends a command to the page with this `session`, or to the browser itself without one. Returns
     /// the response, and collects the console output that arrives before it.
-    fn ask(&mut self, session: &str, method: &str, parameters: &Value) -> Result<Value, Failed> {
-        self.last += 1;
-        let mut command = json!({"id": self.last, "method": method, "params": parameters});
-        if !session.is_empty() {
+    fn send_command(
+        &mut self,
+        session: Option<&str>,
+        method: &str,
+        parameters: &Value,
+    ) -> Result<Value, Failed> {
+        self.last_command_id += 1;
+        let mut command = json!({"id": self.last_command_id, "method": method, "params": parameters});
+        if let Some(session) = session {
             command["sessionId"] = session.into();
         }
 
         write!(self.commands, "{command}\0")?;
 
         loop {
-            let mut message = Vec::new();
-            self.answers.read_until(0, &mut message)?;
-
-            if message.pop().is_none() {
-                return Err(format!("the browser has ended: {:?}", self.child.try_wait()).into());
-            }
-
-            let message: Value = serde_json::from_slice(&message)?;
-            if message["id"] == self.last {
+            let message = self.read_message()?;
+            if message["id"] == self.last_command_id {
                 return match message.get("error") {
                     Some(error) => Err(format!("{method}: {error}").into()),
                     None => Ok(message["result"].clone()),
                 };
             }
 
-            self.console.extend(said(&message));
+            self.console.extend(console_output(&message));
         }
+    }
+
+    fn read_message(&mut self) -> Result<Value, Failed> {
+        let mut bytes = Vec::new();
+        self.responses.read_until(0, &mut bytes)?;
+
+        // The last byte is the terminator.
+        let Some((_, json)) = bytes.split_last() else {
+            return Err(format!("the browser has ended: {:?}", self.child.try_wait()).into());
+        };
+        Ok(serde_json::from_slice(json)?)
     }
 }
 
 /// The console output in an event.
-fn said(event: &Value) -> Option<String> {
+fn console_output(event: &Value) -> Option<String> {
     let parameters = &event["params"];
     match event["method"].as_str()? {
         "Runtime.consoleAPICalled" => Some(parameters["args"].to_string()),
@@ -227,8 +241,8 @@ fn said(event: &Value) -> Option<String> {
 }
 
 impl Page<'_> {
-    fn ask(&mut self, method: &str, parameters: &Value) -> Result<Value, Failed> {
-        self.browser.ask(&self.session, method, parameters)
+    fn send_command(&mut self, method: &str, parameters: &Value) -> Result<Value, Failed> {
+        self.browser.send_command(Some(&self.session), method, parameters)
     }
 
     /// Navigates to `url`, as from the address bar.
@@ -237,8 +251,8 @@ impl Page<'_> {
     ///
     /// Returns an error if the URL cannot be reached.
     pub fn go(&mut self, url: &str) -> Result<(), Failed> {
-        let went = self.ask("Page.navigate", &json!({"url": url}))?;
-        match went["errorText"].as_str() {
+        let response = self.send_command("Page.navigate", &json!({"url": url}))?;
+        match response["errorText"].as_str() {
             None => self.until("document.readyState === 'complete' && location.href !== 'about:blank'"),
             Some(error) => Err(format!("{url}: {error}").into()),
         }
@@ -250,11 +264,11 @@ impl Page<'_> {
     ///
     /// Returns an error if the expression throws.
     pub fn value(&mut self, expression: &str) -> Result<Value, Failed> {
-        let asked = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
-        let answer = self.ask("Runtime.evaluate", &asked)?;
-        match answer.get("exceptionDetails") {
-            Some(thrown) => Err(format!("{expression}: {thrown}").into()),
-            None => Ok(answer["result"]["value"].clone()),
+        let parameters = json!({"expression": expression, "returnByValue": true, "awaitPromise": true});
+        let response = self.send_command("Runtime.evaluate", &parameters)?;
+        match response.get("exceptionDetails") {
+            Some(exception) => Err(format!("{expression}: {exception}").into()),
+            None => Ok(response["result"]["value"].clone()),
         }
     }
 
@@ -267,28 +281,29 @@ impl Page<'_> {
         self.until_value(expression, |value| *value == true)
     }
 
+    /// Waits until `holds` accepts the value of a JavaScript expression.
     fn until_value(&mut self, expression: &str, mut holds: impl FnMut(&Value) -> bool) -> Result<(), Failed> {
-        let holds = poll(DEADLINE, || match self.value(expression) {
+        let result = poll(TIMEOUT, || match self.value(expression) {
             Ok(value) if holds(&value) => Ok(()),
             // Expressions fail while the page is being replaced.
             other => Err(other),
         });
 
-        holds.or_else(|last| {
-            let shown = self.value("location.href + '\\n' + document.body?.innerText")?;
-            let shown = shown.as_str().unwrap_or_default();
-            Err(format!("not within {DEADLINE:?}: {expression}: {last:?}\n{shown}").into())
+        result.or_else(|last_result| {
+            let page_text = self.value("location.href + '\\n' + document.body?.innerText")?;
+            let page_text = page_text.as_str().unwrap_or_default();
+            Err(format!("not within {TIMEOUT:?}: {expression}: {last_result:?}\n{page_text}").into())
         })
     }
 
-    /// Clicks in the middle of the element that `selector` finds, once it is visible, not covered, and stays
-    /// at its place from one frame to the next.
+    /// Clicks in the middle of the element that `selector` finds, once it is visible, not covered, and does
+    /// not move from one frame to the next.
     ///
     /// # Errors
     ///
     /// Returns an error if there is no such element within 20 s.
     pub fn click(&mut self, selector: &str) -> Result<(), Failed> {
-        let middle = format!(
+        let find_center = format!(
             "(async () => {{
                 const find = () => {{
                     const element = document.querySelector({selector:?});
@@ -305,16 +320,16 @@ impl Page<'_> {
             }})()"
         );
 
-        let mut place = Value::Null;
-        self.until_value(&middle, |found| {
-            place = found.clone();
+        let mut position = Value::Null;
+        self.until_value(&find_center, |found| {
+            position = found.clone();
             found.is_array()
         })?;
 
         for kind in ["mousePressed", "mouseReleased"] {
             let event =
-                json!({"type": kind, "x": place[0], "y": place[1], "button": "left", "clickCount": 1});
-            self.ask("Input.dispatchMouseEvent", &event)?;
+                json!({"type": kind, "x": position[0], "y": position[1], "button": "left", "clickCount": 1});
+            self.send_command("Input.dispatchMouseEvent", &event)?;
         }
 
         Ok(())
@@ -327,7 +342,8 @@ impl Page<'_> {
     /// The errors of [`click`](Self::click).
     pub fn write(&mut self, selector: &str, text: &str) -> Result<(), Failed> {
         self.click(selector)?;
-        self.ask("Input.insertText", &json!({"text": text})).map(drop)
+        self.send_command("Input.insertText", &json!({"text": text}))
+            .map(drop)
     }
 
     /// Selects a file in the field that `selector` finds, as the file dialog does.
@@ -336,10 +352,10 @@ impl Page<'_> {
     ///
     /// Returns an error if there is no such field.
     pub fn choose(&mut self, selector: &str, file: &Path) -> Result<(), Failed> {
-        let field = json!({"expression": format!("document.querySelector({selector:?})")});
-        let field = self.ask("Runtime.evaluate", &field)?;
+        let query = json!({"expression": format!("document.querySelector({selector:?})")});
+        let field = self.send_command("Runtime.evaluate", &query)?;
         let files = json!({"objectId": field["result"]["objectId"], "files": [file]});
-        self.ask("DOM.setFileInputFiles", &files).map(drop)
+        self.send_command("DOM.setFileInputFiles", &files).map(drop)
     }
 
     /// Checks that the page fits the width of the viewport, and that it has written nothing to the console
@@ -349,24 +365,24 @@ impl Page<'_> {
     ///
     /// Describes the violation.
     pub fn check(&mut self) -> Result<(), Failed> {
-        let taken = self.value("document.documentElement.scrollWidth")?;
-        if taken.as_u64() > Some(self.width.into()) {
-            return Err(format!("a screen of {} pixels shows a page of {taken}", self.width).into());
+        let page_width = self.value("document.documentElement.scrollWidth")?;
+        if page_width.as_u64() > Some(self.width.into()) {
+            return Err(format!("a screen of {} pixels shows a page of {page_width}", self.width).into());
         }
 
-        let said = &self.browser.console;
-        if said.is_empty() {
+        let console = &self.browser.console;
+        if console.is_empty() {
             Ok(())
         } else {
-            Err(format!("in the console: {}", said.join("\n")).into())
+            Err(format!("in the console: {}", console.join("\n")).into())
         }
     }
 }
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
-        let _ = self.browser.ask(
-            "",
+        let _ = self.browser.send_command(
+            None,
             "Target.disposeBrowserContext",
             &json!({"browserContextId": self.context}),
         );

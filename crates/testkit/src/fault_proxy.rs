@@ -25,7 +25,7 @@ use connection::ProxiedConnection;
 /// Further connections are refused. The buffers of a connection are bounded, so the memory of the proxy is
 /// too.
 const MAX_CONNECTIONS: usize = 1_024;
-const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A TCP proxy on loopback that forwards bytes between clients and one server, and simulates the faults of a
 /// network.
@@ -35,7 +35,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// silent, and is reset when the fault ends.
 #[derive(Debug)]
 pub struct FaultProxy {
-    shared: Arc<Inner>,
+    shared: Arc<Shared>,
     acceptor: Option<JoinHandle<()>>,
 }
 
@@ -63,15 +63,15 @@ pub struct Traffic {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct Shared {
     port: Port,
     upstream: SocketAddr,
     state: Mutex<State>,
     /// Signals every change of `state`.
     changed: Condvar,
-    connections: AtomicU64,
+    connection_count: AtomicU64,
     /// Indexed by [`Direction`].
-    passed: [AtomicU64; 2],
+    forwarded_bytes: [AtomicU64; 2],
     dropped: AtomicU64,
 }
 
@@ -80,13 +80,13 @@ struct State {
     /// Indexed by [`Direction`].
     flow: [Flow; 2],
     /// What happens to new connections.
-    door: AcceptMode,
+    accept_mode: AcceptMode,
     /// Whether the listener is open.
-    listening: bool,
+    is_listening: bool,
     /// Set when the proxy is dropped, which ends the acceptor.
-    closed: bool,
+    is_closed: bool,
     /// The connections through the proxy, including some that have ended.
-    links: Vec<Weak<ProxiedConnection>>,
+    connections: Vec<Weak<ProxiedConnection>>,
 }
 
 /// What happens to the bytes of one direction.
@@ -102,11 +102,11 @@ enum Flow {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AcceptMode {
     #[default]
-    Open,
+    Forward,
     /// Accepts connections and never forwards them.
-    Mute,
+    Discard,
     /// Closes the listener, so the system refuses connections.
-    Shut,
+    Refuse,
 }
 
 impl FaultProxy {
@@ -116,24 +116,24 @@ impl FaultProxy {
     ///
     /// Returns an error if there is no free port, or if no thread can be started.
     pub fn start(upstream: SocketAddr) -> io::Result<Self> {
-        let shared = Arc::new(Inner {
+        let shared = Arc::new(Shared {
             port: Port::lock()?,
             upstream,
             state: Mutex::new(State {
-                listening: true,
+                is_listening: true,
                 ..State::default()
             }),
             changed: Condvar::new(),
-            connections: AtomicU64::new(0),
-            passed: [AtomicU64::new(0), AtomicU64::new(0)],
+            connection_count: AtomicU64::new(0),
+            forwarded_bytes: [AtomicU64::new(0), AtomicU64::new(0)],
             dropped: AtomicU64::new(0),
         });
 
         let listener = shared.listen()?;
-        let acceptor = Arc::clone(&shared);
+        let for_acceptor = Arc::clone(&shared);
         let acceptor = thread::Builder::new()
             .name("fault-proxy".into())
-            .spawn(move || acceptor.accept(listener))?;
+            .spawn(move || for_acceptor.run_acceptor(listener))?;
 
         Ok(Self {
             shared,
@@ -151,10 +151,10 @@ impl FaultProxy {
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
-        let [to_server, to_client] = &self.shared.passed;
+        let [to_server, to_client] = &self.shared.forwarded_bytes;
 
         Traffic {
-            connections: load(&self.shared.connections),
+            connections: load(&self.shared.connection_count),
             to_server: load(to_server),
             to_client: load(to_client),
             dropped: load(&self.shared.dropped),
@@ -179,50 +179,52 @@ impl FaultProxy {
     /// Resets all current connections. Later ones are not affected.
     pub fn cut(&self) {
         self.shared
-            .change(|state| state.each_link(ProxiedConnection::cut));
+            .change(|state| state.for_each_connection(ProxiedConnection::cut));
     }
 
     /// Refuses new connections, as if no server were running. Returns once the next one will be refused.
     /// Current connections continue: [`cut`](Self::cut) ends them.
     pub fn refuse(&self) {
-        self.shared.change(|state| state.door = AcceptMode::Shut);
+        self.shared.change(|state| state.accept_mode = AcceptMode::Refuse);
         // The acceptor blocks in `accept`, and this connection wakes it. It responds with
-        // `listening = false`.
-        drop(TcpStream::connect_timeout(&self.addr(), CONNECT_DEADLINE));
-        self.shared.wait_until(|state| !state.listening);
+        // `is_listening = false`.
+        drop(TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT));
+        self.shared.wait_until(|state| !state.is_listening);
     }
 
     /// Accepts new connections and never responds: the server does not see them. Bytes on current connections
     /// are dropped.
     pub fn accept_only(&self) {
-        self.reopen(AcceptMode::Mute, Flow::Drop);
+        self.reopen(AcceptMode::Discard, Flow::Drop);
     }
 
     /// Ends all faults. Returns once the next connection will be accepted. Delayed bytes continue at once,
     /// and connections that lost bytes are reset.
     pub fn heal(&self) {
-        self.reopen(AcceptMode::Open, Flow::Pass);
+        self.reopen(AcceptMode::Forward, Flow::Pass);
         self.shared
-            .change(|state| state.each_link(ProxiedConnection::cut_if_broken));
+            .change(|state| state.for_each_connection(ProxiedConnection::cut_if_broken));
     }
 
     /// Sets the treatment of new connections and of the bytes in both directions, and waits until the
     /// listener is open.
-    fn reopen(&self, door: AcceptMode, flow: Flow) {
-        self.shared
-            .change(|state| (state.door, state.flow) = (door, [flow; 2]));
-        self.shared.wait_until(|state| state.listening);
+    fn reopen(&self, accept_mode: AcceptMode, flow: Flow) {
+        self.shared.change(|state| {
+            state.accept_mode = accept_mode;
+            state.flow = [flow; 2];
+        });
+        self.shared.wait_until(|state| state.is_listening);
     }
 }
 
 impl Drop for FaultProxy {
     fn drop(&mut self) {
         self.shared.change(|state| {
-            state.closed = true;
-            state.each_link(ProxiedConnection::cut);
+            state.is_closed = true;
+            state.for_each_connection(ProxiedConnection::cut);
         });
-        // Wakes the acceptor, so that it sees `closed`.
-        drop(TcpStream::connect_timeout(&self.addr(), CONNECT_DEADLINE));
+        // Wakes the acceptor, so that it sees `is_closed`.
+        drop(TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT));
 
         if let Some(acceptor) = self.acceptor.take() {
             let _ = acceptor.join();
@@ -230,7 +232,7 @@ impl Drop for FaultProxy {
     }
 }
 
-impl Inner {
+impl Shared {
     fn addr(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port.number()).into()
     }
@@ -256,60 +258,78 @@ impl Inner {
     }
 
     /// The body of the acceptor thread.
-    fn accept(self: Arc<Self>, listener: TcpListener) {
+    fn run_acceptor(self: Arc<Self>, listener: TcpListener) {
         let mut listener = Some(listener);
         loop {
+            // Blocks until a client connects. `refuse` and `drop` connect just to wake this thread.
             let accepted = listener.as_ref().map(TcpListener::accept);
-            let door = {
-                let state = self.state();
-                if state.closed {
-                    return;
-                }
-                state.door
-            };
 
-            if door == AcceptMode::Shut {
+            let state = self.state();
+            if state.is_closed {
+                return;
+            }
+            let accept_mode = state.accept_mode;
+            drop(state);
+
+            if accept_mode == AcceptMode::Refuse {
                 // Close the listener, tell `refuse` about it, and wait until the fault ends.
-                drop((accepted, listener.take()));
-                self.change(|state| state.listening = false);
-                self.wait_until(|state| state.closed || state.door != AcceptMode::Shut);
-            } else if let Some(accepted) = accepted {
-                if let Ok((client, _)) = accepted {
-                    self.connections.fetch_add(1, Ordering::SeqCst);
-                    self.link(client, door);
+                drop(accepted);
+                listener = None;
+                self.change(|state| state.is_listening = false);
+                self.wait_until(|state| state.is_closed || state.accept_mode != AcceptMode::Refuse);
+                continue;
+            }
+
+            match accepted {
+                Some(Ok((client, _))) => {
+                    self.connection_count.fetch_add(1, Ordering::SeqCst);
+                    self.start_connection(client, accept_mode);
                 }
-            } else {
-                // The listener was closed by a fault that has ended. If the port cannot be bound, the next
-                // round tries again.
-                listener = self.listen().ok();
-                self.change(|state| state.listening |= listener.is_some());
+                Some(Err(_)) => {}
+                None => {
+                    // The listener was closed by a fault that has ended. If the port cannot be bound, the
+                    // next round tries again.
+                    listener = self.listen().ok();
+                    self.change(|state| state.is_listening |= listener.is_some());
+                }
             }
         }
     }
 
     /// Forwards bytes between `client` and a new connection to the server; resets `client` on failure.
-    fn link(self: &Arc<Self>, client: TcpStream, door: AcceptMode) {
-        let link = Arc::new(ProxiedConnection::new(client));
-        let admitted = self.change(|state| {
-            state.links.retain(|link| link.strong_count() > 0);
-            let admitted = !state.closed && state.links.len() < MAX_CONNECTIONS;
-            if admitted {
-                state.links.push(Arc::downgrade(&link));
-            }
-            admitted
-        });
+    fn start_connection(self: &Arc<Self>, client: TcpStream, accept_mode: AcceptMode) {
+        let connection = Arc::new(ProxiedConnection::new(client));
+        if !self.change(|state| state.try_register(&connection)) {
+            connection.cut();
+            return;
+        }
 
-        if !admitted || link.start(self, door == AcceptMode::Open).is_err() {
-            link.cut();
+        let started = if accept_mode == AcceptMode::Forward {
+            connection.start_forwarding(self)
+        } else {
+            connection.start_discarding(self)
+        };
+        if started.is_err() {
+            connection.cut();
         }
     }
 }
 
 impl State {
-    fn each_link(&mut self, f: impl Fn(&ProxiedConnection)) {
-        self.links
-            .iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|link| f(&link));
+    /// Adds a connection, unless the proxy is closed or has too many.
+    fn try_register(&mut self, connection: &Arc<ProxiedConnection>) -> bool {
+        self.connections.retain(|other| other.strong_count() > 0);
+        if self.is_closed || self.connections.len() >= MAX_CONNECTIONS {
+            return false;
+        }
+
+        self.connections.push(Arc::downgrade(connection));
+        true
+    }
+
+    fn for_each_connection(&mut self, action: impl Fn(&ProxiedConnection)) {
+        for connection in self.connections.iter().filter_map(Weak::upgrade) {
+            action(&connection);
+        }
     }
 }

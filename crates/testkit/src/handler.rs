@@ -14,5 +14,5 @@ where
 {
     tokio::spawn(handler(state))
         .await
-        .unwrap_or_else(|ended| resume_unwind(ended.into_panic()))
+        .unwrap_or_else(|join_error| resume_unwind(join_error.into_panic()))
 }

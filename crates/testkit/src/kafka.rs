@@ -16,7 +16,22 @@ use launcher::{Port, Server, backends_home};
 
 /// Further listeners of a broker have ports that are this far below its own. Ports above may be in use by
 /// outgoing connections.
-const OTHERS: u16 = 10_000;
+const EXTRA_PORT_OFFSET: u16 = 10_000;
+
+/// The id of the broker that is the controller, too.
+const FIRST_BROKER: u8 = 1;
+const SECOND_BROKER: u8 = 2;
+/// All brokers of a cluster have to share its id.
+const CLUSTER_ID: &str = "b3duLWNsdXN0ZXItMTIzNA";
+
+// Codes of Kafka's protocol.
+const API_VERSIONS: u16 = 18;
+const CREATE_ACLS: u16 = 30;
+const RESOURCE_TOPIC: u8 = 2;
+const PATTERN_LITERAL: u8 = 3;
+const OPERATION_READ: u8 = 3;
+const OPERATION_WRITE: u8 = 4;
+const PERMISSION_ALLOW: u8 = 3;
 
 /// A Kafka broker that belongs to one test, and keeps one replica of everything.
 pub struct KafkaServer {
@@ -39,10 +54,10 @@ impl KafkaServer {
             .output()
             .is_ok_and(|output| output.status.success());
 
-        match has_java && jars.is_dir() {
-            true => Ok(jars.to_string_lossy().into_owned()),
-            false => Err("no Kafka: scripts/backends up kafka".to_owned()),
+        if !has_java || !jars.is_dir() {
+            return Err("no Kafka: scripts/backends up kafka".to_owned());
         }
+        Ok(jars.to_string_lossy().into_owned())
     }
 
     /// Starts a broker that is its own controller. `settings` has lines of `server.properties`; the last
@@ -54,9 +69,15 @@ impl KafkaServer {
     ///
     /// The errors of [`Server::start`].
     pub fn start(jars: &str, settings: &str, users: &[&str]) -> io::Result<Self> {
-        let alone = "default.replication.factor=1\noffsets.topic.replication.factor=1\n";
+        let one_replica = "default.replication.factor=1\noffsets.topic.replication.factor=1\n";
         let controller = Port::lock()?;
-        let server = start(jars, 1, controller.number(), &format!("{alone}{settings}"), users)?;
+        let server = start_broker(
+            jars,
+            FIRST_BROKER,
+            controller.number(),
+            &format!("{one_replica}{settings}"),
+            users,
+        )?;
         Ok(Self {
             server,
             _controller: Some(controller),
@@ -70,8 +91,8 @@ impl KafkaServer {
     /// The errors of [`Server::start`].
     pub fn two(jars: &str) -> io::Result<[Self; 2]> {
         let controller = Port::lock()?;
-        let first = start(jars, 1, controller.number(), "", &[])?;
-        let second = start(jars, 2, controller.number(), "", &[])?;
+        let first = start_broker(jars, FIRST_BROKER, controller.number(), "", &[])?;
+        let second = start_broker(jars, SECOND_BROKER, controller.number(), "", &[])?;
 
         Ok([
             Self {
@@ -99,7 +120,7 @@ impl KafkaServer {
     /// Further addresses on which the broker may listen, if its settings say so.
     #[must_use]
     pub fn others(&self) -> [SocketAddr; 2] {
-        others(self.addr().port())
+        extra_addresses(self.addr().port())
     }
 
     /// Lets everyone read a topic. If an authorizer is configured, the first permission on a topic revokes
@@ -109,8 +130,7 @@ impl KafkaServer {
     ///
     /// Returns an error if the broker refuses.
     pub fn allow_reading(&self, topic: &str) -> io::Result<()> {
-        // Kafka's code of the operation `READ`.
-        self.allow(topic, 3)
+        self.allow(topic, OPERATION_READ)
     }
 
     /// Lets everyone write to a topic, in the same way.
@@ -119,43 +139,36 @@ impl KafkaServer {
     ///
     /// Returns an error if the broker refuses.
     pub fn allow_writing(&self, topic: &str) -> io::Result<()> {
-        // Kafka's code of the operation `WRITE`.
-        self.allow(topic, 4)
+        self.allow(topic, OPERATION_WRITE)
     }
 
     /// Permits `operation` on a topic. It sends a raw request, since Kafka's own tool takes seconds to start.
     fn allow(&self, topic: &str, operation: u8) -> io::Result<()> {
-        // A string of the protocol is its length in two bytes, and then its bytes.
-        let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
-        let topic = text(topic);
-        let who = text("User:ANONYMOUS");
-        let host = text("*");
+        let acl_count = 1_u32;
+        let mut body = acl_count.to_be_bytes().to_vec();
+        body.push(RESOURCE_TOPIC);
+        push_string(&mut body, topic);
+        body.push(PATTERN_LITERAL);
+        push_string(&mut body, "User:ANONYMOUS");
+        // From any host.
+        push_string(&mut body, "*");
+        body.extend([operation, PERMISSION_ALLOW]);
 
-        let parts: [&[u8]; 6] = [
-            // API key 30 (`CreateAcls`), version 1, correlation id 1, no client id; one permission, on a
-            // topic.
-            &[0, 30, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 1, 2],
-            &topic,
-            // The name of the topic is literal, not a prefix.
-            &[3],
-            &who,
-            &host,
-            // The permission type 3 is `ALLOW`.
-            &[operation, 3],
-        ];
-
-        let request = parts.concat();
         let mut stream = TcpStream::connect(self.addr())?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        stream.write_all(&[&(request.len() as u32).to_be_bytes()[..], &request].concat())?;
+        let version = 1;
+        stream.write_all(&encode_request(CREATE_ACLS, version, &body))?;
 
         // Length, correlation id, throttle time, number of results, and the error code of the first.
-        let mut answer = [0; 18];
-        stream.read_exact(&mut answer)?;
+        let mut response = [0; 18];
+        stream.read_exact(&mut response)?;
 
-        match answer[16..] {
-            [0, 0] => Ok(()),
-            _ => Err(io::Error::other(format!("the right was refused: {answer:?}"))),
+        let [.., high, low] = response;
+        match i16::from_be_bytes([high, low]) {
+            0 => Ok(()),
+            error_code => Err(io::Error::other(format!(
+                "the permission was refused: error code {error_code}"
+            ))),
         }
     }
 }
@@ -170,8 +183,12 @@ impl std::fmt::Debug for KafkaServer {
 
 /// The two further addresses of the broker at `port`, on 127.0.0.2 and 127.0.0.3. Their ports are not
 /// reserved, since no other program uses them on these addresses.
-fn others(port: u16) -> [SocketAddr; 2] {
-    [2, 3].map(|last| (Ipv4Addr::new(127, 0, 0, last), port - OTHERS + u16::from(last)).into())
+fn extra_addresses(port: u16) -> [SocketAddr; 2] {
+    [2, 3].map(|last_octet| {
+        let ip = Ipv4Addr::new(127, 0, 0, last_octet);
+        let extra_port = port - EXTRA_PORT_OFFSET + u16::from(last_octet);
+        SocketAddr::from((ip, extra_port))
+    })
 }
 
 /// The Java that `scripts/backends` chose for Kafka, which need not be in `PATH`.
@@ -182,7 +199,7 @@ fn java() -> PathBuf {
 /// The options of the JVM. The optimising compiler is off: it would take 40 % of the CPU time, and a
 /// test is over before that pays. The jars have been checked against their hashes, so their classes need no
 /// verification.
-fn options(jars: &str) -> [String; 8] {
+fn jvm_options(jars: &str) -> [String; 8] {
     let jars = format!("{jars}/*");
     [
         "-XX:TieredStopAtLevel=1",
@@ -199,64 +216,102 @@ fn options(jars: &str) -> [String; 8] {
 
 /// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller`
 /// as such.
-fn start(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) -> io::Result<Server> {
-    // Besides returning the command line, this writes the settings to a file and formats the data directory.
+fn start_broker(jars: &str, id: u8, controller: u16, settings: &str, users: &[&str]) -> io::Result<Server> {
+    // `Server::start` chooses the port and the data directory, so the files are prepared in this closure.
     let arguments = |port: u16, data: &Path| {
-        let controller = format!("127.0.0.1:{controller}");
-        let (roles, other) = match id {
-            1 => ("broker,controller", format!(",CONTROLLER://{controller}")),
-            _ => ("broker", String::new()),
-        };
-
-        let file = data.join("server.properties");
-        let properties = format!(
-            "node.id={id}\nprocess.roles={roles}\nlisteners=PLAINTEXT://127.0.0.1:{port}{other}\n\
-             advertised.listeners=PLAINTEXT://127.0.0.1:{port}\nlog.dirs={}\n\
-             controller.quorum.voters=1@{controller}\ncontroller.listener.names=CONTROLLER\n\
-             default.replication.factor=2\noffsets.topic.replication.factor=2\ngroup.initial.rebalance.delay.ms=0\n{}",
-            data.join("log").display(),
-            settings
-                .replace("{first}", &format!("127.0.0.1:{port}"))
-                .replace("{second}", &others(port)[0].to_string())
-                .replace("{third}", &others(port)[1].to_string())
-                .replace("{controller}", &controller),
-        );
-
-        let file = file.to_string_lossy().into_owned();
-        let format = [
-            "kafka.tools.StorageTool",
-            "format",
-            "-t",
-            // The id of the cluster, which all its brokers have to share.
-            "b3duLWNsdXN0ZXItMTIzNA",
-            "-c",
-            &file,
-        ];
-
-        let users = users.iter().flat_map(|&user| ["--add-scram", user]);
+        let file = data.join("server.properties").to_string_lossy().into_owned();
+        let properties = properties(id, port, controller, data, settings);
         // If this fails, the server fails too, and reports why.
-        let _ = fs::write(&file, properties).and_then(|()| {
-            Command::new(java())
-                .args(options(jars))
-                .args(format)
-                .args(users)
-                .output()
-        });
+        if fs::write(&file, properties).is_ok() {
+            let _ = format_storage(jars, &file, users);
+        }
 
-        options(jars)
-            .into_iter()
-            .chain(["kafka.Kafka".to_owned(), file])
-            .collect()
+        let mut arguments = jvm_options(jars).to_vec();
+        arguments.extend(["kafka.Kafka".to_owned(), file]);
+        arguments
     };
 
-    Server::start(java(), arguments, answers)
+    Server::start(java(), arguments, check_ready)
+}
+
+/// The text of `server.properties`. It ends with `settings`, whose placeholders are filled in.
+fn properties(id: u8, port: u16, controller_port: u16, data: &Path, settings: &str) -> String {
+    let controller = format!("127.0.0.1:{controller_port}");
+    let (roles, controller_listener) = if id == FIRST_BROKER {
+        ("broker,controller", format!(",CONTROLLER://{controller}"))
+    } else {
+        ("broker", String::new())
+    };
+
+    let [second, third] = extra_addresses(port);
+    let settings = settings
+        .replace("{first}", &format!("127.0.0.1:{port}"))
+        .replace("{second}", &second.to_string())
+        .replace("{third}", &third.to_string())
+        .replace("{controller}", &controller);
+
+    format!(
+        "node.id={id}\n\
+         process.roles={roles}\n\
+         listeners=PLAINTEXT://127.0.0.1:{port}{controller_listener}\n\
+         advertised.listeners=PLAINTEXT://127.0.0.1:{port}\n\
+         log.dirs={log_directory}\n\
+         controller.quorum.voters={FIRST_BROKER}@{controller}\n\
+         controller.listener.names=CONTROLLER\n\
+         default.replication.factor=2\n\
+         offsets.topic.replication.factor=2\n\
+         group.initial.rebalance.delay.ms=0\n\
+         {settings}",
+        log_directory = data.join("log").display(),
+    )
+}
+
+/// Prepares the data directory that the file of properties names, as `kafka-storage format` does.
+fn format_storage(jars: &str, properties_file: &str, users: &[&str]) -> io::Result<()> {
+    let mut command = Command::new(java());
+    command.args(jvm_options(jars));
+    command.args([
+        "kafka.tools.StorageTool",
+        "format",
+        "-t",
+        CLUSTER_ID,
+        "-c",
+        properties_file,
+    ]);
+    for user in users {
+        command.args(["--add-scram", user]);
+    }
+    command.output().map(drop)
 }
 
 /// Succeeds once the broker replies to a request for its API versions.
-fn answers(addr: SocketAddr) -> io::Result<()> {
+fn check_ready(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    // Length, API key 18, version 0, correlation id 1, no client id.
-    stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff])?;
+    let version = 0;
+    stream.write_all(&encode_request(API_VERSIONS, version, &[]))?;
     stream.read_exact(&mut [0; 8])
+}
+
+/// A request of Kafka's protocol: its length, the header, and `body`.
+fn encode_request(api_key: u16, version: u16, body: &[u8]) -> Vec<u8> {
+    const CORRELATION_ID: i32 = 1;
+    const NO_CLIENT_ID: i16 = -1;
+
+    let mut message = Vec::new();
+    message.extend(api_key.to_be_bytes());
+    message.extend(version.to_be_bytes());
+    message.extend(CORRELATION_ID.to_be_bytes());
+    message.extend(NO_CLIENT_ID.to_be_bytes());
+    message.extend(body);
+
+    let mut request = (message.len() as u32).to_be_bytes().to_vec();
+    request.extend(message);
+    request
+}
+
+/// Appends a string of the protocol: its length in two bytes, and then its bytes.
+fn push_string(message: &mut Vec<u8>, text: &str) {
+    message.extend((text.len() as u16).to_be_bytes());
+    message.extend(text.as_bytes());
 }

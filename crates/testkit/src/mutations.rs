@@ -5,9 +5,9 @@ use std::{env, panic};
 use crate::SplitMix64;
 
 /// The number of inputs, unless the variable `MUTATIONS` has another one.
-const INPUTS: u64 = 5_000;
+const DEFAULT_INPUT_COUNT: u64 = 5_000;
 /// Bytes that often have a meaning, in text or as the limit of a number.
-const SPECIAL: &[u8] = b"\0\x01\x7f\x80\xff\r\n \"%,-./019:?@";
+const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff\r\n \"%,-./019:?@";
 
 /// Calls `check` with each sample, and with thousands of inputs that differ from a sample by a few edits. The
 /// inputs are the same in every run.
@@ -21,13 +21,15 @@ pub fn check_mutations(samples: &[impl AsRef<[u8]>], check: fn(&[u8])) {
         check_one(sample, check);
     }
 
-    let inputs = env::var("MUTATIONS").map_or(INPUTS, |text| text.parse().expect("MUTATIONS is a number"));
+    let inputs = env::var("MUTATIONS").map_or(DEFAULT_INPUT_COUNT, |text| {
+        text.parse().expect("MUTATIONS is a number")
+    });
     let mut random = SplitMix64(1);
     for _ in 0..inputs {
         let mut input = random.of(&samples).to_vec();
         for _ in 0..=random.below(3) {
-            let other = random.of(&samples);
-            edit(&mut input, other, &mut random);
+            let other_sample = random.of(&samples);
+            edit(&mut input, other_sample, &mut random);
         }
         check_one(&input, check);
     }
@@ -38,23 +40,25 @@ fn check_one(input: &[u8], check: fn(&[u8])) {
     assert!(outcome.is_ok(), "the input was b\"{}\"", input.escape_ascii());
 }
 
-/// Changes a few bytes of `input`, or inserts a part of `other`.
-fn edit(input: &mut Vec<u8>, other: &[u8], random: &mut SplitMix64) {
+/// Changes a few bytes of `input`, or inserts a part of `other_sample`.
+fn edit(input: &mut Vec<u8>, other_sample: &[u8], random: &mut SplitMix64) {
     let start = random.below(input.len() as u64 + 1) as usize;
     let end = input.len().min(start + 1 + random.below(8) as usize);
 
     // The edits: cut off the end, delete a range, overwrite a range, insert a byte, replace a byte, flip a
-    // bit, or insert up to 24 bytes of `other`.
+    // bit, or insert up to 24 bytes of `other_sample`.
     match random.below(8) {
         0 => input.truncate(start),
         1 => drop(input.drain(start..end)),
-        2 => input[start..end].fill(random.of(SPECIAL)),
-        3 => input.insert(start, random.of(SPECIAL)),
-        4 | 5 if start < end => input[start] = random.of(SPECIAL),
+        2 => input[start..end].fill(random.of(SPECIAL_BYTES)),
+        3 => input.insert(start, random.of(SPECIAL_BYTES)),
+        4 | 5 if start < end => input[start] = random.of(SPECIAL_BYTES),
         6 if start < end => input[start] ^= 1 << random.below(8),
         _ => {
-            let part = other.iter().skip(random.below(other.len() as u64) as usize);
-            input.splice(start..start, part.take(1 + random.below(24) as usize).copied());
+            let offset = random.below(other_sample.len() as u64) as usize;
+            let length = 1 + random.below(24) as usize;
+            let part = other_sample.iter().skip(offset).take(length).copied();
+            input.splice(start..start, part);
         }
     }
 }

@@ -153,7 +153,7 @@ impl Histories {
     /// The number in the variable `HISTORIES`.
     #[must_use]
     pub fn requested() -> Option<u64> {
-        variable("HISTORIES")
+        env_number("HISTORIES")
     }
 
     /// A time limit for a trial that runs a series.
@@ -176,28 +176,34 @@ impl Histories {
         &self,
         open: impl AsyncFn(&History) -> Result<S, Failed> + Sync,
     ) -> Result<(), Failed> {
-        let first = variable("HISTORY_SEED").unwrap_or(0);
-        let next = AtomicU64::new(0);
-        let failure = OnceLock::new();
+        let first_seed = env_number("HISTORY_SEED").unwrap_or(0);
+        let next_index = AtomicU64::new(0);
+        let first_failure = OnceLock::new();
+
+        // Each thread takes the next history, until none is left or one has failed.
+        let work = || {
+            while first_failure.get().is_none() {
+                let index = next_index.fetch_add(1, Ordering::Relaxed);
+                if index >= self.count {
+                    break;
+                }
+
+                if let Err(failed) = self.run_one(first_seed + index, &open) {
+                    let _ = first_failure.set(failed);
+                }
+            }
+        };
 
         thread::scope(|scope| {
             for _ in 0..self.concurrency.min(self.count) {
-                scope.spawn(|| {
-                    while failure.get().is_none() {
-                        let index = next.fetch_add(1, Ordering::Relaxed);
-                        if index >= self.count {
-                            break;
-                        }
-
-                        if let Err(failed) = self.run_one(first + index, &open) {
-                            let _ = failure.set(failed);
-                        }
-                    }
-                });
+                scope.spawn(work);
             }
         });
 
-        failure.into_inner().map_or(Ok(()), Err)
+        match first_failure.into_inner() {
+            Some(failed) => Err(failed),
+            None => Ok(()),
+        }
     }
 
     fn run_one<S: Service>(
@@ -206,14 +212,16 @@ impl Histories {
         open: &impl AsyncFn(&History) -> Result<S, Failed>,
     ) -> Result<(), Failed> {
         let history = History::generate(seed, &self.profile);
-        let runtime = runtime(self.profile.time)?;
+        let runtime = build_runtime(self.profile.time)?;
         // Created inside the runtime, so that its times come from that runtime's clock, which may be paused.
         let trace = runtime.block_on(async { Trace::new(&history) });
 
         let run = async { Runner::new(open(&history).await?, &history, &trace).run().await };
         let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(run)));
-        let Err(failed) = result.unwrap_or_else(|_| Err("the history panicked".into())) else {
-            return Ok(());
+        let failed = match result {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(failed)) => failed,
+            Err(_panic) => "the history panicked".into(),
         };
 
         let reason = failed.message().unwrap_or_default();
@@ -221,7 +229,7 @@ impl Histories {
     }
 }
 
-fn runtime(time: Time) -> std::io::Result<Runtime> {
+fn build_runtime(time: Time) -> std::io::Result<Runtime> {
     match time {
         Time::Paused => Builder::new_current_thread()
             .enable_time()
@@ -231,7 +239,7 @@ fn runtime(time: Time) -> std::io::Result<Runtime> {
     }
 }
 
-fn variable(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
     Some(
         text.parse()

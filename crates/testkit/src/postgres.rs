@@ -41,13 +41,13 @@ impl PostgresServer {
         }
     }
 
-    /// Starts a server with these settings, each in the form `name=value`. `login` is how connections log in,
-    /// in the words of `pg_hba.conf`: `host all all 127.0.0.1/32 trust`.
+    /// Starts a server with these settings, each in the form `name=value`. `hba_rule` is how connections log
+    /// in, in the words of `pg_hba.conf`: `host all all 127.0.0.1/32 trust`.
     ///
     /// # Errors
     ///
     /// The errors of [`Server::start`].
-    pub fn start(program: &str, settings: &[&str], login: &str) -> io::Result<Self> {
+    pub fn start(program: &str, settings: &[&str], hba_rule: &str) -> io::Result<Self> {
         let program = Path::new(program);
         let settings = settings.iter().map(|&setting| setting.to_owned()).collect();
 
@@ -55,18 +55,20 @@ impl PostgresServer {
             let password = directory.with_file_name("password");
             fs::write(&password, "s3cret")?;
 
-            run(tool(program, "initdb")
-                .args([
-                    "--username=postgres",
-                    "--encoding=UTF8",
-                    "--locale=C",
-                    "--no-sync",
-                    "--auth=trust",
-                ])
-                .arg(format!("--pwfile={}", password.display()))
-                .arg(directory))?;
+            run_for_output(
+                tool_command(program, "initdb")
+                    .args([
+                        "--username=postgres",
+                        "--encoding=UTF8",
+                        "--locale=C",
+                        "--no-sync",
+                        "--auth=trust",
+                    ])
+                    .arg(format!("--pwfile={}", password.display()))
+                    .arg(directory),
+            )?;
 
-            let rules = format!("{login}\nhost replication postgres 127.0.0.1/32 trust\n");
+            let rules = format!("{hba_rule}\nhost replication postgres 127.0.0.1/32 trust\n");
             fs::write(directory.join("pg_hba.conf"), rules)
         })
     }
@@ -77,7 +79,7 @@ impl PostgresServer {
         settings: Vec<String>,
         prepare: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<Self> {
-        let command = as_user(program);
+        let command = unprivileged_command_line(program);
         // The data directory is known only inside the closure, which cannot return an error. So the result of
         // `prepare` is kept here, and checked first.
         let mut prepared = Ok(());
@@ -99,7 +101,7 @@ impl PostgresServer {
             arguments
         };
 
-        let server = Server::start(&command[0], arguments, answers);
+        let server = Server::start(&command[0], arguments, check_ready);
 
         prepared?;
 
@@ -117,10 +119,12 @@ impl PostgresServer {
     ///
     /// Returns the message of `psql` if a statement fails.
     pub fn sql(&self, statements: &str) -> io::Result<String> {
-        run(tool(&self.program, "psql")
-            .args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only"])
-            .arg(format!("--dbname={}/postgres", self.url()))
-            .arg(format!("--command={statements}")))
+        run_for_output(
+            tool_command(&self.program, "psql")
+                .args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only"])
+                .arg(format!("--dbname={}/postgres", self.url()))
+                .arg(format!("--command={statements}")),
+        )
     }
 
     /// Kills all processes of the server by SIGKILL, as a crash of the machine would; returns when they have
@@ -141,6 +145,7 @@ impl PostgresServer {
         for child in children {
             // Most end by themselves. The next start needs the memory that they share.
             let _ = kill_process(child, Signal::KILL);
+            // `test_kill_process` succeeds as long as the process exists.
             poll(Duration::from_secs(60), || match test_kill_process(child) {
                 Ok(()) => Err(io::Error::other("a process of the server is left")),
                 Err(_) => Ok(()),
@@ -176,15 +181,15 @@ impl PostgresServer {
 }
 
 /// The command for the program `name` in the directory of `postgres`.
-fn tool(postgres: &Path, name: &str) -> Command {
-    let words = as_user(&postgres.with_file_name(name));
+fn tool_command(postgres: &Path, name: &str) -> Command {
+    let words = unprivileged_command_line(&postgres.with_file_name(name));
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
     command
 }
 
 /// Returns the output of a command that succeeds.
-fn run(command: &mut Command) -> io::Result<String> {
+fn run_for_output(command: &mut Command) -> io::Result<String> {
     let output = command.output()?;
     if !output.status.success() {
         return Err(io::Error::other(
@@ -197,8 +202,8 @@ fn run(command: &mut Command) -> io::Result<String> {
 
 /// The command line that runs `program`. PostgreSQL refuses to run as root, so for root it is run by
 /// `setpriv` as `nobody`, with a capability that lets that user into the directories of root.
-fn as_user(program: &Path) -> Vec<String> {
-    let setpriv = [
+fn unprivileged_command_line(program: &Path) -> Vec<String> {
+    const AS_NOBODY: [&str; 6] = [
         "setpriv",
         "--reuid=nobody",
         "--regid=65534",
@@ -207,31 +212,30 @@ fn as_user(program: &Path) -> Vec<String> {
         "--ambient-caps=+dac_override",
     ];
 
-    let setpriv = setpriv
-        .into_iter()
-        .filter(|_| getuid().is_root())
-        .map(PathBuf::from);
-    setpriv
-        .chain([program.to_owned()])
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect()
+    let mut words = Vec::new();
+    if getuid().is_root() {
+        words.extend(AS_NOBODY.map(str::to_owned));
+    }
+    words.push(program.to_string_lossy().into_owned());
+    words
 }
 
 /// Succeeds once the server accepts connections. It sends only the first message of a login.
-fn answers(addr: SocketAddr) -> io::Result<()> {
+fn check_ready(addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
 
     // Length, version 3.0, and the user.
     stream.write_all(&[0, 0, 0, 23, 0, 3, 0, 0])?;
     stream.write_all(b"user\0postgres\0\0")?;
-    let mut answer = [0; 100];
-    let length = stream.read(&mut answer)?;
+    let mut response = [0; 100];
+    let length = stream.read(&mut response)?;
 
     // While it starts, a server refuses every login with the code 57P03. Any other reply means that it is
     // ready, even a refusal for lack of TLS.
-    match answer[..length].windows(5).any(|code| code == b"57P03") || length == 0 {
-        true => Err(io::Error::other("the server is starting")),
-        false => Ok(()),
+    let is_starting = response[..length].windows(5).any(|code| code == b"57P03");
+    if is_starting || length == 0 {
+        return Err(io::Error::other("the server is starting"));
     }
+    Ok(())
 }

@@ -24,10 +24,10 @@ pub fn on_storages(
     storages: &[(Backend, bool)],
     scenario: impl AsyncFn(&str) -> Result<(), Failed> + Clone + Send + Sync + 'static,
 ) -> Suite<&'static str> {
-    let suite = Suite::new(vec![name], |name| name);
-    storages.iter().fold(suite, |suite, &(backend, is_compiled)| {
+    let mut suite = Suite::new(vec![name], |name| name);
+    for &(backend, is_compiled) in storages {
         let scenario = scenario.clone();
-        let run = async move |_: &&str, url: &str| match backend {
+        let run = async move |_case: &&str, url: &str| match backend {
             Backend::Disk => scenario(&Scratch::new()?.path().to_string_lossy()).await,
             _ => scenario(url).await,
         };
@@ -38,6 +38,8 @@ pub fn on_storages(
             Setup::not_compiled(backend.name())
         };
 
-        suite.on(backend, setup)
-    })
+        suite = suite.on(backend, setup);
+    }
+
+    suite
 }

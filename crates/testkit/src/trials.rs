@@ -71,7 +71,7 @@ const DEADLINE: Duration = Duration::from_secs(180);
 pub struct Suite<C> {
     cases: Arc<Vec<C>>,
     name: fn(&C) -> &'static str,
-    rows: Vec<BackendTrials<C>>,
+    backends: Vec<BackendTrials<C>>,
     deadline: Duration,
 }
 
@@ -97,7 +97,7 @@ type Gate<C> = dyn Fn(&C) -> Result<(), &'static str>;
 /// Runs a case, with the URL of the server or the path of a program.
 type Run<C> = dyn Fn(&C, &str) -> Result<(), Failed> + Send + Sync;
 
-/// Where the text comes from that `Run` gets.
+/// The source of the URL or the path that is passed to each case.
 enum Target {
     /// The shared server of the backend.
     Shared,
@@ -164,7 +164,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
         Self {
             cases: Arc::new(cases),
             name,
-            rows: Vec::new(),
+            backends: Vec::new(),
             deadline: DEADLINE,
         }
     }
@@ -173,7 +173,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
     #[must_use]
     pub fn on(mut self, backend: Backend, setup: Setup<C>) -> Self {
         let cases = Arc::clone(&self.cases);
-        self.rows.push(BackendTrials {
+        self.backends.push(BackendTrials {
             backend,
             variant: String::new(),
             setup,
@@ -194,16 +194,18 @@ impl<C: Send + Sync + 'static> Suite<C> {
                 _ => format!("{prefix}{}::", level.name()),
             };
 
-            // `Ok(None)`: the server is not ours and may not take this level. `Err`: there is no server,
-            // which the trials will report.
-            let setup = match Backend::Postgres.locate().map(|url| level.apply(&url)) {
-                Ok(Some(url)) => setup().at(Ok(url)),
-                Ok(None) => setup().gated_by(|_| Err("a server of scripts/backends")),
+            let setup = match Backend::Postgres.locate() {
+                Ok(url) => match level.apply(&url) {
+                    Some(url) => setup().at(Ok(url)),
+                    // The server comes from the environment, and may not accept this level.
+                    None => setup().gated_by(|_| Err("a server of scripts/backends")),
+                },
+                // The trials will report that there is no server.
                 Err(_) => setup(),
             };
 
             let cases = Arc::clone(&self.cases);
-            self.rows.push(BackendTrials {
+            self.backends.push(BackendTrials {
                 backend: Backend::Postgres,
                 variant,
                 setup,
@@ -221,7 +223,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
     /// is enabled.
     #[must_use]
     pub fn on_servers(
-        self,
+        mut self,
         server: Backend,
         is_compiled: bool,
         run: impl Fn(&str, &C, &str) -> Result<(), Failed> + Copy + Send + Sync + 'static,
@@ -233,36 +235,38 @@ impl<C: Send + Sync + 'static> Suite<C> {
             _ => &[server],
         };
 
-        servers.iter().fold(self, |suite, &server| {
+        for &server in servers {
             let flag = if server == Backend::Valkey {
                 "redis"
             } else {
                 server.name()
             };
 
-            let setup = match is_compiled {
-                true => Setup::compiled(move |case, url| run(flag, case, url)),
-                false => Setup::not_compiled(server.name()),
+            let setup = if is_compiled {
+                Setup::compiled(move |case, url| run(flag, case, url))
+            } else {
+                Setup::not_compiled(server.name())
             };
-            suite.on(server, setup)
-        })
+            self = self.on(server, setup);
+        }
+
+        self
     }
 
     /// Adds the trials of all cases on each program that [`RedisServer::find`] knows. `setup` receives the
     /// program in place of a URL, to start private servers.
     #[must_use]
-    pub fn on_own_redis(self, setup: impl Fn() -> Setup<C>) -> Self {
-        [Backend::Redis, Backend::Valkey]
-            .into_iter()
-            .fold(self, |suite, backend| {
-                suite.on(backend, setup().at(RedisServer::find(backend)))
-            })
+    pub fn on_own_redis(mut self, setup: impl Fn() -> Setup<C>) -> Self {
+        for backend in [Backend::Redis, Backend::Valkey] {
+            self = self.on(backend, setup().at(RedisServer::find(backend)));
+        }
+        self
     }
 
     /// Adds the trials of another suite, for cases that run only on some backends.
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
-        self.rows.extend(other.rows);
+        self.backends.extend(other.backends);
         self
     }
 
@@ -282,92 +286,112 @@ impl<C: Send + Sync + 'static> Suite<C> {
 
     /// Creates a trial for each case on each backend, and a line of the summary for each backend. `required`
     /// are the backends whose absence is a failure.
-    fn trials(self, prefix: &str, arguments: &Arguments, required: &[Backend]) -> (Vec<Trial>, String) {
-        let mut trials = Vec::new();
-        let mut summary = String::new();
-        for BackendTrials {
-            backend,
-            variant,
-            setup,
-            cases,
-            name,
-        } in self.rows
-        {
-            let target = match setup.target {
-                Target::Shared => backend.locate(),
-                Target::Found(found) => found,
-            };
+    fn trials(self, prefix: &str, arguments: &Arguments, required: &[Backend]) -> TrialList {
+        let mut list = TrialList::default();
+        for on_backend in self.backends {
+            let is_required = required.contains(&on_backend.backend);
+            on_backend.add_to(&mut list, prefix, arguments, is_required, self.deadline);
+        }
+        list
+    }
+}
 
-            let mut gated = Vec::new();
-            for (i, case) in cases.iter().enumerate() {
-                let name = name(case);
-                let plan = match (&target, (setup.gate)(case)) {
-                    (_, Err(need)) => {
-                        gated.push(format!("{name} (needs {need})"));
-                        Plan::Gated(need)
-                    }
-                    (Ok(target), Ok(())) => {
-                        let cases = Arc::clone(&cases);
-                        let run = Arc::clone(&setup.run);
-                        let target = target.clone();
-                        Plan::Run(Box::new(move || run(&cases[i], &target)))
-                    }
-                    (Err(reason), Ok(())) => Plan::Missing {
-                        reason: reason.clone(),
-                        required: required.contains(&backend),
-                    },
-                };
+impl<C: Send + Sync + 'static> BackendTrials<C> {
+    /// Adds a trial for each case, and a line of the summary.
+    fn add_to(
+        &self,
+        list: &mut TrialList,
+        prefix: &str,
+        arguments: &Arguments,
+        is_required: bool,
+        deadline: Duration,
+    ) {
+        let target = match &self.setup.target {
+            Target::Shared => self.backend.locate(),
+            Target::Found(found) => found.clone(),
+        };
 
-                trials.push(plan.trial(
-                    backend,
-                    &format!("{prefix}{variant}{name}"),
-                    arguments,
-                    self.deadline,
-                ));
-            }
-
-            let total = cases.len();
-            let ran = total - gated.len();
-
-            let variant = if variant.is_empty() {
-                variant
+        let mut gated_cases = Vec::new();
+        for (index, case) in self.cases.iter().enumerate() {
+            let case_name = (self.name)(case);
+            let plan = if let Err(capability) = (self.setup.gate)(case) {
+                gated_cases.push(format!("{case_name} (needs {capability})"));
+                Plan::Gated(capability)
             } else {
-                format!(" as {variant}*")
-            };
-
-            summary += &match &target {
-                Err(reason) => format!("{backend:<15}0 of {total} cases{variant}: {reason}\n"),
-                Ok(_) if gated.is_empty() => format!("{backend:<15}{total} of {total} cases{variant}\n"),
-                Ok(_) => {
-                    format!(
-                        "{backend:<15}{ran} of {total} cases{variant}, gated: {}\n",
-                        gated.join(", ")
-                    )
+                match target.clone() {
+                    Ok(target) => self.plan_run(index, target),
+                    Err(reason) => Plan::Missing { reason, is_required },
                 }
             };
+
+            let trial_name = format!("{prefix}{}{case_name}", self.variant);
+            list.trials
+                .push(plan.into_trial(self.backend, &trial_name, arguments, deadline));
         }
 
-        (trials, summary)
+        list.summary += &self.summary_line(&target, &gated_cases);
     }
+
+    /// The plan to run the case at `index`.
+    fn plan_run(&self, index: usize, target: String) -> Plan {
+        let cases = Arc::clone(&self.cases);
+        let run = Arc::clone(&self.setup.run);
+        Plan::Run(Box::new(move || run(&cases[index], &target)))
+    }
+
+    /// Says how many cases can run on this backend, and why the others cannot.
+    fn summary_line(&self, target: &Result<String, String>, gated_cases: &[String]) -> String {
+        let backend = self.backend;
+        let total = self.cases.len();
+        let runnable = total - gated_cases.len();
+        let variant = if self.variant.is_empty() {
+            String::new()
+        } else {
+            format!(" as {}*", self.variant)
+        };
+
+        match target {
+            Err(reason) => format!("{backend:<15}0 of {total} cases{variant}: {reason}\n"),
+            Ok(_) if gated_cases.is_empty() => format!("{backend:<15}{total} of {total} cases{variant}\n"),
+            Ok(_) => {
+                let gated = gated_cases.join(", ");
+                format!("{backend:<15}{runnable} of {total} cases{variant}, gated: {gated}\n")
+            }
+        }
+    }
+}
+
+/// The trials of a suite, and its lines of the summary that is printed after the run.
+#[derive(Default)]
+struct TrialList {
+    trials: Vec<Trial>,
+    summary: String,
 }
 
 /// The trials of several suites, which may have different types of cases, for one test program.
 #[derive(Default)]
-pub struct Trials(Vec<(String, ListTrials)>);
+pub struct Trials {
+    suites: Vec<PrefixedSuite>,
+}
 
-/// Returns the trials of a suite with this prefix in their names, and its lines of the summary.
-type ListTrials = Box<dyn FnOnce(&str, &Arguments, &[Backend]) -> (Vec<Trial>, String)>;
+/// A suite whose type of cases is erased.
+struct PrefixedSuite {
+    /// The start of the names of its trials, such as `module::`.
+    prefix: String,
+    list_trials: Box<ListTrials>,
+}
+
+/// Calls `Suite::trials`.
+type ListTrials = dyn FnOnce(&str, &Arguments, &[Backend]) -> TrialList;
 
 impl Trials {
     /// Adds the trials of a module, named `[backend] module::case`. Trials start in the order in which they
     /// were added.
     pub fn add(&mut self, module: &str, trials: Self) {
-        self.0.extend(
-            trials
-                .0
-                .into_iter()
-                .map(|(prefix, list)| (format!("{module}::{prefix}"), list)),
-        );
+        for mut suite in trials.suites {
+            suite.prefix = format!("{module}::{}", suite.prefix);
+            self.suites.push(suite);
+        }
     }
 
     /// Runs the trials that the arguments of the process select. Call this from `main`.
@@ -384,11 +408,16 @@ impl Trials {
 
         let mut trials = Vec::new();
         let mut summary = "cases that each backend can run here:\n".to_owned();
-        for (prefix, list) in self.0 {
-            let (more, lines) = list(&prefix, &arguments, &required);
-            trials.extend(more);
+        for PrefixedSuite { prefix, list_trials } in self.suites {
+            let list = list_trials(&prefix, &arguments, &required);
+            trials.extend(list.trials);
+
             let width = if prefix.is_empty() { 0 } else { 12 };
-            summary.extend(lines.lines().map(|line| format!("{prefix:<width$}{line}\n")));
+            summary.extend(
+                list.summary
+                    .lines()
+                    .map(|line| format!("{prefix:<width$}{line}\n")),
+            );
         }
 
         let conclusion = libtest_mimic::run(&arguments, trials);
@@ -401,61 +430,75 @@ impl Trials {
 
 impl<C: Send + Sync + 'static> From<Suite<C>> for Trials {
     fn from(suite: Suite<C>) -> Self {
-        Self(vec![(
-            String::new(),
-            Box::new(|prefix, arguments, required| suite.trials(prefix, arguments, required)),
-        )])
+        let suite = PrefixedSuite {
+            prefix: String::new(),
+            list_trials: Box::new(|prefix, arguments, required| suite.trials(prefix, arguments, required)),
+        };
+        Self { suites: vec![suite] }
     }
 }
 
 impl fmt::Debug for Trials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trials").field("suites", &self.0.len()).finish()
+        f.debug_struct("Trials")
+            .field("suites", &self.suites.len())
+            .finish()
     }
 }
 
 /// The treatment of one case on one backend.
 enum Plan {
     Run(Box<dyn FnOnce() -> Result<(), Failed> + Send>),
+    /// The backend lacks this capability.
     Gated(&'static str),
-    Missing { reason: String, required: bool },
+    /// The backend is not compiled in, or not running.
+    Missing {
+        reason: String,
+        is_required: bool,
+    },
 }
 
 impl Plan {
-    fn trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
-        let asked_for = arguments.ignored || arguments.include_ignored;
+    fn into_trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
+        let wants_ignored_trials = arguments.ignored || arguments.include_ignored;
         // A trial is flagged as ignored only for `--list` and `--ignored`, which select by the flag. In a
         // normal run it starts and reports itself as ignored, because only then does the harness show the
         // reason.
         let ignored = match &self {
             Self::Run(_) => false,
             Self::Gated(_) => true,
-            Self::Missing { required, .. } => !required,
+            Self::Missing { is_required, .. } => !is_required,
         };
 
-        let flag = ignored && (arguments.list || arguments.ignored);
-        let thread = format!("[{backend}] {name}");
+        let has_ignored_flag = ignored && (arguments.list || arguments.ignored);
+        let thread_name = format!("[{backend}] {name}");
 
-        let outcome = move || match self {
-            Self::Run(run) => wait::within(deadline, &thread, run).map(|()| Completion::Completed),
-            Self::Gated(need) => Ok(Completion::ignored_with(format!("needs {need}"))),
+        let run_trial = move || match self {
+            Self::Run(run) => {
+                wait::run_with_deadline(deadline, &thread_name, run).map(|()| Completion::Completed)
+            }
+            Self::Gated(capability) => Ok(Completion::ignored_with(format!("needs {capability}"))),
             Self::Missing {
                 reason,
-                required: true,
+                is_required: true,
             } => Err(format!("required by REQUIRE_BACKENDS, but {reason}").into()),
-            Self::Missing { reason, .. } if asked_for => Err(reason.into()),
+            Self::Missing { reason, .. } if wants_ignored_trials => Err(reason.into()),
             Self::Missing { reason, .. } => Ok(Completion::ignored_with(reason)),
         };
 
-        Trial::ignorable_test(name, outcome)
+        Trial::ignorable_test(name, run_trial)
             .with_kind(backend.name())
-            .with_ignored_flag(flag)
+            .with_ignored_flag(has_ignored_flag)
     }
 }
 
 impl<C> fmt::Debug for Suite<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let backends: Vec<_> = self.rows.iter().map(|row| row.backend).collect();
+        let backends: Vec<_> = self
+            .backends
+            .iter()
+            .map(|on_backend| on_backend.backend)
+            .collect();
         f.debug_struct("Suite")
             .field("cases", &self.cases.len())
             .field("backends", &backends)

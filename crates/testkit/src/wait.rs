@@ -23,19 +23,19 @@ pub fn eventually(deadline: Duration, what: &str, mut condition: impl FnMut() ->
     );
 }
 
-/// Runs `f` on a thread called `name`, and waits for it until `deadline`. After that, the thread continues
+/// Runs `task` on a thread called `name`, and waits for it until `deadline`. After that, the thread continues
 /// until the process ends. A panic of the thread is passed on to the caller.
-pub(crate) fn within<T: Send + 'static>(
+pub(crate) fn run_with_deadline<T: Send + 'static>(
     deadline: Duration,
     name: &str,
-    f: impl FnOnce() -> Result<T, Failed> + Send + 'static,
+    task: impl FnOnce() -> Result<T, Failed> + Send + 'static,
 ) -> Result<T, Failed> {
-    let (done, result) = sync_channel(1);
+    let (sender, receiver) = sync_channel(1);
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let _ = done.send(f());
+        let _ = sender.send(task());
     })?;
 
-    match result.recv_timeout(deadline) {
+    match receiver.recv_timeout(deadline) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => Err(format!("no result within {deadline:?}").into()),
         Err(RecvTimeoutError::Disconnected) => match thread.join() {
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn a_condition_that_comes_true_is_seen() {
-        let mut looks = 0;
+        let mut checks = 0;
         eventually(Duration::from_secs(10), "three looks", || {
-            looks += 1;
-            looks == 3
+            checks += 1;
+            checks == 3
         });
-        assert_eq!(looks, 3);
+        assert_eq!(checks, 3);
     }
 
     #[test]
@@ -75,7 +75,7 @@ mod tests {
     fn a_hanging_trial_is_given_up() {
         let (_hold, forever) = sync_channel::<()>(0);
         let hang = move || Ok(forever.recv()?);
-        let error = within(Duration::from_millis(1), "hangs", hang).unwrap_err();
+        let error = run_with_deadline(Duration::from_millis(1), "hangs", hang).unwrap_err();
         assert_eq!(error.message(), Some("no result within 1ms"));
     }
 }

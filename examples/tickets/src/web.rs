@@ -82,22 +82,23 @@ async fn buy_ticket(
         ));
     }
 
-    // After the timeout, the saga continues in the background.
     let sale = Sale {
         order: order.clone(),
         concert,
         customer,
+        // The first step sets it.
         seat: 0,
     };
 
-    let Ok(ended) = timeout(ORDER_TIMEOUT, app.sales.execute_or_join(order, sale)).await else {
+    // After the timeout, the saga continues in the background.
+    let Ok(outcome) = timeout(ORDER_TIMEOUT, app.sales.execute_or_join(order, sale)).await else {
         return Err(reply(
             StatusCode::ACCEPTED,
             "the order is still in progress, ask again",
         ));
     };
 
-    match ended? {
+    match outcome? {
         SagaOutcome::Completed(sale) => Ok(format!("seat {}\n", sale.seat)),
         SagaOutcome::Undone { cause, .. } => Err(reply(StatusCode::CONFLICT, cause.reason())),
         SagaOutcome::Parked { why, .. } => Err(reply(StatusCode::ACCEPTED, &why)),
@@ -109,11 +110,14 @@ async fn check_ticket(
     State(app): State<Arc<App>>,
     Path([concert, customer, number]): Path<[String; 3]>,
 ) -> Result<String> {
-    // The filter turns away most forged tickets without a request to the storage.
-    let order = order_id(&concert, &customer, &number);
-    let Some(order) = order.filter(|order| app.sold.read(|sold| sold.may_have_ticket(order))) else {
+    let Some(order) = order_id(&concert, &customer, &number) else {
         return Err(reply(StatusCode::NOT_FOUND, "no such ticket"));
     };
+
+    // A Bloom filter turns away most forged tickets without a request to the storage.
+    if !app.sold.read(|sold| sold.may_have_ticket(&order)) {
+        return Err(reply(StatusCode::NOT_FOUND, "no such ticket"));
+    }
 
     // A filter may be wrong when it says yes, so the events decide.
     let concert = app.sales.services().concerts.current(&concert).await?.state;

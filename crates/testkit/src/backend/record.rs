@@ -14,68 +14,75 @@ use serde_json::Value;
 use super::Backend;
 
 /// Loopback connects in microseconds; the rest is a reserve for a loaded machine.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that `scripts/backends` started this backend, that the same process still runs, and that it
 /// listens.
 pub(super) fn check(home: &Path, backend: Backend) -> Result<(), String> {
-    let up = format!("scripts/backends up {backend}");
-    let record = home.join("run").join(format!("{backend}.json"));
-    let Ok(text) = fs::read_to_string(&record) else {
-        return Err(format!("not running: {up}"));
+    let remedy = format!("scripts/backends up {backend}");
+    let path = home.join("run").join(format!("{backend}.json"));
+    let Ok(text) = fs::read_to_string(&path) else {
+        return Err(format!("not running: {remedy}"));
     };
 
     let record: Value =
-        serde_json::from_str(&text).map_err(|error| format!("{} is damaged: {error}", record.display()))?;
+        serde_json::from_str(&text).map_err(|error| format!("{} is damaged: {error}", path.display()))?;
     if record["ready"] != true {
-        return Err(format!("not ready yet: {up}"));
+        return Err(format!("not ready yet: {remedy}"));
     }
 
     if let Some(dead) = dead_server(&record) {
-        return Err(format!("{dead} died: {up}"));
+        return Err(format!("{dead} died: {remedy}"));
     }
 
-    let listens = |address| TcpStream::connect_timeout(&address, CONNECT_DEADLINE).is_ok();
+    let listens = |address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok();
     if backend.addresses().any(listens) {
         Ok(())
     } else {
-        Err(format!("not listening: {up}"))
+        Err(format!("not listening: {remedy}"))
     }
 }
 
 /// The name of a recorded server that has died. Containers have no recorded process.
 fn dead_server(record: &Value) -> Option<&str> {
     let servers = record["servers"].as_object()?;
-    let dead = |server: &Value| match (server["pid"].as_u64(), server["identity"].as_str()) {
-        (Some(pid), Some(recorded)) => identity(pid).is_some_and(|now| now != recorded),
-        _ => true,
-    };
+    let (name, _) = servers.iter().find(|(_, server)| has_died(server))?;
+    Some(name)
+}
 
-    servers
-        .iter()
-        .find(|(_, server)| dead(server))
-        .map(|(name, _)| name.as_str())
+/// Whether the recorded process of a server is gone. An incomplete entry counts as dead. On systems without
+/// `/proc`, a complete one counts as alive.
+fn has_died(server: &Value) -> bool {
+    let (Some(pid), Some(recorded)) = (server["pid"].as_u64(), server["identity"].as_str()) else {
+        return true;
+    };
+    identity(pid).is_some_and(|current| current != recorded)
 }
 
 /// Distinguishes a process from a later one with the same pid, by boot and start time. The result is empty if
 /// the process is dead, and `None` on systems without `/proc`.
 fn identity(pid: u64) -> Option<String> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let start = fs::read_to_string(format!("/proc/{pid}/stat"))
-        .ok()
-        .and_then(|stat| {
-            // The second field, the name, may hold spaces and parentheses. After it come the state (field 3)
-            // and, 19 fields later, the start time (field 22). The states `Z` and `X` mean that the process
-            // is dead.
-            let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-            let state = fields.next()?;
-            fields
-                .nth(18)
-                .filter(|_| !["Z", "X"].contains(&state))
-                .map(str::to_owned)
-        });
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(match start_time(pid) {
+        Some(start_time) => format!("{}/{start_time}", boot_id.trim()),
+        None => String::new(),
+    })
+}
 
-    Some(start.map_or_else(String::new, |start| format!("{}/{start}", boot.trim())))
+/// When the process started; `None` if it is dead.
+fn start_time(pid: u64) -> Option<String> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // Field 2, the name, may hold spaces and parentheses.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
+
+    // Field 3 is the state: `Z` for a zombie, `X` for a dead process.
+    if matches!(fields.next()?, "Z" | "X") {
+        return None;
+    }
+
+    // Field 22 is the start time, and the iterator is at field 4.
+    fields.nth(22 - 4).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -110,10 +117,10 @@ mod tests {
 
     #[test]
     fn a_process_is_told_from_a_dead_one() {
-        let Some(own) = identity(std::process::id().into()) else {
+        let Some(this_process) = identity(std::process::id().into()) else {
             return;
         };
-        assert!(own.contains('/'), "{own}");
+        assert!(this_process.contains('/'), "{this_process}");
         assert_eq!(identity(u64::from(u32::MAX)).unwrap(), "");
     }
 }

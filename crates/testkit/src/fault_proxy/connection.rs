@@ -1,5 +1,8 @@
 //! One connection through the proxy. Each direction has a thread that reads and one that writes, with a
 //! bounded queue between them, so a delay shifts the bytes without reducing the throughput.
+//!
+//! `Shared` is the state of the whole proxy. Its `Flow` for a direction says whether bytes pass, are delayed,
+//! or are dropped.
 
 use std::{
     io,
@@ -16,15 +19,15 @@ use std::{
 
 use rustix::net::sockopt::set_socket_linger;
 
-use super::{CONNECT_DEADLINE, Direction, Flow, Inner};
+use super::{CONNECT_TIMEOUT, Direction, Flow, Shared};
 use crate::wait::now;
 
 /// The number of chunks in the queue of one direction. Together they hold at most 1 MiB.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// The maximum size of a chunk, in bytes.
-const CHUNK: usize = 16 * 1_024;
+const MAX_CHUNK_BYTES: usize = 16 * 1_024;
 /// How long a writer blocks on a full socket before it checks whether the connection was cut.
-const WRITE_SLICE: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A connection of a client, and the one that the proxy has opened to the server for it. Both sockets close
 /// when the last thread drops its reference; after [`cut`](Self::cut), they close with a reset.
@@ -34,42 +37,42 @@ pub(super) struct ProxiedConnection {
     server: OnceLock<TcpStream>,
     cut: AtomicBool,
     /// Whether each [`Direction`] has lost bytes.
-    broken: [AtomicBool; 2],
+    has_lost_bytes: [AtomicBool; 2],
 }
 
 /// The bytes of one read, and its time. An empty chunk marks the end of the stream.
 struct Chunk {
-    at: Instant,
+    read_at: Instant,
     bytes: Vec<u8>,
 }
 
 impl ProxiedConnection {
     pub(super) fn new(client: TcpStream) -> Self {
-        let broken = [AtomicBool::new(false), AtomicBool::new(false)];
+        let has_lost_bytes = [AtomicBool::new(false), AtomicBool::new(false)];
         Self {
             client,
             server: OnceLock::new(),
             cut: AtomicBool::new(false),
-            broken,
+            has_lost_bytes,
         }
     }
 
-    /// Connects to the server and starts the threads. If `onward` is false, it only drops the bytes of the
-    /// client.
-    pub(super) fn start(self: &Arc<Self>, shared: &Arc<Inner>, onward: bool) -> io::Result<()> {
-        if !onward {
-            self.broken[Direction::ToServer as usize].store(true, Ordering::SeqCst);
-            return self.pump(shared, Direction::ToServer);
-        }
+    /// Starts threads that drop the bytes of the client. The server never sees this connection.
+    pub(super) fn start_discarding(self: &Arc<Self>, shared: &Arc<Shared>) -> io::Result<()> {
+        self.has_lost_bytes[Direction::ToServer as usize].store(true, Ordering::SeqCst);
+        self.spawn_threads(shared, Direction::ToServer)
+    }
 
-        let server = TcpStream::connect_timeout(&shared.upstream, CONNECT_DEADLINE)?;
+    /// Connects to the server, and starts the threads of both directions.
+    pub(super) fn start_forwarding(self: &Arc<Self>, shared: &Arc<Shared>) -> io::Result<()> {
+        let server = TcpStream::connect_timeout(&shared.upstream, CONNECT_TIMEOUT)?;
         for socket in [&self.client, self.server.get_or_init(|| server)] {
             socket.set_nodelay(true)?;
-            socket.set_write_timeout(Some(WRITE_SLICE))?;
+            socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
         }
 
-        self.pump(shared, Direction::ToServer)?;
-        self.pump(shared, Direction::ToClient)
+        self.spawn_threads(shared, Direction::ToServer)?;
+        self.spawn_threads(shared, Direction::ToClient)
     }
 
     /// Resets both sockets now.
@@ -82,8 +85,13 @@ impl ProxiedConnection {
         }
     }
 
+    /// Resets the connection if it has lost bytes.
     pub(super) fn cut_if_broken(&self) {
-        if self.broken.iter().any(|broken| broken.load(Ordering::SeqCst)) {
+        if self
+            .has_lost_bytes
+            .iter()
+            .any(|has_lost_bytes| has_lost_bytes.load(Ordering::SeqCst))
+        {
             self.cut();
         }
     }
@@ -93,54 +101,64 @@ impl ProxiedConnection {
     }
 
     /// Starts the two threads of one direction.
-    fn pump(self: &Arc<Self>, shared: &Arc<Inner>, direction: Direction) -> io::Result<()> {
-        let (sender, receiver) = sync_channel(QUEUE);
-        let link = Arc::clone(self);
-        let reader = Arc::clone(shared);
+    fn spawn_threads(self: &Arc<Self>, shared: &Arc<Shared>, direction: Direction) -> io::Result<()> {
+        let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
+        let connection = Arc::clone(self);
+        let reader_shared = Arc::clone(shared);
         thread::Builder::new()
             .name("fault-proxy-read".into())
-            .spawn(move || link.read(direction, &reader, &sender))?;
+            .spawn(move || connection.run_reader(direction, &reader_shared, &sender))?;
 
-        let link = Arc::clone(self);
+        let connection = Arc::clone(self);
         let shared = Arc::clone(shared);
         thread::Builder::new()
             .name("fault-proxy-write".into())
-            .spawn(move || link.write(direction, &shared, &receiver))?;
+            .spawn(move || connection.run_writer(direction, &shared, &receiver))?;
         Ok(())
     }
 
-    /// The source and the target of a direction. The target is missing on a connection that is not forwarded.
-    fn ends(&self, direction: Direction) -> (Option<&TcpStream>, Option<&TcpStream>) {
+    /// The socket from which a direction reads. That of the server is missing if nothing is forwarded.
+    fn source(&self, direction: Direction) -> Option<&TcpStream> {
         match direction {
-            Direction::ToServer => (Some(&self.client), self.server.get()),
-            Direction::ToClient => (self.server.get(), Some(&self.client)),
+            Direction::ToServer => Some(&self.client),
+            Direction::ToClient => self.server.get(),
+        }
+    }
+
+    /// The socket to which a direction writes.
+    fn target(&self, direction: Direction) -> Option<&TcpStream> {
+        match direction {
+            Direction::ToServer => self.server.get(),
+            Direction::ToClient => Some(&self.client),
         }
     }
 
     /// The reading thread: queues chunks until the stream ends or the connection is cut.
-    fn read(&self, direction: Direction, shared: &Inner, queue: &SyncSender<Chunk>) {
-        let (Some(mut from), _) = self.ends(direction) else {
+    fn run_reader(&self, direction: Direction, shared: &Shared, queue: &SyncSender<Chunk>) {
+        let Some(mut source) = self.source(direction) else {
             return;
         };
 
-        let mut buffer = vec![0; CHUNK];
+        let mut buffer = vec![0; MAX_CHUNK_BYTES];
         loop {
-            let n = match from.read(&mut buffer) {
-                Ok(n) => n,
+            let length = match source.read(&mut buffer) {
+                Ok(length) => length,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 // `change` also wakes the writers that wait out a delay, so that they see the cut.
                 Err(_) => return shared.change(|_| self.cut()),
             };
 
-            if self.is_cut()
-                || queue
-                    .send(Chunk {
-                        at: now(),
-                        bytes: buffer[..n].to_vec(),
-                    })
-                    .is_err()
-                || n == 0
-            {
+            if self.is_cut() {
+                return;
+            }
+
+            let chunk = Chunk {
+                read_at: now(),
+                bytes: buffer[..length].to_vec(),
+            };
+            let has_writer_ended = queue.send(chunk).is_err();
+            let is_end_of_stream = length == 0;
+            if has_writer_ended || is_end_of_stream {
                 return;
             }
         }
@@ -148,56 +166,59 @@ impl ProxiedConnection {
 
     /// The writing thread: delays, drops or forwards each chunk. After the first dropped chunk, it drops all
     /// later ones.
-    fn write(&self, direction: Direction, shared: &Inner, queue: &Receiver<Chunk>) {
-        let (_, to) = self.ends(direction);
-        let broken = &self.broken[direction as usize];
+    fn run_writer(&self, direction: Direction, shared: &Shared, queue: &Receiver<Chunk>) {
+        let target = self.target(direction);
+        let has_lost_bytes = &self.has_lost_bytes[direction as usize];
 
-        for Chunk { at, bytes } in queue {
-            let flow = self.wait_for_turn(direction, shared, at);
+        for Chunk { read_at, bytes } in queue {
+            let flow = self.wait_out_delay(direction, shared, read_at);
             if self.is_cut() {
                 return;
             }
 
-            if flow == Flow::Drop || broken.load(Ordering::SeqCst) {
-                broken.store(true, Ordering::SeqCst);
+            if flow == Flow::Drop || has_lost_bytes.load(Ordering::SeqCst) {
+                has_lost_bytes.store(true, Ordering::SeqCst);
                 shared.dropped.fetch_add(bytes.len() as u64, Ordering::SeqCst);
                 continue;
             }
 
-            let Some(to) = to else { return };
+            let Some(target) = target else { return };
             if bytes.is_empty() {
-                let _ = to.shutdown(Shutdown::Write);
-            } else if self.write_all(to, &bytes).is_err() {
+                let _ = target.shutdown(Shutdown::Write);
+            } else if self.write_all(target, &bytes).is_err() {
                 return shared.change(|_| self.cut());
             } else {
-                shared.passed[direction as usize].fetch_add(bytes.len() as u64, Ordering::SeqCst);
+                shared.forwarded_bytes[direction as usize].fetch_add(bytes.len() as u64, Ordering::SeqCst);
             }
         }
     }
 
-    /// Waits until the delay for bytes read `at` has passed; returns the fault that applies to them then.
-    fn wait_for_turn(&self, direction: Direction, shared: &Inner, at: Instant) -> Flow {
+    /// Waits until the delay for bytes that were read at `read_at` has passed; returns the fault that applies
+    /// to them then.
+    fn wait_out_delay(&self, direction: Direction, shared: &Shared, read_at: Instant) -> Flow {
         let mut state = shared.state();
         loop {
             let flow = state.flow[direction as usize];
-            let left = match flow {
-                Flow::Delay(delay) if !self.is_cut() => delay.saturating_sub(at.elapsed()),
+            let remaining = match flow {
+                Flow::Delay(delay) if !self.is_cut() => delay.saturating_sub(read_at.elapsed()),
                 _ => return flow,
             };
 
-            if left.is_zero() {
+            if remaining.is_zero() {
                 return flow;
             }
 
-            let waited = shared.changed.wait_timeout(state, left);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            (state, _) = shared
+                .changed
+                .wait_timeout(state, remaining)
+                .unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    fn write_all(&self, mut to: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+    fn write_all(&self, mut target: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            match to.write(bytes) {
-                Ok(n) => bytes = &bytes[n..],
+            match target.write(bytes) {
+                Ok(length) => bytes = &bytes[length..],
                 Err(error) => match error.kind() {
                     ErrorKind::WouldBlock | ErrorKind::TimedOut if !self.is_cut() => {}
                     ErrorKind::Interrupted => {}

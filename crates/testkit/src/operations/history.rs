@@ -112,6 +112,7 @@ pub(super) struct Call {
     pub(super) outcome: Outcome,
 }
 
+/// How a call spends its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Work {
     None,
@@ -129,7 +130,7 @@ impl Profile {
             time,
             max_processes: 3,
             appends_need_process: false,
-            max_latency: time.unit() / 2,
+            max_latency: time.typical_pause() / 2,
             failures: true,
             refusals: false,
             hangs: false,
@@ -141,7 +142,7 @@ impl Profile {
 
 impl Time {
     /// The typical time between two operations.
-    fn unit(self) -> Duration {
+    fn typical_pause(self) -> Duration {
         match self {
             Self::Paused => Duration::from_secs(1),
             Self::Real => Duration::from_millis(100),
@@ -167,28 +168,30 @@ impl History {
             profile,
             history,
             has_kills,
-            running: 0,
+            running_processes: 0,
         };
 
         let has_faults = seed.is_multiple_of(3) || profile.time == Time::Real;
         let faults = if has_faults { &profile.faults[..] } else { &[] };
         // Each fault happens once, after a random step.
-        let mut faults: Vec<_> = faults
-            .iter()
-            .map(|fault| (generator.random.below(OPERATIONS), *fault))
-            .collect();
+        let mut faults_by_step = Vec::new();
+        for fault in faults {
+            faults_by_step.push((generator.random.below(OPERATIONS), *fault));
+        }
 
-        generator.start();
+        generator.add_start();
 
         for step in 0..OPERATIONS {
-            generator.operation();
-            for (_, fault) in faults.extract_if(.., |(at, _)| *at == step) {
-                generator.outage(fault);
+            generator.add_operation();
+            for &(fault_step, fault) in &faults_by_step {
+                if fault_step == step {
+                    generator.add_outage(fault);
+                }
             }
         }
 
-        if generator.running == 0 {
-            generator.start();
+        if generator.running_processes == 0 {
+            generator.add_start();
         }
         generator.history
     }
@@ -222,51 +225,52 @@ impl Call {
     };
 }
 
+/// Adds random operations to a history.
 struct Generator<'a> {
     random: SplitMix64,
     profile: &'a Profile,
     history: History,
     has_kills: bool,
     /// The number of processes that run after the operations so far.
-    running: usize,
+    running_processes: usize,
 }
 
 impl Generator<'_> {
     /// Adds a random operation. The ranges are percentages.
-    fn operation(&mut self) {
+    fn add_operation(&mut self) {
         match self.random.below(100) {
-            0..30 => self.append(),
-            30 => self.append_backlog(),
-            31..46 => self.start(),
-            46..54 => self.end(Operation::Stop),
+            0..30 => self.add_small_append(),
+            30 => self.add_backlog(),
+            31..46 => self.add_start(),
+            46..54 => self.add_end(Operation::Stop),
             54..62 => {
                 // A deployment.
-                self.end(Operation::Stop);
-                self.start();
+                self.add_end(Operation::Stop);
+                self.add_start();
             }
-            62..72 if self.has_kills => self.end(Operation::Kill),
-            _ => self.wait(),
+            62..72 if self.has_kills => self.add_end(Operation::Kill),
+            _ => self.add_wait(),
         }
     }
 
     /// Adds a fault, one to four operations during it, and its end. Processes neither start nor stop cleanly
     /// without their server, so they only work and crash meanwhile.
-    fn outage(&mut self, fault: Fault) {
-        if self.running == 0 {
-            self.start();
+    fn add_outage(&mut self, fault: Fault) {
+        if self.running_processes == 0 {
+            self.add_start();
         }
 
-        self.append();
+        self.add_small_append();
 
         self.push(Operation::Inject(fault));
 
         for _ in 0..=self.random.below(4) {
             match self.random.below(8) {
-                0..3 if self.running > 0 => self.append(),
-                3 if self.has_kills => self.end(Operation::Kill),
+                0..3 if self.running_processes > 0 => self.add_small_append(),
+                3 if self.has_kills => self.add_end(Operation::Kill),
                 _ => {
                     // Some outages outlast a lease, the time for which a silent process keeps its work.
-                    let time = self.duration(self.profile.time.unit() * 12);
+                    let time = self.random_duration(self.profile.time.typical_pause() * 12);
                     self.push(Operation::Wait(time));
                 }
             }
@@ -275,54 +279,57 @@ impl Generator<'_> {
         self.push(Operation::Heal(fault));
     }
 
-    fn start(&mut self) {
-        if self.running < self.profile.max_processes {
-            self.running += 1;
+    fn add_start(&mut self) {
+        if self.running_processes < self.profile.max_processes {
+            self.running_processes += 1;
             self.push(Operation::Start);
         }
     }
 
     /// Ends a random process, if one runs. `operation` is `Operation::Stop` or `Operation::Kill`.
-    fn end(&mut self, operation: fn(usize) -> Operation) {
-        if self.running > 0 {
-            let index = self.random.below(self.running as u64) as usize;
-            self.running -= 1;
+    fn add_end(&mut self, operation: fn(usize) -> Operation) {
+        if self.running_processes > 0 {
+            let index = self.random.below(self.running_processes as u64) as usize;
+            self.running_processes -= 1;
             self.push(operation(index));
         }
     }
 
     /// Short waits end in the middle of calls and requests, and long ones in the pauses between attempts.
-    fn wait(&mut self) {
-        let unit = self.profile.time.unit();
-        let max = self.random.of(&[unit / 100, unit, unit * 4]);
-        let time = self.duration(max);
+    fn add_wait(&mut self) {
+        let typical_pause = self.profile.time.typical_pause();
+        let max = self
+            .random
+            .of(&[typical_pause / 100, typical_pause, typical_pause * 4]);
+        let time = self.random_duration(max);
         self.push(Operation::Wait(time));
     }
 
-    fn append(&mut self) {
+    fn add_small_append(&mut self) {
         let count = 1 + self.random.below(8);
-        let scripts = (0..count).map(|_| self.script()).collect();
-        self.append_items(scripts);
+        let scripts = (0..count).map(|_| self.random_script()).collect();
+        self.add_append(scripts);
     }
 
-    fn append_backlog(&mut self) {
+    fn add_backlog(&mut self) {
         let call = Call {
             work: self.computation(),
             outcome: Outcome::Done,
         };
-        self.append_items(vec![vec![call]; BACKLOG]);
+        self.add_append(vec![vec![call]; BACKLOG]);
     }
 
-    fn append_items(&mut self, scripts: Vec<Vec<Call>>) {
-        if self.profile.appends_need_process && self.running == 0 {
-            self.start();
+    fn add_append(&mut self, scripts: Vec<Vec<Call>>) {
+        if self.profile.appends_need_process && self.running_processes == 0 {
+            self.add_start();
         }
 
         let first = self.history.items.len();
         let ids = first..first + scripts.len();
         for id in ids.clone() {
             // The extra value stands for an item without a key.
-            let key = Some(self.random.below(KEYS + 1)).filter(|key| *key < KEYS);
+            let drawn = self.random.below(KEYS + 1);
+            let key = (drawn < KEYS).then_some(drawn);
             self.history.items.push(Item { id, key });
         }
 
@@ -331,23 +338,23 @@ impl Generator<'_> {
     }
 
     /// The calls of one item: up to five that fail, and then one that succeeds.
-    fn script(&mut self) -> Vec<Call> {
+    fn random_script(&mut self) -> Vec<Call> {
         let failures = if self.profile.failures {
             self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5])
         } else {
             0
         };
 
-        let mut script: Vec<_> = (0..failures).map(|_| self.failure()).collect();
+        let mut script: Vec<_> = (0..failures).map(|_| self.random_failure()).collect();
 
         script.push(Call {
-            work: self.work(),
+            work: self.random_work(),
             outcome: Outcome::Done,
         });
         script
     }
 
-    fn failure(&mut self) -> Call {
+    fn random_failure(&mut self) -> Call {
         let outcome = match self.random.below(10) {
             0 if self.profile.hangs => {
                 return Call {
@@ -356,20 +363,22 @@ impl Generator<'_> {
                 };
             }
             1 if self.profile.refusals => Outcome::Refused,
-            2 | 3 if self.profile.refusals => Outcome::Deferred(self.duration(self.profile.time.unit() * 4)),
+            2 | 3 if self.profile.refusals => {
+                Outcome::Deferred(self.random_duration(self.profile.time.typical_pause() * 4))
+            }
             _ => Outcome::Failed,
         };
 
         Call {
-            work: self.work(),
+            work: self.random_work(),
             outcome,
         }
     }
 
-    fn work(&mut self) -> Work {
+    fn random_work(&mut self) -> Work {
         match self.random.below(6) {
             0 | 1 if !self.profile.max_latency.is_zero() => {
-                Work::Sleep(self.duration(self.profile.max_latency))
+                Work::Sleep(self.random_duration(self.profile.max_latency))
             }
             2 => self.computation(),
             _ => Work::None,
@@ -386,7 +395,7 @@ impl Generator<'_> {
     }
 
     /// Whole milliseconds up to `max`.
-    fn duration(&mut self, max: Duration) -> Duration {
+    fn random_duration(&mut self, max: Duration) -> Duration {
         Duration::from_millis(self.random.below(max.as_millis() as u64 + 1))
     }
 

@@ -47,7 +47,7 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
             .iter()
             .any(|(_, event)| matches!(event, Event::Injected(_))),
         has_crashed: false,
-        accepted: accepted(events).collect(),
+        accepted: accepted_ids(events).collect(),
         items: BTreeMap::new(),
     };
 
@@ -62,16 +62,16 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
 
 /// Checks that every accepted item is handled or dead.
 pub(super) fn check_complete(events: &[(Duration, Event)]) -> Result<(), String> {
-    let mut missing: BTreeSet<usize> = accepted(events).collect();
+    let mut missing: BTreeSet<usize> = accepted_ids(events).collect();
     for (_, event) in events {
-        if let Event::Returned {
-            id,
-            outcome: Some(Outcome::Done),
-            ..
-        }
-        | Event::Found(DeadLetter { id, .. }) = event
-        {
-            missing.remove(id);
+        match event {
+            Event::Returned {
+                id,
+                outcome: Some(Outcome::Done),
+                ..
+            } => _ = missing.remove(id),
+            Event::DeadLetterFound(letter) => _ = missing.remove(&letter.id),
+            _ => {}
         }
     }
 
@@ -82,9 +82,9 @@ pub(super) fn check_complete(events: &[(Duration, Event)]) -> Result<(), String>
     }
 }
 
-fn accepted(events: &[(Duration, Event)]) -> impl Iterator<Item = usize> {
+fn accepted_ids(events: &[(Duration, Event)]) -> impl Iterator<Item = usize> {
     events.iter().filter_map(|(_, event)| match event {
-        Event::Answered {
+        Event::Acknowledged {
             id,
             receipt: Receipt::Accepted,
         } => Some(*id),
@@ -120,7 +120,7 @@ struct ItemState {
     slack: u32,
     /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the
     /// item, and skip one number.
-    is_suspect: bool,
+    follows_crash: bool,
     /// The processes with a call in progress.
     callers: Vec<usize>,
     /// The pause that the next call has to respect.
@@ -133,7 +133,7 @@ struct ItemState {
 #[derive(Clone, Copy)]
 struct Retry {
     failed_at: Duration,
-    due: Duration,
+    not_before: Duration,
 }
 
 impl Model<'_> {
@@ -143,17 +143,17 @@ impl Model<'_> {
                 let state = ItemState {
                     key: item.key,
                     slack: self.has_faults.into(),
-                    is_suspect: self.has_crashed,
+                    follows_crash: self.has_crashed,
                     ..ItemState::default()
                 };
                 self.items.insert(item.id, state);
             }
             Event::Called { id, process, attempt } => {
                 self.check_order(id)?;
-                self.call(at, id, process, attempt)?;
+                self.begin_call(at, id, process, attempt)?;
             }
             Event::Returned { id, process, outcome } => self.end_call(at, id, process, outcome)?,
-            Event::Found(letter) => self.dead_letter(letter)?,
+            Event::DeadLetterFound(letter) => self.record_dead_letter(letter)?,
             Event::Stopped { error: Some(_), .. } if !self.has_faults => {
                 return Err("unclean stop: nothing was wrong with the server".to_owned());
             }
@@ -163,12 +163,13 @@ impl Model<'_> {
                 error: Some(_),
             } => self.crash(at, process),
             Event::Stopped { process, error: None } => {
-                if self.items.values().any(|item| item.callers.contains(&process)) && !self.has_faults {
+                let has_call = self.items.values().any(|item| item.callers.contains(&process));
+                if has_call && !self.has_faults {
                     return Err("unclean stop: a call is still in progress".to_owned());
                 }
             }
             Event::Injected(_) | Event::Healed(_) => self.items.values_mut().for_each(|item| item.slack += 1),
-            Event::Answered { .. } | Event::Started { .. } | Event::Stopping { .. } => {}
+            Event::Acknowledged { .. } | Event::Started { .. } | Event::Stopping { .. } => {}
         }
 
         Ok(())
@@ -177,22 +178,26 @@ impl Model<'_> {
     /// Checks that a call of item `id` may begin: no call of it is in progress and, if the service keeps
     /// order, none of its key either, and all earlier items of its key are finished.
     fn check_order(&self, id: usize) -> Result<(), String> {
-        let key = self
-            .items
-            .get(&id)
-            .and_then(|item| item.key)
-            .filter(|_| self.guarantees.is_ordered);
+        let ordered_key = match self.items.get(&id) {
+            Some(item) if self.guarantees.is_ordered => item.key,
+            _ => None,
+        };
 
-        for (&other, item) in &self.items {
-            let is_related = other == id || key.is_some() && item.key == key;
-            if is_related && !item.callers.is_empty() && !self.has_faults {
-                return Err(format!("overlap: a call of item {other} is in progress"));
+        for (&other_id, other) in &self.items {
+            let has_same_key = ordered_key.is_some() && other.key == ordered_key;
+            if other_id != id && !has_same_key {
+                continue;
             }
 
-            let is_earlier = is_related && other < id && self.accepted.contains(&other);
-            if is_earlier && !item.is_done && !item.may_be_dead(self.guarantees, self.time) {
+            if !other.callers.is_empty() && !self.has_faults {
+                return Err(format!("overlap: a call of item {other_id} is in progress"));
+            }
+
+            let must_be_finished = other_id < id && self.accepted.contains(&other_id);
+            let may_be_finished = other.is_done || other.may_be_dead(self.guarantees, self.time);
+            if must_be_finished && !may_be_finished {
                 return Err(format!(
-                    "out of order: item {other} of the same key is not handled"
+                    "out of order: item {other_id} of the same key is not handled"
                 ));
             }
         }
@@ -201,7 +206,13 @@ impl Model<'_> {
     }
 
     /// Counts the start of a call, and checks its attempt number and its time.
-    fn call(&mut self, at: Duration, id: usize, process: usize, attempt: Option<u32>) -> Result<(), String> {
+    fn begin_call(
+        &mut self,
+        at: Duration,
+        id: usize,
+        process: usize,
+        attempt: Option<u32>,
+    ) -> Result<(), String> {
         let Self {
             guarantees,
             has_faults,
@@ -218,23 +229,22 @@ impl Model<'_> {
         }
 
         // A service that does not store its counts may start again from 1 after a crash.
-        let is_counted = guarantees.is_durable || item.slack == 0;
-        if is_counted && !item.agrees_with(item.last_attempt) {
+        let has_reliable_count = guarantees.is_durable || item.slack == 0;
+        if has_reliable_count && !item.is_plausible_attempt(item.last_attempt) {
             return Err(format!("wrong attempt: this is call {}", item.attempts));
         }
 
-        if is_counted
-            && guarantees
-                .max_attempts
-                .is_some_and(|max| item.attempts > max + item.slack)
-        {
+        let exceeds_max = guarantees
+            .max_attempts
+            .is_some_and(|max| item.attempts > max + item.slack);
+        if has_reliable_count && exceeds_max {
             return Err(format!("too many attempts: this is call {}", item.attempts));
         }
 
         match item.retry.take() {
-            Some(retry) if at + CLOCK_TOLERANCE < retry.due && !has_faults => Err(format!(
+            Some(retry) if at + CLOCK_TOLERANCE < retry.not_before && !has_faults => Err(format!(
                 "early retry: it is due at {:.3}",
-                retry.due.as_secs_f64()
+                retry.not_before.as_secs_f64()
             )),
             _ => Ok(()),
         }
@@ -259,17 +269,17 @@ impl Model<'_> {
                 item.failures += 1;
                 // The fewest failures that the service may know of, which gives the shortest pause that is
                 // correct.
-                let counted = item.failures.saturating_sub(item.slack).min(item.last_attempt);
+                let known_failures = item.failures.saturating_sub(item.slack).min(item.last_attempt);
                 item.retry = Some(Retry {
                     failed_at: at,
-                    due: at + guarantees.pause(counted),
+                    not_before: at + guarantees.pause(known_failures),
                 });
             }
             Some(Outcome::Deferred(pause)) => {
                 item.attempts -= 1;
                 item.retry = Some(Retry {
                     failed_at: at,
-                    due: at + pause,
+                    not_before: at + pause,
                 });
             }
             // A dropped call has timed out. Its pause began at the timeout, which may be earlier than the
@@ -280,7 +290,7 @@ impl Model<'_> {
         Ok(())
     }
 
-    fn dead_letter(&mut self, letter: DeadLetter) -> Result<(), String> {
+    fn record_dead_letter(&mut self, letter: DeadLetter) -> Result<(), String> {
         let Self { guarantees, time, .. } = *self;
         let item = self.item(letter.id)?;
 
@@ -294,7 +304,7 @@ impl Model<'_> {
 
         if letter
             .attempts
-            .is_some_and(|attempts| !item.agrees_with(attempts))
+            .is_some_and(|attempts| !item.is_plausible_attempt(attempts))
         {
             return Err(format!("wrong attempt: there were {} calls", item.attempts));
         }
@@ -313,8 +323,11 @@ impl Model<'_> {
         for item in self.items.values_mut() {
             item.slack += 1;
             item.callers.retain(|caller| *caller != process);
-            item.retry
-                .take_if(|retry| !keeps_pauses || at < retry.failed_at + STORE_TIME);
+
+            let was_stored = item.retry.is_some_and(|retry| at >= retry.failed_at + STORE_TIME);
+            if !keeps_pauses || !was_stored {
+                item.retry = None;
+            }
         }
     }
 
@@ -327,8 +340,8 @@ impl Model<'_> {
 
 impl ItemState {
     /// Whether a number of attempts that the service states fits the calls so far.
-    fn agrees_with(&self, stated: u32) -> bool {
-        let max = self.attempts + self.slack + u32::from(self.is_suspect);
+    fn is_plausible_attempt(&self, stated: u32) -> bool {
+        let max = self.attempts + self.slack + u32::from(self.follows_crash);
         (self.attempts.saturating_sub(self.slack)..=max).contains(&stated)
     }
 
@@ -339,13 +352,23 @@ impl ItemState {
     /// which may each have come between storing an attempt and making the call. On the paused clock, no time
     /// passes between those two.
     fn may_be_dead(&self, guarantees: &Guarantees, time: Time) -> bool {
+        let Some(max_attempts) = guarantees.max_attempts else {
+            return false;
+        };
+        if self.is_refused {
+            return true;
+        }
+
         // A crash before the submission counts only if there is other slack as well.
-        let crashes = self.slack + u32::from(self.is_suspect && self.slack > 0);
-        let may_be_seen = self.last_attempt > 0 || time == Time::Real && crashes >= 2;
-        let is_exhausted = |max| may_be_seen && self.attempts + crashes >= max;
-        guarantees
-            .max_attempts
-            .is_some_and(|max| self.is_refused || is_exhausted(max))
+        let mut crashes = self.slack;
+        if self.follows_crash && self.slack > 0 {
+            crashes += 1;
+        }
+
+        let was_called = self.last_attempt > 0;
+        let may_have_missed_calls = time == Time::Real && crashes >= 2;
+        let may_be_exhausted = self.attempts + crashes >= max_attempts;
+        may_be_exhausted && (was_called || may_have_missed_calls)
     }
 }
 
@@ -382,7 +405,7 @@ mod tests {
 
             events.push((
                 at,
-                Event::Answered {
+                Event::Acknowledged {
                     id,
                     receipt: Receipt::Accepted,
                 },
@@ -408,7 +431,7 @@ mod tests {
                     process,
                     outcome: Some(Outcome::Failed),
                 },
-                (_, "!") => Event::Found(DeadLetter { id, attempts: None }),
+                (_, "!") => Event::DeadLetterFound(DeadLetter { id, attempts: None }),
                 (_, attempt) => Event::Called {
                     id,
                     process,

@@ -46,7 +46,7 @@ impl Process {
     ///
     /// A dropped call is recorded as a failure.
     pub async fn handle(&self, id: usize, attempt: Option<u32>) -> Outcome {
-        let Some(call) = self.begin(id, attempt) else {
+        let Some(call) = self.begin_call(id, attempt) else {
             return pending().await;
         };
 
@@ -71,7 +71,8 @@ impl Process {
     /// A handler that cannot wait or fail. Returns `false` if the process has ended.
     #[must_use]
     pub fn handle_now(&self, id: usize, attempt: Option<u32>) -> bool {
-        let is_running = self.begin(id, attempt).is_some();
+        let is_running = self.begin_call(id, attempt).is_some();
+        // The guard records the end of the call, unless the process has ended.
         drop(CallGuard {
             process: self,
             id,
@@ -88,12 +89,12 @@ impl Process {
     ///
     /// During a fault.
     pub async fn request<T>(&self, request: impl Future<Output = T>) -> Result<T, RequestError> {
-        if matches!(self.travel().await, Some(Fault::Restart | Fault::Failover)) {
+        if matches!(self.cross_network().await, Some(Fault::Restart | Fault::Failover)) {
             return Err(RequestError::Unavailable);
         }
 
         let response = request.await;
-        match self.travel().await {
+        match self.cross_network().await {
             // The request was executed, and any fault loses its reply.
             Some(_) => Err(RequestError::Timeout),
             None => Ok(response),
@@ -102,15 +103,15 @@ impl Process {
 
     /// Returns at once, or never if the process has ended.
     pub async fn hang_if_ended(&self) {
-        if self.trace.lock().ended.contains(&self.number) {
+        if self.trace.lock().ended_processes.contains(&self.number) {
             pending::<()>().await;
         }
     }
 
     /// Records the start of a call, and returns what it has to do; `None` if the process has ended.
-    fn begin(&self, id: usize, attempt: Option<u32>) -> Option<Call> {
+    fn begin_call(&self, id: usize, attempt: Option<u32>) -> Option<Call> {
         let mut state = self.trace.lock();
-        if state.ended.contains(&self.number) {
+        if state.ended_processes.contains(&self.number) {
             return None;
         }
 
@@ -120,7 +121,7 @@ impl Process {
             attempt,
         });
 
-        Some(state.next_call(id))
+        Some(state.take_next_call(id))
     }
 
     /// Lets time pass without yielding to the runtime.
@@ -134,10 +135,10 @@ impl Process {
     }
 
     /// Waits for the latency of the network, and returns the fault at the arrival.
-    async fn travel(&self) -> Option<Fault> {
-        let latency = self.trace.lock().random.of(&[0, 0, 1, 5]);
-        if latency > 0 {
-            sleep(Duration::from_millis(latency)).await;
+    async fn cross_network(&self) -> Option<Fault> {
+        let latency_ms = self.trace.lock().random.of(&[0, 0, 1, 5]);
+        if latency_ms > 0 {
+            sleep(Duration::from_millis(latency_ms)).await;
         }
 
         self.hang_if_ended().await;
@@ -156,7 +157,7 @@ impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let process = self.process.number;
         let mut state = self.process.trace.lock();
-        if !state.ended.contains(&process) {
+        if !state.ended_processes.contains(&process) {
             state.record(Event::Returned {
                 id: self.id,
                 process,

@@ -24,7 +24,7 @@ pub(super) struct Runner<'a, S: Service> {
     /// The processes that run, with their numbers.
     running: Vec<(usize, S::Instance)>,
     /// How many processes were started so far, which is the number of the next one.
-    started: usize,
+    started_count: usize,
 }
 
 impl<'a, S: Service> Runner<'a, S> {
@@ -34,28 +34,28 @@ impl<'a, S: Service> Runner<'a, S> {
             history,
             trace,
             running: Vec::new(),
-            started: 0,
+            started_count: 0,
         }
     }
 
     pub(super) async fn run(mut self) -> Result<(), Failed> {
-        let (_, patience) = self.timing();
+        let time_limit = self.time_limit();
         for operation in &self.history.operations {
-            let applied = timeout(patience, self.apply(operation)).await;
-            applied.map_err(|_| format!("{operation:?} has not returned after {patience:?}"))??;
-            self.find_dead_letters().await;
+            let applied = timeout(time_limit, self.apply(operation)).await;
+            applied.map_err(|_| format!("{operation:?} has not returned after {time_limit:?}"))??;
+            self.record_dead_letters().await;
         }
 
         let idle = self.wait_until_idle().await;
         while idle.is_ok() && !self.running.is_empty() {
-            timeout(patience, self.stop(0))
+            timeout(time_limit, self.stop(0))
                 .await
                 .map_err(|_| "the last stop does not return")?;
         }
 
-        self.find_dead_letters().await;
+        self.record_dead_letters().await;
 
-        // A broken guarantee says more than work that is left.
+        // A broken guarantee is reported before unfinished work, because it is more specific.
         let guarantees = self.service.guarantees();
         model::check(&self.trace.lock().events, &guarantees, self.history.time)?;
         idle?;
@@ -87,22 +87,22 @@ impl<'a, S: Service> Runner<'a, S> {
     }
 
     async fn append(&mut self, items: &[Item]) {
-        items
-            .iter()
-            .for_each(|item| self.trace.record(Event::Submitted(*item)));
+        for item in items {
+            self.trace.record(Event::Submitted(*item));
+        }
 
         let instance = self.running.last().map(|(_, instance)| instance);
         let receipts = self.service.append(instance, items).await;
         assert_eq!(receipts.len(), items.len(), "each item needs a receipt");
 
         for (item, receipt) in items.iter().zip(receipts) {
-            self.trace.record(Event::Answered { id: item.id, receipt });
+            self.trace.record(Event::Acknowledged { id: item.id, receipt });
         }
     }
 
     async fn start(&mut self) -> Result<(), Failed> {
-        let process = self.started;
-        self.started += 1;
+        let process = self.started_count;
+        self.started_count += 1;
         self.trace.record(Event::Started { process });
 
         let instance = self
@@ -126,15 +126,16 @@ impl<'a, S: Service> Runner<'a, S> {
 
     /// Waits until all accepted items are handled or dead, and the service agrees.
     async fn wait_until_idle(&mut self) -> Result<(), Failed> {
-        let (interval, patience) = self.timing();
-        let deadline = Instant::now() + patience;
+        let time_limit = self.time_limit();
+        let deadline = Instant::now() + time_limit;
 
         loop {
+            // `tend` does the work of an operator, such as a replay.
             for (_, instance) in &self.running {
-                timeout(patience, self.service.tend(instance)).await??;
+                timeout(time_limit, self.service.tend(instance)).await??;
             }
 
-            self.find_dead_letters().await;
+            self.record_dead_letters().await;
 
             let complete = model::check_complete(&self.trace.lock().events);
             let idle = match complete {
@@ -145,7 +146,7 @@ impl<'a, S: Service> Runner<'a, S> {
             if idle.is_ok() || Instant::now() >= deadline {
                 return idle;
             }
-            sleep(interval).await;
+            sleep(self.poll_interval()).await;
         }
     }
 
@@ -156,17 +157,25 @@ impl<'a, S: Service> Runner<'a, S> {
         Ok(())
     }
 
-    async fn find_dead_letters(&mut self) {
+    async fn record_dead_letters(&mut self) {
         for letter in self.service.dead_letters().await {
-            self.trace.record(Event::Found(letter));
+            self.trace.record(Event::DeadLetterFound(letter));
         }
     }
 
-    /// How often a condition is checked, and how long anything may take.
-    fn timing(&self) -> (Duration, Duration) {
+    /// How long any step may take.
+    fn time_limit(&self) -> Duration {
         match self.history.time {
-            Time::Paused => (Duration::from_secs(5), Duration::from_secs(3_600)),
-            Time::Real => (Duration::from_millis(50), Duration::from_secs(120)),
+            Time::Paused => Duration::from_secs(3_600),
+            Time::Real => Duration::from_secs(120),
+        }
+    }
+
+    /// How often a condition is checked.
+    fn poll_interval(&self) -> Duration {
+        match self.history.time {
+            Time::Paused => Duration::from_secs(5),
+            Time::Real => Duration::from_millis(50),
         }
     }
 }

@@ -35,8 +35,10 @@ pub struct DeadLetter {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
+    /// An item is about to be submitted.
     Submitted(Item),
-    Answered {
+    /// The submission of an item has returned.
+    Acknowledged {
         id: usize,
         receipt: Receipt,
     },
@@ -46,6 +48,7 @@ pub(super) enum Event {
     Stopping {
         process: usize,
     },
+    /// `error` is set if the stop was not clean.
     Stopped {
         process: usize,
         error: Option<String>,
@@ -53,7 +56,9 @@ pub(super) enum Event {
     Killed {
         process: usize,
     },
+    /// A fault of the server began.
     Injected(Fault),
+    /// It ended.
     Healed(Fault),
     /// A call of the handler began. `attempt` is the number that the service stated for it, from 1.
     Called {
@@ -68,7 +73,7 @@ pub(super) enum Event {
         outcome: Option<Outcome>,
     },
     /// A dead letter was found, some time after it was written.
-    Found(DeadLetter),
+    DeadLetterFound(DeadLetter),
 }
 
 /// The events of a history so far, and the state of its simulated world. Clones share them.
@@ -78,16 +83,16 @@ pub(super) struct Trace(Arc<Mutex<State>>);
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) time: Time,
-    /// Each event, with its time since `origin`.
+    /// Each event, with its time since `started_at`.
     pub(super) events: Vec<(Duration, Event)>,
     /// Processes that were stopped or killed.
-    pub(super) ended: HashSet<usize>,
+    pub(super) ended_processes: HashSet<usize>,
     /// The current fault of the server.
     pub(super) fault: Option<Fault>,
     pub(super) random: SplitMix64,
-    /// The calls that each item has left, last one first.
+    /// For each item, what its remaining calls of the handler will do. The next call is at the end.
     scripts: Vec<Vec<Call>>,
-    origin: Instant,
+    started_at: Instant,
 }
 
 impl Trace {
@@ -101,11 +106,11 @@ impl Trace {
         Self(Arc::new(Mutex::new(State {
             time: history.time,
             events: Vec::new(),
-            ended: HashSet::new(),
+            ended_processes: HashSet::new(),
             fault: None,
             random: history.random(),
             scripts,
-            origin: Instant::now(),
+            started_at: Instant::now(),
         })))
     }
 
@@ -121,17 +126,19 @@ impl Trace {
 impl State {
     pub(super) fn record(&mut self, event: Event) {
         match event {
-            Event::Stopped { process, .. } | Event::Killed { process } => _ = self.ended.insert(process),
+            Event::Stopped { process, .. } | Event::Killed { process } => {
+                self.ended_processes.insert(process);
+            }
             Event::Injected(fault) => self.fault = Some(fault),
             Event::Healed(_) => self.fault = None,
             _ => {}
         }
 
-        self.events.push((self.origin.elapsed(), event));
+        self.events.push((self.started_at.elapsed(), event));
     }
 
     /// What the next call of an item does.
-    pub(super) fn next_call(&mut self, id: usize) -> Call {
+    pub(super) fn take_next_call(&mut self, id: usize) -> Call {
         self.scripts.get_mut(id).and_then(Vec::pop).unwrap_or(Call::DONE)
     }
 }

@@ -9,10 +9,10 @@ use std::{
 
 use launcher::poll;
 
-use super::{PostgresServer, run, tool};
+use super::{PostgresServer, run_for_output, tool_command};
 
 /// How long a standby may take to reach a state.
-const DEADLINE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A streaming replica of a [`PostgresServer`]. It is such a server itself, and read-only until it is
 /// promoted.
@@ -48,10 +48,12 @@ impl PostgresServer {
     /// The errors of `pg_basebackup` and of [`start`](Self::start).
     pub fn standby(&self) -> io::Result<PostgresStandby> {
         let server = Self::launch(&self.program, self.settings.clone(), |directory| {
-            run(tool(&self.program, "pg_basebackup")
-                .args(["--checkpoint=fast", "--no-sync", "--no-manifest"])
-                .arg(format!("--dbname={}", self.url()))
-                .arg(format!("--pgdata={}", directory.display())))?;
+            run_for_output(
+                tool_command(&self.program, "pg_basebackup")
+                    .args(["--checkpoint=fast", "--no-sync", "--no-manifest"])
+                    .arg(format!("--dbname={}", self.url()))
+                    .arg(format!("--pgdata={}", directory.display())),
+            )?;
             fs::write(directory.join("standby.signal"), "")
         })?;
 
@@ -92,7 +94,7 @@ impl PostgresStandby {
     ///
     /// Returns an error if the standby is down.
     pub fn disconnect(&self) -> io::Result<()> {
-        self.follow("")?;
+        self.set_primary("")?;
         self.wait_until("NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
     }
 
@@ -102,7 +104,7 @@ impl PostgresStandby {
     ///
     /// Returns an error if a server is down.
     pub fn reconnect(&self) -> io::Result<()> {
-        self.follow(&format!(
+        self.set_primary(&format!(
             "host={} port={} user=postgres",
             self.primary.ip(),
             self.primary.port()
@@ -121,7 +123,7 @@ impl PostgresStandby {
     }
 
     /// Sets the primary from which the standby streams; an empty `conninfo` means none.
-    fn follow(&self, conninfo: &str) -> io::Result<()> {
+    fn set_primary(&self, conninfo: &str) -> io::Result<()> {
         self.sql(&format!("ALTER SYSTEM SET primary_conninfo = '{conninfo}'"))?;
         self.sql("SELECT pg_reload_conf()").map(drop)
     }
@@ -129,10 +131,10 @@ impl PostgresStandby {
     fn wait_until(&self, condition: &str) -> io::Result<()> {
         // `poll` repeats after an outer `Err`. A failed statement is an inner one, which ends the wait at
         // once.
-        poll(DEADLINE, || match self.sql(&format!("SELECT {condition}")) {
-            Ok(answer) if answer == "t" => Ok(Ok(())),
+        poll(TIMEOUT, || match self.sql(&format!("SELECT {condition}")) {
+            Ok(result) if result == "t" => Ok(Ok(())),
             Ok(_) => Err(io::Error::other(format!(
-                "still false after {DEADLINE:?}: {condition}"
+                "still false after {TIMEOUT:?}: {condition}"
             ))),
             Err(error) => Ok(Err(error)),
         })?
