@@ -76,9 +76,11 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     let state = Arc::new(RunState::new(load, queue, ledger)?);
 
     let server = remote.as_ref().map(|remote| &remote.server);
+    // The ceiling is the throughput of the server alone, which the report shows for comparison.
     let ceiling = server.and_then(|server| server.measure_ceiling(config.concurrency, load.batch));
 
     let complete_report = |report: &mut Report| {
+        // The workload sets `end` when it verifies the run.
         if let Some(end) = state.end.get() {
             args.add_flags(report);
             add_facts(&state, end, report);
@@ -92,6 +94,7 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     let workload = NotifyWorkload(Arc::clone(&state));
     let status = binkit::drive("notification", &args.run, &config, workload, complete_report);
 
+    // The queue is removed even if the run has failed.
     if let Some(remote) = remote {
         runtime.block_on(remote.queue.remove())?;
     }
@@ -159,6 +162,7 @@ impl BenchArgs {
 
         Settings {
             capacity: in_flight.max(2 * self.backlog.unwrap_or_default()) as usize,
+            // The status of notifications that have ended is not kept.
             remembered: 0,
             ..Settings::default()
         }

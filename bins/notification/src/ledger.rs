@@ -72,6 +72,7 @@ impl Ledger {
             self.after_opt_out.fetch_add(1, Ordering::Relaxed);
         }
 
+        // Only first attempts are timed, so that the pauses before retries do not count as waiting.
         if message.attempt == 1 {
             if message.priority == Priority::Critical {
                 record_wait(&self.critical_wait, message);
@@ -83,6 +84,7 @@ impl Ledger {
 
 /// Records the time since `message` became due, if `stage` picks it for its sample.
 fn record_wait(stage: &Stage, message: &OutgoingMessage) {
+    // `begin` returns the current time for a sampled call. The wait began earlier, so that time is not used.
     let is_sampled = stage.begin().is_some();
     if is_sampled {
         stage.end(Some(message.queued));
@@ -107,6 +109,7 @@ impl Provider for Ledger {
         outcome
     }
 
+    /// Only attempts that hang get here, since `try_send` decides all others. They never arrive.
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         self.recording.send(message)
     }
@@ -143,7 +146,8 @@ impl ArrivedIds {
         let position = id / IDS_PER_WORD;
         let bit = 1 << (id % IDS_PER_WORD);
 
-        // The remainder and the quotient of a division by the length. The lap keeps its lowest byte.
+        // `position` modulo the length of the ring selects the word, and the quotient is the lap. The shift
+        // moves the lowest byte of the lap to where the word stores it.
         let word = &self.words[position as usize & (self.words.len() - 1)];
         let lap = (position >> self.words.len().ilog2()) << IDS_PER_WORD;
 

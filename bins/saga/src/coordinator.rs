@@ -118,8 +118,8 @@ impl<L: SagaLog + Clone> Coordinator<L> {
             }
         }
 
-        // A busy server responds to some requests too late. A coordinator does not take over its own sagas,
-        // so each round has a new one.
+        // A round may leave sagas unfinished, because a busy server responds to some requests too late. An
+        // engine takes over only the sagas of other engines, so each round needs a new one.
         for _ in 0..MAX_FINAL_ROUNDS {
             let round = new_engine(&self.ledger, &self.log, None)?.take_over().await?;
             total += round;

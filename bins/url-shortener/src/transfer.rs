@@ -105,6 +105,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 
     print(&format!("{report}\n"))?;
+    // `refused` means that errors in the file kept all of it from being imported.
     if report.refused
         && let Some(first_error) = report.errors.first()
     {
@@ -211,8 +212,10 @@ impl StorageArgs {
             PublicUrl::parse(&self.public_url).map_err(|error| Usage(format!("--public-url: {error}")))?;
 
         Runtime::new()?.block_on(async {
+            // The second result describes the storage in words, which these commands do not print.
             let (builder, _) = storage::open_for_service(&self.to_service_args(), None).await?;
             let shortener = builder.build();
+            // The HTTP service has the code for import and export. It is called directly, and never listens.
             let service = Service::with_access(shortener.clone(), Access::new(public_url, COOKIE));
 
             let result = command(&service, &shortener).await;
@@ -243,7 +246,8 @@ impl StorageArgs {
         is_missing.then_some(directory)
     }
 
-    /// The flags of a service on this storage.
+    /// The flags of a service on this storage, so that it is found and opened in the same way as by `serve`.
+    /// The flags that do not concern the storage are placeholders.
     fn to_service_args(&self) -> ServiceArgs {
         ServiceArgs {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

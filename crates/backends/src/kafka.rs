@@ -262,6 +262,7 @@ impl Kafka {
         }
     }
 
+    /// Checks that a broker replies, by a request for metadata.
     async fn check_brokers(&self, op: &'static str) -> Result<()> {
         let result = self
             .fetch_metadata(op, self.config.effective_request_timeout())
@@ -382,6 +383,7 @@ pub async fn blocking<T: Send + 'static>(
 /// Drops a client of the driver, or a value that contains one, on a separate thread, because that takes up to
 /// 100 ms.
 pub fn drop_later(client: impl Send + 'static) {
+    // If no thread can be started, the closure is dropped here, and the client with it.
     let _ = thread::Builder::new()
         .name("kafka-end".to_owned())
         .spawn(move || drop(client));

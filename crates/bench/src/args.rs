@@ -154,6 +154,7 @@ impl RunArgs {
             concurrency: self.concurrency.unwrap_or_else(crate::cpus),
             seed: self.seed,
             sample_every: self.sample_every,
+            // Only a run in virtual time reports a hash of all its inputs.
             digest: self.virtual_time,
             progress,
             clock: PreciseClock::new(),
@@ -214,6 +215,7 @@ impl RunArgs {
         let machine = Machine::this();
         let origin = Origin::this();
         let classes = workload.classes();
+        // Measures the overhead of the runner itself, with a workload that does nothing.
         let harness = calibrate::calibrate(config)?;
         let run: Run = run(workload, config)?;
 
@@ -294,6 +296,7 @@ pub fn matches(
     let matches = command
         .try_get_matches_from(arguments)
         .map_err(|error| print_clap_error(&error))?;
+    // The notes name flags in the style of Go that have no effect here.
     for note in &translated.notes {
         crate::print_error(note);
     }

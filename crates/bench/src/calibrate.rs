@@ -81,6 +81,7 @@ pub fn calibrate(config: &Config) -> Result<Harness, BoxError> {
     Ok(Harness {
         clock_ns: clock_ns(&config.clock),
         noop_ns,
+        // This depends on the real run, so `Harness::with_run` sets it afterwards.
         share: None,
     })
 }

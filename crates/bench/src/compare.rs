@@ -354,6 +354,7 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
             note_if_different(flag, flag_value(first, flag), flag_value(other, flag));
         }
 
+        // A run that did not end well is noted, even if all runs ended in the same way.
         if other.verdict.exit_code != 0 {
             note_if_different("verdict", "ok", &other.verdict.text);
         }

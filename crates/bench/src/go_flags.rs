@@ -55,6 +55,7 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
             return line;
         }
 
+        // After the name of a subcommand, its flags apply.
         command = command.find_subcommand(text).unwrap_or(command);
 
         let Some((name, value)) = parse_go_flag(command, text) else {
@@ -97,6 +98,7 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
     if wants_cluster {
         line.apply_cluster(command);
     }
+    // This comes after the loop, because it needs `--requests`, which may stand anywhere in the line.
     line.derive_items(command);
     line
 }

@@ -101,7 +101,8 @@ impl Plan {
     /// The integral of a sine-shaped rate has no closed inverse. It is strictly increasing, so bisection
     /// finds the time.
     fn time_on_sine(&self, position: f64, swing: f64, period: f64) -> f64 {
-        // The sine runs ahead of a flat rate by between zero and twice this many seconds.
+        // At time t, the position is `rate * (t + lead)`, where the lead is between zero and twice
+        // `mean_lead` seconds. That gives the bounds of the search.
         let mean_lead = swing * period / TAU;
         let time_at_flat_rate = position / self.rate;
         let mut low = (time_at_flat_rate - 2.0 * mean_lead).max(0.0);

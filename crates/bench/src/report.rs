@@ -187,8 +187,8 @@ pub struct Harness {
     /// The time of one operation that does nothing, on one CPU. It includes timing and recording, but
     /// not the choice of an input.
     pub noop_ns: f64,
-    /// The share of the workers' time that was spent outside of operations: creating inputs, recording and
-    /// settling. In an open loop, it excludes the wait for the plan.
+    /// The share of the workers' time that was spent outside of operations: creating inputs, recording, and
+    /// checking results. It is known for closed loops only.
     pub share: Option<f64>,
 }
 
@@ -396,6 +396,7 @@ impl Summary {
             .sum();
 
         let elapsed_s = run.elapsed.as_secs_f64();
+        // In virtual time, the plan runs on a simulated clock, so there is no real rate to sustain.
         let offered_per_s = match &config.pacing {
             Pacing::Open { plan, .. } => Some(plan.rate),
             Pacing::Closed | Pacing::Virtual { .. } => None,
@@ -442,6 +443,8 @@ impl Harness {
         let running_workers = config.concurrency.min(crate::cpus()) as f64;
         let available_seconds = (run.elapsed.as_secs_f64() * running_workers).max(f64::MIN_POSITIVE);
 
+        // Operations that wait can overlap, and so add up to more than the available time. The share is then
+        // unknown.
         let share = 1.0 - busy_seconds / available_seconds;
         Self {
             share: (share > 0.0).then_some(share),

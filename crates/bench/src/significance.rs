@@ -220,6 +220,8 @@ fn paired_estimate(pairs: &[(f64, f64)], criterion: &Criterion) -> Result<Estima
         return Err(Reason::InvalidSample);
     }
 
+    // The mean leaves out the extreme ratios. Its variance comes from all ratios, after `winsorize` has
+    // clamped the extreme ones in place (step 2 of the method).
     let TrimmedMean { mean, count } = winsorize(&mut log_ratios);
     let center = average(&log_ratios);
     let squares: f64 = log_ratios
@@ -320,7 +322,8 @@ fn estimate(a: &Samples, b: &Samples, criterion: &Criterion) -> Result<Estimate,
         return Err(Reason::InvalidSample);
     }
 
-    // The degrees of freedom of the sum of both variances, after Welch and Satterthwaite.
+    // The degrees of freedom of the sum of both variances, after Welch and Satterthwaite. Without any
+    // variance, `t_test` does not use them.
     let degrees_of_freedom = if variance == 0.0 {
         1.0
     } else {
@@ -353,6 +356,8 @@ impl Level {
             return Err(Reason::ZeroLevel);
         }
 
+        // `winsorize` has clamped the extreme batches in place, so the variance is the winsorized one (step
+        // 2).
         let center = average(&batches);
         // Deviations relative to the mean, whose variance approximates that of the logarithm.
         let deviations: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();

@@ -60,6 +60,7 @@ pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<W
     let mut waits = WAITS.lock();
     let graph = waits.get_or_insert_default();
 
+    // The new wait closes a cycle if `awaited` already waits for `waiter`.
     if let Some(mut keys) = find_path(graph, awaited, waiter) {
         // The path ends with the key of the waiter. It is empty if the load waits for itself.
         let waiter_key = keys.last().unwrap_or(&key).clone();
@@ -130,7 +131,7 @@ fn keys_on_path(visits: &HashMap<u64, Visit<'_>>, last: u64) -> Vec<String> {
     keys
 }
 
-/// Records that a load waits for a flight.
+/// The wait of a load for a flight. Dropping it removes that edge from the graph.
 #[derive(Debug)]
 pub(crate) struct WaitGuard {
     waiter: u64,

@@ -2,6 +2,9 @@
 //! store.
 //!
 //! Each has a *floor*: the highest version of the row that the write has made stale.
+//!
+//! While a key is in the queue, its entry in the store may be stale, so reads of that key skip the store. An
+//! invalidation therefore stays queued until its delivery has succeeded.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -36,7 +39,8 @@ struct State<K> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct QueuedInvalidation {
     pub(crate) floor: Floor,
-    /// Changes with each further write of the key.
+    /// Changes with each further write of the key, so that `remove_delivered` notices a write during the
+    /// delivery, even one with the same floor.
     sequence: u64,
 }
 

@@ -205,9 +205,10 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         name
     }
 
-    /// Decodes an entry at the time `now`.
+    /// Decodes an entry at the time `now`. `None` is a miss.
     fn decode_entry(&self, bytes: Vec<u8>, now: u64) -> Result<Option<Entry<V>>, Undecodable> {
         match envelope::read(Bytes::from(bytes), &self.codec) {
+            // The key has only a lease or a floor.
             Envelope::Bare => Ok(None),
             Envelope::Content(content) if content.expires_at <= now => Ok(None),
             Envelope::Content(content) => Ok(Some(into_entry(content, now))),
@@ -228,6 +229,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
                 Ok(self.decode_entry(bytes, now).unwrap_or_default())
             }
             Ok(reply) => Err(self.unexpected_reply("get", &reply)),
+            // Another program has stored something other than a string under this key, which is a miss, too.
             Err(error) if driver_error(&error).is_some_and(script::is_wrong_type) => {
                 self.undecodable.fetch_add(1, Ordering::Relaxed);
                 Ok(None)
@@ -333,6 +335,8 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         let mut connection = self.redis.connection()?;
         let name = self.key_name(key);
 
+        // The guard counts this read as in progress, which decides whether later reads share a command. A
+        // shared command runs in a task of its own, and so needs a runtime.
         let guard = self.coalescer.begin_request();
         if guard.should_share(&name) && Handle::try_current().is_ok() {
             let new_read = || SharedRead {
@@ -383,8 +387,8 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             LeaseReply::Undecodable(undecodable) => undecodable.fresh_until,
         };
 
-        // The codec wrote this content but cannot read it. With `seen`, the script grants a lease to replace
-        // it.
+        // The key has content that this cache cannot decode. The second request names that content as `seen`,
+        // so the script grants a lease to replace it.
         let request = LeaseRequest {
             seen: fresh_until,
             ..request
@@ -424,7 +428,8 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         }
     }
 
-    /// The URL of the servers, if the store has the default prefix.
+    /// The URL of the servers, if the store has the default prefix. This and `place` serve to detect two
+    /// caches of this process that would read each other's entries.
     fn unnamed(&self) -> Option<String> {
         (!self.is_named).then(|| self.redis.url())
     }
@@ -461,7 +466,8 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
             return Err(builder::fsync_unverified(self.redis.backend()));
         }
 
-        // The script publishes nothing if the channel is empty.
+        // The script publishes nothing if the channel is empty. It needs the length of the prefix to publish
+        // the key without it.
         let channel = if self.publishes_invalidations {
             &*self.channel
         } else {

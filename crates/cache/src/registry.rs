@@ -15,9 +15,9 @@ use crate::Source;
 static CACHES: Mutex<Vec<Registration>> = Mutex::new(Vec::new());
 
 struct Registration {
-    /// Where the entries are stored, and in which format.
+    /// Where the entries are stored, and in which format. `None` if the store reports no namespace.
     namespace: Option<String>,
-    /// The server, if the user has not chosen a name for the entries.
+    /// The URL of the server, if the cache uses the default prefix for its keys.
     default_server: Option<String>,
     source_id: SourceId,
     /// Has no strong references once the cache is dropped.
@@ -67,6 +67,7 @@ pub(crate) fn register(
     };
 
     let mut caches = CACHES.lock();
+    // A cache never unregisters, so the registrations of dropped caches are removed here.
     caches.retain(|other| other.cache.strong_count() > 0);
 
     if caches.iter().any(|other| other.conflicts_with(&new)) {
@@ -86,6 +87,7 @@ impl Registration {
         }
     }
 
+    /// Returns whether the two caches could read each other's entries although their rows may differ.
     fn conflicts_with(&self, other: &Self) -> bool {
         if self.contains(other) || other.contains(self) {
             return true;
@@ -100,6 +102,7 @@ impl Registration {
 
         let ours = &self.source_id;
         let theirs = &other.source_id;
+        // If the user has declared both tables, that alone decides.
         if ours.declared_table.is_some() && theirs.declared_table.is_some() {
             return ours.declared_table != theirs.declared_table;
         }

@@ -1,8 +1,8 @@
 //! The rule for one key of a cache.
 //!
-//! After a miss, the reader takes a *lease*, and only its holder may fill the entry. An invalidation revokes
-//! the lease and leaves a *floor*. A fill must be strictly newer than the floor. Each of the two covers cases
-//! that the other one leaves open:
+//! After a miss, the reader takes a *lease*, and only its holder may *fill* the entry with the row that it
+//! has loaded. An invalidation revokes the lease and leaves a *floor*: a version of the row that a fill must
+//! exceed. Each of the two covers cases that the other one leaves open:
 //!
 //! | | late fill after a write | lagging replica | evicted entry |
 //! |---|---|---|---|
@@ -175,8 +175,8 @@ impl<V> Slot<V> {
         LeaseResponse::Granted
     }
 
-    /// Stores `content` if the lease is still valid and the content is strictly newer than the floor. This
-    /// ends the lease.
+    /// Stores `content` if the lease is still valid, and the content is strictly newer than the floor and not
+    /// older than what is cached. This ends the lease.
     pub fn fill(&mut self, now: u64, token: LeaseToken, content: Content<V>) -> FillResponse {
         if !self.is_leased_to(token, now) {
             return FillResponse::Refused(Refusal::Revoked);
@@ -195,7 +195,7 @@ impl<V> Slot<V> {
             return FillResponse::Refused(Refusal::Older);
         }
 
-        // The new content is newer than the floor, so the floor is no longer needed.
+        // From now on, the version of the content keeps older rows out, so the floor is no longer needed.
         self.content = Some(content);
         self.floor_until = 0;
         FillResponse::Stored

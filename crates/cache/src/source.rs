@@ -78,6 +78,7 @@ backends::contract! {
 /// An object-safe version of [`Source`]. Every `Source` implements it, and an `Arc<dyn DynSource>` implements
 /// `Source`.
 pub trait DynSource<K, V>: fmt::Debug + Send + Sync + 'static {
+    // `contract!` also defines the macro `Source!`, which repeats the methods of the trait in the given form.
     Source!(declared);
 }
 
@@ -148,8 +149,8 @@ backends::impl_debug!(<F> ReadOnly { reads });
 /// Which writes a load sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reads {
-    /// Every write that returned before the load began. This holds for quorum reads and writes, with R + W >
-    /// RF.
+    /// Every write that returned before the load began. This holds for quorums: the replicas of a read and of
+    /// a write together exceed the replication factor.
     Latest,
     /// Possibly an older row, from a lagging replica. A stale row may be cached if its floor was evicted.
     MayLag,

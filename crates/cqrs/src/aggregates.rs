@@ -185,6 +185,8 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
             let receiver = inner.enqueue(key, command, id, self.metadata.clone())?;
             match receiver.await {
                 Ok(Ok(response)) => response,
+                // The aggregate has panicked in the task. The panic continues in the caller that sent the
+                // command.
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => Err(inner.task_has_ended().into()),
             }
@@ -219,6 +221,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     pub async fn current(&self, key: &str) -> Result<Current<A>> {
         let inner = &*self.inner;
         let stream = StreamId::new(A::CATEGORY, key)?;
+        // The state in memory may lack events of other writers, so a copy of it is brought up to date.
         let mut loaded = inner.states.copy(&stream).unwrap_or_default();
         inner.load(&stream, &mut loaded).await?;
 
@@ -253,6 +256,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         self.read_command(key, id, last).await
     }
 
+    /// Reads the events of the command `id` once. `last` is the version of its last event.
     async fn read_command(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let stream = StreamId::new(A::CATEGORY, key)?;
         // Only a command with several events has an id for its first one.
@@ -294,6 +298,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         if version_before == 0
             && let Some(snapshots) = &self.snapshots
         {
+            // If there is no usable snapshot, the version stays 0, and all events are read below.
             snapshots.load(stream, loaded).await;
         }
 

@@ -158,6 +158,7 @@ impl Feed for DiskStore {
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         self.ensure_open("read")?;
+        // The store has only shard 0.
         if shard > 0 || limit == 0 {
             return Ok(Batch::empty(shard));
         }

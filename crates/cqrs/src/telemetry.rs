@@ -1,4 +1,6 @@
 //! Metrics and traces, behind the features `metrics` and `tracing`.
+//!
+//! Each function ends with `let _ = ..`, which marks its arguments as used when the features are off.
 
 use backends::Error;
 

@@ -2,7 +2,8 @@
 //!
 //! A [`View`] keeps a [`Projection`] and its progress under one lock, and a follower applies new events
 //! to it. A stream whose event cannot be applied is *parked*: its later events wait, and other streams
-//! continue.
+//! continue. The follower offers the events of parked streams again later. A `Pass` says whether a batch has
+//! new events, or such repeated ones.
 
 use std::{
     any::type_name,
@@ -149,6 +150,8 @@ impl<P: Projection> View<P> {
             projection,
             progress: Progress::default(),
         };
+        // The history has digests of the last events that the new model has read, to notice if a failover
+        // replaces them. The follower continues with it after the switch.
         let history = History::default();
         self.approach_live_model(&mut new_model, &history).await?;
 
@@ -165,6 +168,7 @@ impl<P: Projection> View<P> {
         let old_model = mem::replace(&mut *inner.model.write(), new_model);
         self.follower.set_history(history);
         drop(pause_guard);
+        // Callers of `read_after` may wait for events that the new model has already applied.
         self.follower.notify();
         // Freeing the old model may take long, so it comes last.
         drop(old_model);
@@ -177,6 +181,7 @@ impl<P: Projection> View<P> {
         let inner = &*self.inner;
         let mut previous_lag = u64::MAX;
 
+        // The number of batches per round that the new model applies while the old one is paused.
         let mut paused_batches = 0;
         loop {
             let lag = new_model.lag(&inner.model.read().progress);
@@ -220,6 +225,7 @@ impl<P: Projection> Inner<P> {
             has_events |= !batch.is_empty();
         }
 
+        // A store in memory never waits, so a rebuild would otherwise keep other tasks from running.
         tokio::task::yield_now().await;
         Ok(has_events)
     }
@@ -229,6 +235,7 @@ impl<P: Projection> Model<P> {
     fn apply_batch(&mut self, name: &str, pass: Pass, batch: &Batch) -> Result<()> {
         let Self { projection, progress } = self;
         for event in batch.iter() {
+            // For example, a new event of a parked stream has to wait.
             if !progress.admits(pass, &event) {
                 continue;
             }

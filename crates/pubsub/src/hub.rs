@@ -213,9 +213,11 @@ impl Hub {
     ///
     /// [`Full`] when a subscription under [`Overflow::Block`] has no capacity left.
     pub fn try_deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Full> {
+        // The channels that match the topic come from a cache of this thread. `put_back` below returns them.
         let matched = Match::take(message.topic(), &self.0.routes);
 
-        // This takes a slot in every blocking queue or in none. The pushes below use those slots.
+        // A blocking queue is one under `Overflow::Block`. `try_reserve_all` takes a slot in each of them or
+        // in none, so that a message never reaches only some subscriptions. The pushes below use those slots.
         let blocking_queues = matched
             .channels
             .iter()
@@ -266,10 +268,13 @@ impl Hub {
             reservations.push(queue.reserve().await);
         }
 
+        // The hub may have been closed during the wait.
         if self.0.channels.lock().is_closed {
             return Err(Closed);
         }
 
+        // Dropping a reservation would free its slot. After a commit, the slot stays taken for the push
+        // below.
         for reservation in reservations {
             reservation.commit();
         }

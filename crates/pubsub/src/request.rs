@@ -103,6 +103,7 @@ impl<B: Bus> Requester<B> {
     ///
     /// Cancel-safe: a dropped call leaves no subscription.
     pub async fn with_inbox(bus: B, inbox: &Topic) -> Result<Self> {
+        // Several requesters may share `inbox`, so each adds a random token of its own.
         let inbox = format!("{inbox}.{:016x}", random_id());
         let pattern = Pattern::parse(&format!("{inbox}.*"))?;
         let mut replies = bus.subscribe(&pattern, Options::new()).await?;
@@ -148,7 +149,9 @@ impl<B: Bus> Requester<B> {
             pending: &self.pending,
             number,
         };
-        // Checked after the insert: a task that ends later removes the sender, which fails the wait below.
+        // The task ends when the bus is closed. This check comes after the insert, so that no end is missed:
+        // a task that ends later drops its `Dispatcher`, which removes the sender and so fails the wait
+        // below.
         if self.task.is_finished() {
             return Err(self
                 .error(ErrorKind::Closed, "the bus was closed")

@@ -59,7 +59,8 @@ pub struct Limit {
 pub(crate) struct Name {
     /// 0 for the empty name, which keeps the state under the key alone.
     hash: u64,
-    /// Whether it is derived from the parts of the limit, so that all limits of this name are equal.
+    /// Whether it is derived from the parts of the limit, so that all limits of this name are equal. A server
+    /// then need not store which part each state belongs to.
     is_derived: bool,
 }
 

@@ -219,6 +219,8 @@ impl Store for RedisStore {
             return self.client.decide(&connection, key, limit, request).await;
         }
 
+        // The guard counts this request as in progress until it has its result, even if it shares no call.
+        // That count decides whether later requests share one.
         let guard = self.coalescer.begin_request();
         let shares_call = guard.should_share(key)
             && self
@@ -262,6 +264,8 @@ impl BatchStore for RedisStore {
         let could_share = requests.len() > 1 && !self.client.is_cluster;
         let shares_calls = could_share && self.probe.is_one_server(&connection, &self.client.prefix).await;
 
+        // A batch either shares calls of the script or makes one for each key, and either waits for replicas
+        // or not.
         match self.replication {
             None if shares_calls => many::decide(&self.client, &connection, limit, requests).await,
             None => self.client.decide_each(&connection, limit, requests).await,
@@ -366,6 +370,7 @@ impl RedisStore {
             return Ok(response);
         };
 
+        // A response that took no tokens has nothing that a failover could lose.
         if replicas >= wait.replicas() || response.taken == 0 {
             return Ok(response);
         }

@@ -2,7 +2,8 @@
 //!
 //! Two SQLite tables hold all logs of the directory: `saga_heads` has a row for each saga, and
 //! `saga_records` its records, in the order of `place`. The column `phase` is 0 for running, 1 for parked
-//! and 2 for ended. An update that names the epoch and the length keeps earlier owners from appending.
+//! (waiting for an operator) and 2 for ended. An append updates the head only if its epoch and its length are
+//! the expected ones, so an earlier owner can no longer append.
 //!
 //! `place` counts the records of a saga from 0, and `length` is their number. The *epoch* grows with each new
 //! owner. `until` is the end of the owner's lease, and `changed` the time of the last append, both in
@@ -164,7 +165,8 @@ impl SagaLog for DiskLog {
         let id = saga.clone();
         let record = append.record.map(<[u8]>::to_vec);
 
-        // The closure below runs on another thread, so it borrows from its own copy of the record.
+        // The closure below runs on another thread, and cannot borrow the caller's record. So the reference
+        // is taken out here, and the closure puts in one to the copy above.
         let append = Append {
             record: None,
             ..append
@@ -192,6 +194,7 @@ impl SagaLog for DiskLog {
                      WHERE log = ?1 AND id = ?2 AND epoch = ?3 AND until = ?4 AND phase <> 2",
                 )?;
                 let epoch = sql_int(head.epoch);
+                // If the owner has renewed its lease since `head` was read, the claim fails.
                 let expected_until = sql_int(head.lease.until);
                 let owner = &*lease.owner;
                 let until = sql_int(lease.until);
@@ -315,6 +318,7 @@ fn try_append(
         return Ok(Some(head.is_cancelled));
     }
 
+    // The head did not match. Only an append with a record can be recognised as a repetition, by the length.
     if append.record.is_none() {
         return Ok(None);
     }
@@ -353,7 +357,8 @@ fn update_head(
         }
     }
 
-    // The general case. The `CASE` keeps a record from ending the saga after a cancel request.
+    // The general case. After a cancel request, the owner may still have to undo the saga. So the `CASE`
+    // keeps it running if an append with a record (`?5 = 1`) would end it (`?7 = 2`).
     let mut update = connection.prepare_cached(
         "UPDATE saga_heads SET length = length + ?5, changed = ?6, until = coalesce(?8, until),
             phase = CASE WHEN ?7 = 2 AND ?5 = 1 AND cancelled = 1 THEN 0 ELSE ?7 END

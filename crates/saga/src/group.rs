@@ -1,7 +1,9 @@
 //! Groups of steps: parallel branches, and sagas inside sagas.
 //!
 //! Each step of a branch works on a copy of the saga's value. When it is done, only the branch's *part*, such
-//! as one field, is moved back into the value.
+//! as one field, is moved back into the value. The step's `merger` does that.
+//!
+//! `T` is the value of the saga, `P` a part of it, and `S` the services that the steps use.
 
 use std::{fmt, mem, ops::Range, ptr, sync::Arc};
 
@@ -60,7 +62,7 @@ pub fn branch<T: 'static, P: 'static, S>(
         branch.add_in_sequence(step);
     }
 
-    // A step of a nested branch keeps its own part.
+    // A step of a nested branch has a merger already, and so keeps its own part.
     for step in &mut branch.all {
         step.merger.get_or_insert_with(|| Arc::clone(&merger));
     }
@@ -80,6 +82,8 @@ pub fn sub<T: 'static, P: 'static, S: 'static>(
     part: fn(&mut T) -> &mut P,
     saga: Saga<P, S>,
 ) -> Step<T, S> {
+    // `last` has the indices of the steps that the next one waits for. Nesting keeps the order of `all`, so
+    // they stay valid.
     let Steps { all, last } = saga.steps;
     let all = all.into_iter().map(|step| nest_step(name, part, step)).collect();
     Step(Steps { all, last })
@@ -122,6 +126,7 @@ struct Part<T, P> {
 
 impl<T, P> MergeChanges<T> for Part<T, P> {
     fn merge(&self, value: &mut T, copy: &mut T) {
+        // A swap moves the new part into `value`, and needs neither `Clone` nor `Default`.
         mem::swap((self.part)(value), (self.part)(copy));
     }
 

@@ -120,6 +120,7 @@ impl SagaLog for Memory {
             let rehash = |stored: &StoredSaga| self.hash(&stored.head().saga);
 
             match shard.sagas.entry(hash, is_match, rehash) {
+                // The same first record means that this call is a repetition, which also returns `true`.
                 Slot::Occupied(slot) => slot.get().began_with(record),
                 Slot::Vacant(slot) => {
                     slot.insert(StoredSaga::begin(saga, lease, record, at));
@@ -139,6 +140,7 @@ impl SagaLog for Memory {
                 .append(append)
                 .ok_or_else(|| taken_over_error(BACKEND, saga))?;
 
+            // A repeated append finds the saga ended already, and must not queue it twice.
             if stored.head().phase == Phase::Ended && !had_ended {
                 shard.ended.push_back(saga.clone());
                 if shard.ended.len() > self.0.max_ended

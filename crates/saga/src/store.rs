@@ -141,6 +141,8 @@ backends::contract! {
 /// The object-safe twin of [`SagaLog`], for a backend that is chosen at run time. Every `SagaLog` implements
 /// it, and an `Arc<dyn DynSagaLog>` is a `SagaLog`.
 pub trait DynSagaLog: fmt::Debug + Send + Sync + 'static {
+    // `contract!` also defines the macro `SagaLog!`, which repeats the methods of the trait in the given
+    // form.
     SagaLog!(declared);
 }
 

@@ -44,6 +44,7 @@ const SERVER_WORDS: [&str; 14] = [
 /// password.
 pub(crate) fn parse(text: &str, env: Env<'_>) -> Result<Vec<Address>> {
     if is_keyword_string(text) {
+        // PostgreSQL's form `host=h dbname=shop` contains spaces, so the whole text is one address.
         return Ok(vec![Address::Server(Config::parse_with_env(text, env)?.into())]);
     }
 

@@ -256,7 +256,7 @@ impl Topic<'_> {
             .await
             .map_err(|error| kafka_error(self.op, error))?;
 
-        // A result that is an error is skipped.
+        // `flatten` skips a result that is an error, so a client without the permission gets an empty map.
         let mut settings = HashMap::new();
         for resource in results.into_iter().flatten() {
             for entry in resource.entries {
@@ -326,7 +326,8 @@ impl Deref for Admin {
 }
 
 impl Drop for Admin {
-    /// Dropping the client takes up to 100 ms, so it happens on a separate thread.
+    /// Dropping the client takes up to 100 ms. So a separate thread gets a reference to it, and does that if
+    /// its reference is the last one.
     fn drop(&mut self) {
         drop_later(Arc::clone(&self.0));
     }

@@ -1,8 +1,9 @@
 //! Creates the tables and functions of a pattern in PostgreSQL, also if several processes do so at the same
 //! time.
 //!
-//! A pattern has a list of steps, SQL scripts that are only ever appended to. The table `patterns.format1`
-//! records how many of them a database has. Missing ones run in one transaction, under an advisory lock.
+//! A *pattern* is a library of this workspace, such as `saga`. It has a list of steps: SQL scripts, to which
+//! releases only ever append. The table `patterns.format1` records how many of them a database has. Missing
+//! ones run in one transaction, under an advisory lock.
 
 use std::{fmt::Write, sync::Arc, time::Duration};
 
@@ -61,6 +62,7 @@ pub(super) async fn migrate(
         sleep(backoff.pause()).await;
     }
 
+    // The transactions have ended, so the pool need not reset the session.
     connection.mark_clean();
     pool.mark_migrated(pattern, steps.len());
     Ok(())
@@ -120,6 +122,7 @@ async fn try_migrate(
     match applied {
         Ok(count) if count >= steps.len() => Ok(()),
         Err(error) if !is_table_missing(&error) => Err(error),
+        // Some steps are missing, or even the table that records them.
         _ => apply_missing_steps(postgres, client, pattern, steps).await,
     }
 }
@@ -134,9 +137,9 @@ async fn apply_missing_steps(
     // Under READ COMMITTED, the transaction sees what the last holder of the lock has committed.
     let transaction = begin_read_committed(client).await?;
 
-    // The advisory lock does not work on every server that speaks this protocol, so a race is possible
-    // nevertheless. A step that waits for a table blocks the statements of running services, so it gives up
-    // after 2 s.
+    // The advisory lock does not work on every server that speaks this protocol, so the caller still has to
+    // handle races. The `lock_timeout` is for steps that wait for a table: such a step blocks the statements
+    // of running services meanwhile.
     transaction
         .batch_execute(&format!("SELECT {LOCK}; SET LOCAL lock_timeout = '2s'"))
         .await?;
@@ -152,6 +155,7 @@ async fn apply_missing_steps(
         transaction.batch_execute(&postgres.with_schema(step)).await?;
     }
 
+    // A later release may have applied more steps than this one knows. Its number must not be lowered.
     let step_count = i32::try_from(steps.len().max(applied)).unwrap_or(i32::MAX);
     let insert = "INSERT INTO patterns.format1 VALUES ($1, $2) ON CONFLICT (pattern) DO UPDATE SET steps = EXCLUDED.steps";
 

@@ -113,7 +113,8 @@ async fn send_to_cluster(cluster: &Arc<Cluster>, batch: &Batch, chunk: Range<usi
     replies
 }
 
-/// Groups the commands that were refused in the last round by the node to try next.
+/// Groups the commands that were refused in the last round by the node to try next. A command that is not
+/// retried keeps its refusal in `replies`, which the caller gets as an error.
 async fn next_round(
     cluster: &Arc<Cluster>,
     sent: Vec<NodeCommands>,

@@ -96,6 +96,7 @@ impl OpenLoop {
     /// Runs due operations on one worker until the phase ends; returns the worker.
     async fn run_worker(&self, id: usize, mut worker: Box<dyn DynWorker>, late: Late) -> Box<dyn DynWorker> {
         let phase = &*self.phase;
+        // The buffer collects the records of this worker, to take the lock of the recorder less often.
         let mut buffer = Buffer::new(self.start);
 
         loop {
@@ -108,6 +109,7 @@ impl OpenLoop {
                 biased;
                 () = phase.stop_signal.notified() => break,
                 permit = self.permits.acquire() => match permit {
+                    // A permit stands for one due operation, so it is used up and not returned.
                     Ok(permit) => permit.forget(),
                     Err(_closed) => break,
                 },

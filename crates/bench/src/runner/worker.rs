@@ -113,6 +113,8 @@ impl<W: Workload> DynWorker for Worker<W> {
             let input = self.input(phase, index);
             let started_at = phase.clock.now();
 
+            // The workload gets the due time for measurements of its own that go beyond the end of the
+            // operation.
             if let Some(due_at) = due_at {
                 self.workload.due(&mut self.state, due_at);
             }
@@ -124,6 +126,7 @@ impl<W: Workload> DynWorker for Worker<W> {
                 service: nanos_between(started_at, ended_at),
                 response: due_at.map(|due_at| nanos_between(due_at, ended_at)),
             };
+            // Every operation is counted, but with `--sample-every` only some of the latencies are recorded.
             let is_timed = index.is_multiple_of(phase.sample_every);
             let record = Record {
                 class: self.settle(phase, id, index, input, output),

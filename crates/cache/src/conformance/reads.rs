@@ -222,6 +222,8 @@ async fn get_many_distinguishes_hits_absence_and_misses(f: Fixture) {
         .collect();
     let text = |text: &str| Some(Some(text.to_owned()));
 
+    // `None` is a miss, and `Some(None)` a row that is known to be absent. A key with only a lease or a floor
+    // is a miss.
     assert_eq!(values, [None, text("s"), None, Some(None), None, text("f"), None]);
 }
 

@@ -181,7 +181,8 @@ impl Table {
             table_without_trigger,
         )?;
 
-        // An integer that is too large for its column matches no row.
+        // An integer key is cast to `bigint`. One that is too large for its column then matches no row,
+        // instead of failing the cast.
         let key_type = key_column.key_type;
         let cast = if key_type == KeyType::Integer {
             "bigint"
@@ -328,6 +329,8 @@ impl Column {
 
         // `format_type` adds the schema if `citext` is outside the search path. `=` then compares it as text.
         let is_citext_outside_path = type_name == "citext" && base_type != type_name;
+        // The key type says which spellings are the same key. With `Other`, only the database knows that, as
+        // under a collation that ignores case.
         let key_type = if !has_exact_collation {
             KeyType::Other
         } else if category == ENUM_CATEGORY {

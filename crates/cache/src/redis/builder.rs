@@ -18,7 +18,10 @@ use crate::{Codec, Raw};
 pub struct RedisBuilder<C = Raw> {
     codec: C,
     prefix: Vec<u8>,
+    /// Whether the user has set the prefix. Caches that share the default one are checked more strictly for
+    /// reading each other's entries.
     is_named: bool,
+    /// Whether invalidations are published.
     publishes: bool,
     max_value: usize,
     ack_timeout: Duration,
@@ -158,6 +161,7 @@ impl<C> RedisBuilder<C> {
                 .require_fsync("build_with_fsync", "RedisBuilder::trust_fsync")
                 .await?;
         }
+        // Servers that have passed the probe count as trusted, which enables `Ack::Fsync`.
         Ok(self.trust_fsync().build(redis))
     }
 
@@ -173,6 +177,7 @@ impl<C> RedisBuilder<C> {
 
         RedisStore {
             coalescer: Coalescer::default(),
+            // On a cluster, the keys of an `MGET` would have to be in one slot.
             uses_mget: Arc::new(AtomicBool::new(!is_cluster)),
             redis,
             codec: self.codec,

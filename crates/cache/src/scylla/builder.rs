@@ -137,6 +137,7 @@ impl<V> CqlSourceBuilder<V> {
             select: prepare(&session, select, self.read_consistency).await?,
             insert: prepare(&session, insert, self.write_consistency).await?,
             delete: prepare(&session, delete, self.write_consistency).await?,
+            // Whether a load with these levels sees every earlier write, or may lag.
             reads: Consistency::visibility(
                 self.read_consistency,
                 self.write_consistency,

@@ -1,6 +1,9 @@
 //! Timestamps for writes to CQL, which are also the versions of the rows.
 //!
-//! A write leaves a *floor* in the cache: the highest version that is now stale or in doubt.
+//! A write leaves a *floor* in the cache: the highest version that is now stale or in doubt. The cache
+//! refuses rows up to that version for a while. If another write may have the same timestamp, it is unknown
+//! which of the two won, so the floor is *at* the timestamp. If timestamps are unique, the floor is *below*
+//! it, and the written row can be cached at once.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

@@ -75,7 +75,7 @@ fn parse_email(text: &str) -> Result<String, &'static str> {
     let text = strip_scheme(text, "mailto:");
     let (user, domain) = text.rsplit_once('@').ok_or("it has no @")?;
 
-    // Needless quotation marks do not make another mailbox.
+    // `"ada"@example.com` is the same mailbox as `ada@example.com`, so needless quotation marks are removed.
     let unquoted = user.strip_prefix('"').and_then(|user| user.strip_suffix('"'));
     let user = match unquoted {
         Some(unquoted) if EmailAddress::is_valid_local_part(unquoted) => unquoted,
@@ -103,7 +103,8 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
         return Ok(text);
     };
 
-    // Another address in the name would be dropped silently.
+    // In `bob@example.com, Ada <ada@example.com>`, the first address would count as a part of the name, and
+    // be dropped silently.
     let name = name.trim();
     let is_quoted = name.starts_with('"') && name.ends_with('"') && name.matches('"').count() == 2;
     let has_address = name.contains('@') || name.starts_with('+');

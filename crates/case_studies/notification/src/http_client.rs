@@ -61,6 +61,7 @@ pub(super) enum RequestError {
 impl Client {
     pub(super) fn new() -> Result<Self> {
         let mut roots = RootCertStore::empty();
+        // Certificates of the system that cannot be read are skipped, and the others are still used.
         roots.add_parsable_certificates(load_native_certs().certs);
 
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -105,7 +106,8 @@ impl Client {
                     .map_err(RequestError::NotSent)?,
             };
 
-            // An idle connection may have been closed meanwhile.
+            // An idle connection may have been closed meanwhile, so the next one is tried. If a new
+            // connection is broken, the send below reports that.
             if connection.ready().await.is_err() && was_idle {
                 continue;
             }
@@ -211,7 +213,8 @@ async fn start_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<Connection, Box<str>> {
     let (requests, connection) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
-    // Ends when `requests` is dropped.
+    // This task drives the connection, and ends when `requests` is dropped. If the connection fails, so does
+    // its request, so the error is not needed here.
     tokio::spawn(async { connection.await.ok() });
     Ok(requests)
 }

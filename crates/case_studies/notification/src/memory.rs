@@ -1,5 +1,5 @@
-//! A queue in memory. `SharedQueue` has the notifications behind a lock, and `with` calls a closure under
-//! that lock. This file adds the idempotency keys.
+//! A queue of notifications in memory. Most methods only forward to `SharedQueue`, whose `with` calls a
+//! closure under its lock, with the queue and the current time. This file adds the idempotency keys.
 
 use std::sync::Arc;
 
@@ -50,6 +50,8 @@ impl Memory {
         }
     }
 
+    /// Queues the notifications, and returns a receipt for each. One whose idempotency key is known is not
+    /// queued again, and gets the id of the earlier one.
     fn accept(&self, notifications: &[Notification]) -> Result<Vec<Receipt>> {
         self.queue.check_open("put")?;
 
@@ -68,6 +70,7 @@ impl Memory {
             let mut receipts = Vec::with_capacity(notifications.len());
 
             for (id, notification) in (first_id..).zip(notifications) {
+                // `claim` also reports the keys that have expired, which only a durable queue has to delete.
                 if let (Some(keys), Some(key)) = (&mut keys, &notification.key)
                     && let Some(earlier_id) = keys.claim(now, key, id, &queue.settings, |_expired| {})
                 {
@@ -116,6 +119,7 @@ impl Queue for Memory {
         })
     }
 
+    /// Always true, since no other process can take over this queue.
     fn may_send(&self) -> bool {
         true
     }
@@ -126,12 +130,14 @@ impl Queue for Memory {
         Box::pin(async { Ok(()) })
     }
 
+    /// As `settle`, for messages that a provider has only recorded instead of sending them.
     fn settle_recorded(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
         self.queue
             .with(|queue, now| queue.settle(now, settled, ProviderKind::Recording));
         Box::pin(async { Ok(()) })
     }
 
+    /// For each of the three channels, whether the message was only recorded; `None` if that is unknown.
     fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
         Box::pin(async move {
             let report = self.queue.with(|queue, _| queue.report(id));

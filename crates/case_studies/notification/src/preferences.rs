@@ -218,8 +218,8 @@ impl Preferences {
         self.clear(recipient, unreachable_bits(channels))
     }
 
-    /// Notes that another recipient has the same address. [`restore`](Self::restore) must have allocated the
-    /// row.
+    /// Notes that another recipient has the same address, so that workers also check the opt-outs of that
+    /// one. [`restore`](Self::restore) must have allocated the row.
     pub(crate) fn mark_address_as_shared(&self, recipient: RecipientId) {
         if let Some(row) = self.row(recipient) {
             row.flags.fetch_or(SHARED_ADDRESS, Ordering::SeqCst);

@@ -137,6 +137,7 @@ impl Recurrence {
             }
         };
 
+        // Only whole seconds are compared, so `SKIPPED_MARK` makes no difference.
         while unix_seconds(next) < unix_seconds(from) {
             next = self.after(zone, next)?;
         }
@@ -193,9 +194,11 @@ fn add_days(local: DateTime, days: u64) -> Option<DateTime> {
     local.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// An interval of days knows its time of day only from its last time. When the clocks skip 02:30 in spring,
-/// that time is 03:30, but the one after it has to be 02:30 again. So a time that was moved is marked: it is
-/// this much later than a whole second.
+/// Added to a time that was moved because the clocks skipped it.
+///
+/// `Rule::EveryDays` stores no time of day, and takes it from the previous time. When the clocks skip 02:30
+/// in spring, that time is 03:30, but the one after it has to be 02:30 again. The extra nanosecond tells
+/// such a time from a real 03:30.
 const SKIPPED_MARK: Duration = Duration::from_nanos(1);
 
 /// When the clocks of `zone` show `local`, with [`SKIPPED_MARK`] if they skip it.

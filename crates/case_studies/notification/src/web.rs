@@ -1,4 +1,5 @@
-//! The HTTP service of a center: an interface for services, links for recipients, and a page for operators.
+//! The HTTP service of a `Center`, which sends the notifications: an interface for services, links for
+//! recipients, and a page for operators.
 //!
 //! | request | effect | role |
 //! |---|---|---|
@@ -195,6 +196,7 @@ async fn page(State(app): State<AppState>, headers: HeaderMap) -> Response {
     app.html("Notifications", &format!("<script>\n{FOLLOW}</script>\n{page}"))
 }
 
+/// The live data of the page. Only operators get the dead letters.
 async fn events(State(app): State<AppState>, headers: HeaderMap) -> Response {
     app.feeds.events(app.may(&headers, Role::Operate))
 }
@@ -204,6 +206,7 @@ async fn openapi() -> Response {
 }
 
 async fn health(State(app): State<AppState>) -> HandlerResult {
+    // The counts are not needed: the call only shows that the queue responds.
     app.center.queue().counts().await?;
     Ok(json::response(StatusCode::OK, &json!({ "status": "ok" })))
 }

@@ -52,7 +52,8 @@ impl DiskStore {
     pub async fn open(disk: Disk) -> Result<Self> {
         disk.migrate("url_shortener", MIGRATIONS).await?;
 
-        // The key of an existing store stays.
+        // The key turns the numbers of links into codes, so it must never change. The new one is stored only
+        // if there is none yet.
         let new_key = Key::random().to_bytes();
         let key = disk.write("open", move |connection| {
             connection.execute("INSERT OR IGNORE INTO short_key VALUES (1, ?1)", [new_key])?;
@@ -177,6 +178,7 @@ impl Store for DiskStore {
         changed.await
     }
 
+    /// Deletes the row that a removed link has left, so that its alias can be used again.
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let alias = *alias;
         let owner = owner.to_owned();
@@ -259,6 +261,8 @@ impl Store for DiskStore {
         let to = to.to_owned();
 
         let moved = self.disk.write("reassign", move |connection| {
+            // The links stop being shared, since the new owner may already have a shared link for the same
+            // URL.
             let sql = "UPDATE short_links SET owner = ?2, is_shared = 0 WHERE owner = ?1 AND NOT is_removed";
             connection.prepare_cached(sql)?.execute([&from, &to])
         });

@@ -216,6 +216,8 @@ impl Service {
             router = router.route(path, route);
         }
 
+        // `api::DESCRIPTION` is the OpenAPI document, which lists the known parameters. The fallback takes
+        // any path without a route for a code. `show_problem` turns the errors of pages into HTML.
         refuse_unknown_parameters(router, api::DESCRIPTION)
             .fallback(visit::visit)
             .merge(app.access.login("Short URLs"))

@@ -116,6 +116,7 @@ impl Store for RedisStore {
         };
 
         let pattern = Pattern::new(text);
+        // An empty text matches every link, so no more than `limit` have to be read.
         let page_size = if text.trim().is_empty() {
             limit
         } else {

@@ -115,8 +115,8 @@ async fn of_writers_at_one_version_one_wins(fixture: Fixture) {
     assert_eq!(fixture.texts("a").await.len(), 20);
 }
 
-/// Lets concurrent tasks count, and compares the results that they got with the stored events.
-/// Each of `tasks` tasks sends `commands_per_task` commands, through one of `services`.
+/// Runs `tasks` concurrent tasks, each of which sends `commands_per_task` commands through one of `services`.
+/// Checks that every version was acknowledged once, and is stored.
 async fn count(fixture: &Fixture, services: Vec<Counters>, tasks: usize, commands_per_task: u64) {
     let mut counting = JoinSet::new();
     for task in 0..tasks {
@@ -162,6 +162,7 @@ async fn sixty_four_tasks_on_one_aggregate_lose_nothing(fixture: Fixture) {
 }
 
 async fn two_services_on_one_aggregate_lose_nothing(fixture: Fixture) {
+    // The two services conflict all the time, so no command may run out of retries.
     let service = |store| Counters::builder(store).retries(10_000).build();
     count(
         &fixture,
@@ -234,6 +235,7 @@ async fn a_repeated_command_returns_the_events_of_the_first(fixture: Fixture) {
     let one = Counters::new(&fixture.store);
     let two = Counters::new(&fixture.other);
 
+    // Returns whether the command was a repetition, the version after it, and its events.
     let send = async |counters: &Counters, id, count| {
         let sent = counters.execute_once(CommandId(id), "a", count).await;
         let result = sent.unwrap_or_else(|error| panic!("{error:?}"));

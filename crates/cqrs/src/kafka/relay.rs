@@ -1,7 +1,8 @@
 //! Copies the logs of a feed to a topic.
 //!
-//! Partition `n` gets the log of shard `n`. The relay stores no progress: it reads the last event of each
-//! partition, and continues after it.
+//! A feed has a log of events for each of its shards, and partition `n` gets the log of shard `n`. The relay
+//! stores no progress: it reads the last event of each partition, and continues after it. One Kafka record
+//! holds several events, so offsets differ from the numbers of events.
 
 use std::{sync::Arc, time::Duration};
 
@@ -183,6 +184,7 @@ impl KafkaRelay {
         loop {
             let has_moved = self.copy_batches(&sender, &shards, &mut ends).await?;
             if !has_moved {
+                // Everything is copied, so the relay waits until the feed has events after these ends.
                 let position = |(shard, end): (&u32, &TopicEnd)| Position {
                     shard: *shard,
                     number: end.number,
@@ -218,6 +220,7 @@ impl KafkaRelay {
         let batch = self.feed.read_shard(shard, end.number, BATCH_SIZE).await?;
         let mut from = 0;
         while from < batch.len() {
+            // The record takes the next `count` events of the batch.
             let (record, count) = record::write(&batch, from);
             let mut record = FutureRecord::<(), _>::to(&self.topic)
                 .partition(shard.cast_signed())
@@ -231,7 +234,8 @@ impl KafkaRelay {
             let expected = end.offset;
             end.offset = offset + 1;
             if offset != expected {
-                // Another relay is writing, and may be ahead, or the brokers have lost records.
+                // The record did not land at the known end. A higher offset means that another relay is
+                // writing, and a lower one that the brokers have lost records.
                 let mut actual = self.end(shard).await?;
                 // After records of another relay, the higher end counts. After a loss, the relay goes back to
                 // the end that the partition has now.

@@ -34,6 +34,7 @@ pub(super) struct AppendBatch<'a> {
     shard: i32,
     /// This and the next two arrays have an element for each append.
     streams: Vec<&'a str>,
+    /// The version that the stream must have for the append to succeed.
     expected: Vec<i64>,
     /// The number of events of each append.
     event_counts: Vec<i32>,
@@ -43,10 +44,11 @@ pub(super) struct AppendBatch<'a> {
     payloads: Vec<&'a [u8]>,
     /// The number of commands with an id of each append.
     command_counts: Vec<i32>,
+    /// The ids of those commands, of all appends in order.
     commands: Vec<Vec<u8>>,
     /// For each command, the number of events of its append up to its last one.
     command_ends: Vec<i32>,
-    /// The further argument of `events_append_with_metadata1`.
+    /// The metadata of each event. It is sent only if there is any, to `events_append_with_metadata1`.
     metadata: Vec<&'a [u8]>,
 }
 
@@ -223,10 +225,13 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
     while let Some(mut jobs) = batches.pop() {
         match execute(inner, shard, &jobs).await {
             Ok(responses) => {
+                // The last successful append is the new end of the shard. `observe` records it, and wakes
+                // waiting readers.
                 if let Some(last) = responses.iter().rev().find_map(|response| response.as_ref().ok()) {
                     inner.observe(last.position);
                 }
                 for (job, response) in jobs.into_iter().zip(responses) {
+                    // The send fails only if the caller has stopped waiting.
                     let _ = job.response.send(response);
                 }
             }

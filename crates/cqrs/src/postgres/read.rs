@@ -1,7 +1,10 @@
 //! Reads of the events of a shard or a stream.
 //!
-//! Each reply also identifies the run of the server, because a failover may have lost events that a
-//! reader has seen.
+//! The events of a store are split into shards. An event has a *number* in the log of its shard, and a
+//! *version* in its stream. `Inner::ends` has the last number of each shard that this process knows of.
+//!
+//! A failover may lose events that a reader has seen. So each reply also has the column `server`, an id that
+//! changes with every restart and failover.
 
 use std::{num::NonZeroU64, sync::atomic::Ordering};
 
@@ -140,7 +143,8 @@ impl Inner {
             .await?;
 
         if batch.is_empty() && after > self.ends.at(shard) {
-            // A failover to a replica that lags loses events.
+            // The reader is past the known end. Either that end is out of date, or a failover to a replica
+            // that lagged has lost events. The real end tells which.
             self.refresh_ends().await?;
             let end = self.ends.at(shard);
             if after > end {
@@ -163,7 +167,8 @@ impl Inner {
 
         let batch = self.read(&read).await?;
 
-        // An aggregate in memory may have events that another server lacks. The error makes it start over.
+        // If the server has changed since the store was opened, it may lack events that an aggregate in
+        // memory has applied. The error makes that aggregate load its state anew.
         let has_server_changed = batch.server() != NonZeroU64::new(self.first_server);
         if batch.is_empty() && after > 0 && has_server_changed {
             let end = self.stream_version(stream).await?;
@@ -191,8 +196,10 @@ impl Inner {
         unsigned_column(row, 0)
     }
 
-    /// Reads the ends of the logs from the server.
+    /// Reads the ends of the logs from the server, and wakes the readers that wait for events.
     pub(super) async fn refresh_ends(&self) -> Result<()> {
+        // An append may move an end while the query runs. `apply_reply` needs the earlier ends to tell such a
+        // stale reply from a loss of events.
         let before = self.ends.all();
         let sql = format!(
             "SELECT s.shard, coalesce((SELECT max(e.number) FROM patterns.events1 e WHERE e.store = s.store AND e.shard = s.shard), 0),
@@ -205,11 +212,13 @@ impl Inner {
             .query("news", &sql, &[(&self.store, Type::INT4)])
             .await;
 
+        // The columns are the shard, the number of its last event, and the id of the server's run.
         for row in rows.map_err(Error::mark_idempotent)? {
             let shard = column::<i32>("news", &row, 0)?.cast_unsigned();
             if let Some(before) = before.get(shard as usize) {
                 self.ends.apply_reply(shard, *before, unsigned_column(&row, 1)?);
             }
+            // A waiting reader returns when this id changes.
             self.last_server
                 .store(unsigned_column(&row, 2)?, Ordering::Relaxed);
         }

@@ -29,7 +29,7 @@ pub(super) struct StreamHead {
 
 /// An entry of the index, for the events of an append in one segment, or for a command.
 struct IndexEntry {
-    /// The encoded segment, or the id of the command.
+    /// Selects the partition within the stream: the encoded segment, or the id of the command.
     part: Vec<u8>,
     /// The version of the last event.
     version: u64,
@@ -95,7 +95,7 @@ impl Tables {
         let last_wanted = after.saturating_add(limit as u64);
 
         while let Some(mut row) = rows.next().await? {
-            // Behind `end`, the index may be incomplete.
+            // For events after the number `end`, the index may be incomplete.
             if row.number > end {
                 break;
             }
@@ -103,7 +103,8 @@ impl Tables {
                 return Ok(batch.build_partial());
             }
 
-            // The row of a large batch also has the appends of other streams, and of other rows.
+            // The entry for a large batch refers to the whole batch. That also has appends of other streams,
+            // and events that other entries cover. Both are skipped.
             let stored = row.take_full_batch(self).await?;
             let appends = stored_append::read(&stored).ok_or_else(damaged)?;
             for append in appends.iter().filter(|append| append.stream == stream) {
@@ -122,6 +123,7 @@ impl Tables {
                 }
             }
 
+            // The batch must contain all the versions that its entry promises.
             if last_read != row.last {
                 return Err(damaged());
             }
@@ -204,6 +206,7 @@ impl Tables {
                 return Ok(None);
             }
 
+            // `after` is inside this batch, so the read begins with it.
             if stored.last > after {
                 rows.skip_to(stored.last + 1);
                 next_row = Some(stored);
@@ -215,13 +218,15 @@ impl Tables {
         let last_wanted = after.saturating_add(limit as u64);
 
         while let Some(mut row) = next_row {
-            // Ends with a whole batch if possible, so that the next read begins with one.
+            // If possible, a read ends where a batch ends. The next read then finds its first row without the
+            // extra query above.
             let has_events = last_read > after;
             let exceeds_limit = row.last > last_wanted;
             if last_read == last_wanted || (has_events && exceeds_limit) {
                 return Ok(Some(batch.build_partial()));
             }
 
+            // In a row of the log, `number` is that of the first event, and `last` that of the last one.
             let mut number = row.number - 1;
             let last = row.last;
 

@@ -144,6 +144,7 @@ impl<'a> StoredAppend<'a> {
     pub(super) fn events(&self) -> impl Iterator<Item = StoredEvent<'a>> + use<'a> {
         let mut input = self.events;
         let mut metadata = self.metadata();
+        // Without a list of metadata, `list::next` gives each event an empty one.
         std::iter::from_fn(move || {
             let event = next_event(&mut input)?;
             Some(StoredEvent {

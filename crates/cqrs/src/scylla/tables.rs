@@ -78,6 +78,8 @@ impl Tables {
         }
 
         let statements = Statements::new(&*cql.connected("open").await?).await?;
+        // `tables` first points at the catalogue, to look up the store. It gets the store's own number at the
+        // end.
         let mut tables = Self {
             cql: cql.clone(),
             store: CATALOGUE,
@@ -103,6 +105,8 @@ impl Tables {
         let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
         let entry = [&number[..], &shards.to_be_bytes()].concat();
 
+        // Revision 0 creates the register. A conflict means that another process was faster, and its entry
+        // counts.
         match registers::save(self, name, 0, entry).await {
             Err(error) if error.kind() != ErrorKind::Conflict => Err(error.mark_idempotent()),
             _ => Ok(()),
@@ -134,7 +138,8 @@ impl Statements {
                 prepared.set_consistency(Consistency::Serial);
             }
 
-            // The driver may repeat idempotent statements on another node.
+            // The driver may repeat idempotent statements on another node. A conditional write is not
+            // idempotent: its repetition would report a conflict with the first attempt.
             prepared.set_is_idempotent(!statement.contains(" IF "));
             Ok::<_, Error>(prepared)
         };

@@ -130,6 +130,7 @@ async fn conflate_keeps_the_newest_of_each_key(fixture: Fixture) {
         }
     }
 
+    // Whatever was replaced, the last message of each of the three keys must have arrived.
     let mut newest: Vec<_> = newest_by_topic.into_values().collect();
     newest.sort_unstable();
     assert_eq!((accounted, newest), (100, vec![97, 98, 99]));

@@ -50,11 +50,13 @@ async fn a_subscription_goes_on_behind_a_position(fixture: Fixture) {
         next_message(&mut subscription).await;
     }
 
-    // Requesting the next event acknowledges the previous message.
+    // Requesting the next event acknowledges the previous message. So "0" to "3" are acknowledged, and "4" is
+    // not.
     assert_eq!(next_payload(&mut subscription).await, "4");
     let position = subscription.position().unwrap_or_else(|| panic!("no position"));
     drop(subscription);
 
+    // The position goes through its text form, as it would if a service stored it.
     let position = done(position.to_string().parse());
     let mut subscription = fixture
         .subscribe_with("a.*", Options::new().start(Start::After(position)))

@@ -220,6 +220,8 @@ impl KafkaBuilder {
             is_closed: false.into(),
         });
 
+        // This task looks for new Kafka topics and partitions. Its weak reference does not keep the bus
+        // alive.
         tokio::spawn(discovery::run(
             Arc::downgrade(&shared),
             self.discovery,

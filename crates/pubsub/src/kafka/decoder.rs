@@ -101,6 +101,7 @@ impl Decoder {
         };
 
         parts.push(MessageParts {
+            // The stem is the name of the Kafka topic without the prefix of the bus.
             topic: topic.unwrap_or_else(|| source.stem.clone()),
             origin: origin.unwrap_or_default(),
             payload_len: record.payload().len(),
@@ -146,7 +147,8 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
     let mut has_source = false;
 
     for (name, value) in record.headers() {
-        // A skipped header is not passed on to the user.
+        // A skipped header is not passed on to the user. A topic or an origin that cannot be parsed is passed
+        // on, and so is a source other than the default one.
         let is_skipped = match name {
             ID if id.is_none() => {
                 id = Some(value);
@@ -190,6 +192,7 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
 /// Appends `topic/partition/offset`, which identifies a record without an id. Returns the length.
 fn write_address(record: &Record, buffer: &mut BytesMut) -> usize {
     let start = buffer.len();
+    // Writing to a `BytesMut` cannot fail.
     let _ = write!(
         buffer,
         "{}/{}/{}",

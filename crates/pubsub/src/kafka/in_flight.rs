@@ -70,7 +70,8 @@ impl InFlight {
     }
 
     fn add_entry(&self, permits: SemaphorePermit<'_>, messages: u32) -> ReportFuture<'_> {
-        // `report` returns the permits.
+        // The permits stay taken even if the caller gives up. `report` returns them after the last delivery
+        // report.
         permits.forget();
 
         let mut entries = self.entries.lock();
@@ -177,6 +178,7 @@ impl Future for ReportFuture<'_> {
     }
 }
 
+/// The entry must not be reused while the driver still has tickets for it. In that case, `report` frees it.
 impl Drop for ReportFuture<'_> {
     fn drop(&mut self) {
         let mut entries = self.in_flight.entries.lock();

@@ -59,8 +59,8 @@ pub(super) struct Producer {
     request_timeout: Duration,
     /// Whether a message with a key and an empty payload becomes a tombstone.
     has_tombstones: bool,
-    /// Whether a call to publish has met a failed driver. A process that only reads may lack the right to
-    /// publish, which is not a fault.
+    /// Whether a call to publish has met a failed driver. Until then, `fault` reports nothing: a driver also
+    /// fails without the right to publish, which a process that only reads does not need.
     has_hit_fatal_error: AtomicBool,
 }
 
@@ -84,6 +84,7 @@ impl ProducerContext for DeliveryReports {
 
     fn delivery(&self, result: &DeliveryResult<'_>, ticket: usize) {
         let stored = match result {
+            // The driver may report success without a valid offset. No broker has then confirmed the record.
             Ok(record) => confirmed_offset(record.offset()).map(drop),
             Err((error, _)) => Err(error.clone()),
         };
@@ -139,6 +140,7 @@ impl Producer {
             let reports = self.reserve(1).await?;
             self.enqueue(target, message, size_class, reports.ticket(0));
 
+            // The future yields only the messages that failed.
             let Some((_, error)) = reports.await.pop() else {
                 return Ok(());
             };
@@ -228,6 +230,7 @@ impl Producer {
                     reports.ticket(index_in_part as u32),
                 );
 
+                // The loop below overwrites this if the message fails.
                 results.push(Ok(()));
             }
 
@@ -270,6 +273,7 @@ impl Producer {
                 continue;
             };
 
+            // The fatal error is what gets reported. If the replacement fails, the next call tries again.
             let _ = self.get_or_create_driver(size_class);
             return Some(kafka_error("health", error));
         }

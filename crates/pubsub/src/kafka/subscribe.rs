@@ -130,8 +130,8 @@ impl Readers {
             self.shared_reader().await?
         };
 
-        // Announce the topics first. The other subscriptions of this reader read new topics from the
-        // beginning; this subscription starts at its own offsets.
+        // The topics are announced before this subscription joins. The other subscriptions of the reader then
+        // read topics that are new to them from the beginning, while this one starts at its own offsets.
         reader.announce_topics(topics.clone().into());
         let start_offsets = self.start_offsets(&reader, &options.start, &topics).await?;
         reader.join(pattern, options, start_offsets).await
@@ -164,6 +164,7 @@ impl Readers {
             .set("group.id", format!("{}{group}/{pattern}", self.names.prefix))
             // A partition without a committed offset is new, or belongs to a new topic.
             .set("auto.offset.reset", "earliest");
+        // The member then notices new topics and partitions within a second, instead of five minutes.
         refresh_topics(&mut config);
 
         let topic_names = topics.iter().map(|topic| topic.name.clone()).collect();
@@ -181,6 +182,7 @@ impl Readers {
 
         if is_new_group {
             // Until this member has joined, another first member could still set a later start for the group.
+            // The wait is best effort: after the timeout, the subscription is returned anyway.
             let _ = timeout(self.request_timeout, reader.state.wait_until_joined()).await;
         }
         Ok(subscription)
@@ -379,6 +381,7 @@ fn continue_after(position: &Position, oldest: Vec<PartitionOffset>) -> StartOff
 
         let requested = requested as i64;
         if requested < start.offset {
+            // The requested records were deleted, so the subscription gets a gap.
             starts.is_truncated = true;
         } else {
             start.offset = requested;

@@ -78,7 +78,8 @@ impl HubSink {
 
 impl ChannelSink for HubSink {
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes) {
-        // A slice would keep the whole read buffer in memory while the message is queued.
+        // `payload` is a slice of the read buffer, and would keep all of it in memory while the message is
+        // queued. So a small one is copied.
         let is_small = payload.len() < COPY_THRESHOLD;
         let payload = if is_small {
             Bytes::copy_from_slice(&payload)
@@ -93,6 +94,7 @@ impl ChannelSink for HubSink {
             return self.report_unreadable(number);
         };
 
+        // Sequence numbers are checked only after `linked` has seen slots of a cluster come back.
         if self.reroutes.is_watching() {
             self.check_sequence(number, &message, tag);
         }

@@ -43,8 +43,9 @@ fn parse(text: &str) -> Limit {
 /// Returns two ways in which `new` can follow `old` under one name, each as `(key, old limit, new limit)`. In
 /// the first, both limits are named. In the second, the old one is stored as release 0.1.0 stores it.
 fn deployments(old: &str, new: &str) -> [(String, Limit, Limit); 2] {
-    // A limit whose name is derived from its parts has the format of 0.1.0, and its successor inherits the
-    // name.
+    // A `RateLimiter` derives the name of an unnamed limit from its parts, and such a limit is stored in the
+    // format of 0.1.0. `set_limit` passes that name on to the new limit. The limiter is needed only for
+    // these names, so it has no store.
     let mut limiter = RateLimiter::new((), parse(old));
     let earlier = limiter.limit().clone();
     limiter.set_limit(parse(new));
@@ -150,7 +151,8 @@ async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
         compare(&f, text, 100).await;
     }
 
-    // The state of another release lies before the limit's own, and stays as it is.
+    // Here the key already holds the state of another release's limit. That must not affect the comparison,
+    // and must be left as it is: of its 1,000 tokens a year, 100 remain at the end.
     let other = parse("sliding-window-log 5000/day, gcra 1000/365day").named("api");
     let logs = "sliding-window-log 150/s, fixed-window 300/3s, sliding-window-log 400/5s";
     assert!(f.allows(logs, &other, 900).await);

@@ -48,7 +48,8 @@ pub(super) async fn decide(
 
 impl SharedDecision {
     fn matches(&self, limit: &Limit, request: Request) -> bool {
-        // `==` on limits ignores their names, which are part of the keys in Redis.
+        // `==` on limits ignores their names, which are part of the keys in Redis. `has_slots` says whether
+        // the state is stored with the ids of its parts.
         let has_same_keys = self.limit.name() == limit.name() && self.limit.has_slots() == limit.has_slots();
         has_same_keys && self.request == request && self.limit == *limit
     }

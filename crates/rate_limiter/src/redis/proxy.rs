@@ -78,6 +78,7 @@ impl Probe {
             return Some(result.is_one_server);
         }
 
+        // The new start time makes the previous result fresh again, so that no other caller starts a probe.
         *latest = Some(ProbeResult {
             is_one_server: latest.is_some_and(|result| result.is_one_server),
             started_at: now,

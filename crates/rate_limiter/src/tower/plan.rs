@@ -58,6 +58,7 @@ impl Plan {
         let name = name.into();
         check_name(&name)?;
 
+        // An unnamed limit gets a name from its quotas, which separates its state from that of other plans.
         let limit = limit.or_named_as(None);
         Ok(Self(Arc::new(Inner {
             name,

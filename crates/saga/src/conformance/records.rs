@@ -64,6 +64,7 @@ async fn records_keep_their_order_and_their_bytes(fixture: Fixture) {
     let stored = fixture.second_handle.load(&saga).await.unwrap().unwrap();
     assert_eq!(stored.records[0], b"first");
     assert!(stored.records[1..].iter().eq(records));
+    // `changed` is the time of the last append, and `append_at` always uses the time 2.
     assert_eq!((stored.head.length, stored.head.changed), (6, 2));
 }
 
@@ -117,6 +118,7 @@ async fn nothing_follows_the_end(fixture: Fixture) {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Conflict);
 
+    // An ended saga also refuses the renewal of its lease, and a claim.
     let renewal = Append {
         record: None,
         until: Some(500),

@@ -41,7 +41,8 @@ pub(super) struct Waiters {
 /// The callers that wait for one saga.
 #[derive(Debug, Default)]
 struct SagaWaiters {
-    /// The reference count of `end` cannot replace this: a waiter drops its clone outside of the lock.
+    /// The number of callers; the last one removes the entry. The reference count of `end` cannot replace
+    /// this, because a waiter drops its clone outside of the lock.
     count: usize,
     /// Notified when this engine stops running the saga.
     end: Arc<Notify>,
@@ -153,6 +154,8 @@ pub(super) fn stored_outcome<T: Value>(
         return Ok(None);
     }
 
+    // The outcome is not stored as such. Replaying the records gives the last value, the reason why the saga
+    // was undone (`cause`), and the steps for which it is parked (`stuck`).
     let Replay {
         plan,
         value,

@@ -113,6 +113,7 @@ impl OwnedSaga {
                 Ok(is_cancelled) => return Ok(self.update_head(&append, is_cancelled)),
                 Err(error) if !should_retry(&error, attempt) => return Err(error),
                 Err(error) => {
+                    // Only the first failure of an append is reported.
                     if attempt == 1 {
                         telemetry::append_failed(&self.saga, &error);
                     }
@@ -120,6 +121,7 @@ impl OwnedSaga {
                 }
             }
 
+            // Time has passed in the pause, so the next attempt decides anew whether to renew the lease.
             at = engine.now();
         }
     }

@@ -1,7 +1,7 @@
 //! A barrier in PostgreSQL, which makes the steps of a saga idempotent in the service that they call.
 //!
 //! The table has a row for each step that has arrived, with its response. The functions in `barrier1.sql`
-//! read and write it in the transaction of the effect.
+//! read and write it in the transaction of the *effect*: the change that the step makes in the service.
 
 use std::sync::Arc;
 

@@ -1,12 +1,11 @@
 //! Deletes sagas from a CQL log, with their entries in the index.
 //!
-//! The index lists the ids of sagas in *parts* of up to 1,000 entries. The lists [`ALL_PARTS`] and
-//! [`OPEN_PARTS`] name the parts. A saga is deleted before its entry, so a crash in between leaves nothing
-//! that the next call cannot find.
+//! The index lists the ids of sagas in *parts* of up to 1,000 entries. A part is *finished* when it gets no
+//! more entries. Two lists name the parts: [`ALL_PARTS`] has every part, and [`OPEN_PARTS`] those that may
+//! have unfinished sagas. An `IndexRow` is a row of a list or of a part: its `name` is then the name of a
+//! part, or the id of a saga.
 //!
-//! `ALL_PARTS` names every part, and `OPEN_PARTS` those that may have unfinished sagas. Both kinds of rows
-//! are an `IndexRow`: its `name` is that of a part in a list, and the id of a saga in a part. A part is *finished*
-//! when it gets no more entries.
+//! A saga is deleted before its entry, so a crash in between leaves nothing that the next call cannot find.
 
 use std::sync::Arc;
 
@@ -60,6 +59,7 @@ pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Res
 /// Removes every saga.
 pub(super) async fn remove(inner: &Arc<Inner>) -> Result<()> {
     let context = inner.context("remove").await?;
+    // Only finished parts are taken off the lists below, so this process first finishes the one it writes to.
     inner.finish_current_part().await;
 
     for list in [OPEN_PARTS, ALL_PARTS] {

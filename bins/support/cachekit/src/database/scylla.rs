@@ -76,6 +76,7 @@ impl CqlTable {
             return Err(Usage(text).into());
         };
 
+        // This connection only creates the keyspace. `source` and `ceiling` open their own, from `config`.
         let (connection, _) = keyspace::create(&server_url, keyspace).await?;
         connection.close().await;
 
@@ -155,12 +156,14 @@ impl CqlTable {
     pub async fn ceiling(&self, concurrency: usize, batch: usize) -> anyhow::Result<Ceiling> {
         let in_flight = concurrency * batch;
         let cql = Cql::connect(&self.config).await?;
+        // The first round only warms up the server, so its rate is not used.
         self.measure_selects(&cql, in_flight, WARMUP).await?;
 
         let rate = self.measure_selects(&cql, in_flight, MEASURING_TIME).await?;
         let name = format!("bare selects, {in_flight} in flight");
         Ok(Ceiling {
             name,
+            // One operation of the benchmark reads `batch` keys.
             ops_per_s: rate / batch as f64,
         })
     }

@@ -48,7 +48,8 @@ impl DeliveryQueue {
         }
     }
 
-    /// Adds the progress of the entry in `slot`, as its next version.
+    /// Adds the progress of the entry in `slot`, as its next version. The version keeps a late write from
+    /// undoing a newer one.
     pub(super) fn journal_progress(&mut self, slot: u32) {
         if let Some(journal) = &mut self.journal {
             let entry = &mut self.entries[slot as usize];

@@ -90,15 +90,16 @@ impl Directory {
         }
     }
 
-    /// Lists a recipient under an address. If that is shared now, `preferences` learn of it, which workers
-    /// read without the lock of the directory.
+    /// Lists a recipient under an address. If others have that address too, all of them are marked in
+    /// `preferences`. An opt-out applies to everyone with the address, and the mark lets workers skip that
+    /// look-up, and the lock of the directory, for all other recipients.
     fn add_to_index(&mut self, id: RecipientId, key: Box<str>, preferences: &Preferences) {
         let listed = self
             .by_address
             .entry(key)
             .or_insert_with(|| Vec::with_capacity(1));
 
-        // All but the first were marked when they were listed.
+        // Of those already listed, only the first may lack the mark: it was alone when it was added.
         if let Some(first) = listed.first() {
             preferences.mark_address_as_shared(*first);
             preferences.mark_address_as_shared(id);

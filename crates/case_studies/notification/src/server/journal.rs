@@ -1,6 +1,9 @@
 //! The journal of a queue on a server: turns the changes of the queue into writes of keys and values.
 //!
 //! The `LeasedWriter` collects these writes in batches, and sends them while this process owns the queue.
+//!
+//! A notification has two values: `Key::Notification` is what was accepted, and `Key::State` is its progress.
+//! The state alone remains of a notification that has ended, for as long as its status is remembered.
 
 use std::{
     collections::BTreeMap,
@@ -33,8 +36,9 @@ use crate::{
 pub(crate) struct ServerJournal {
     pub(super) writer: LeasedWriter,
     pub(super) idempotency_keys: Mutex<IdempotencyKeys>,
-    /// Encoded, by number.
+    /// The encoded recipients, by their numbers.
     pub(super) recipients: Mutex<BTreeMap<u32, Box<[u8]>>>,
+    /// Values that every owner of the queue needs, by their names.
     pub(super) secrets: Mutex<HashMap<Arc<str>, Box<[u8]>>>,
     /// The greatest id that was assigned.
     pub(super) last_id: AtomicU64,
@@ -147,6 +151,8 @@ impl Journal for ServerJournal {
                 let id = new.entry.id;
 
                 if let (Some(keys), Some(key)) = (&mut keys, &new.idempotency_key) {
+                    // `claim` also evicts old keys from memory. They are removed from the server in the same
+                    // batch.
                     let on_expired = |expired| batch.remove(Key::Idempotency(expired));
                     if let Some(earlier_id) = keys.claim(now, key, id, settings, on_expired) {
                         receipts.push(Receipt {

@@ -107,7 +107,7 @@ struct Writer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Recovery {
     Nothing,
-    /// The last transaction may or may not be committed.
+    /// The last transaction may or may not be committed, so its commit is repeated.
     Commit,
     /// The driver has given up, and a new producer is needed.
     NewProducer,
@@ -162,6 +162,7 @@ impl KafkaStorage {
         ];
 
         Ok(Reader {
+            // The reader polls, so the callback for new records does nothing.
             incoming: self.topic("open").read_from(offset, &settings, || {})?,
             values: LoadedValues::default(),
             is_at_end: false,
@@ -192,6 +193,7 @@ impl KafkaStorage {
 
                 let extra_wait = lease.duration * jitter / 1_024;
                 let has_expired = reader.silence >= lease.duration + extra_wait;
+                // A lease of this process itself is left from an earlier attempt to claim the queue.
                 if lease.holder == self.holder || has_expired {
                     return Ok(false);
                 }
@@ -224,6 +226,7 @@ impl KafkaStorage {
 
         // The reader began without an owner, so the record at `offset` counts as the first change.
         let is_sole_owner = reader.holder() == Some(&self.holder) && reader.owner_changes == 1;
+        // The reader is handed over before an error is returned, so that it is never dropped on this thread.
         drop_later(reader);
         read?.map(|()| is_sole_owner)
     }
@@ -327,7 +330,7 @@ impl KafkaStorage {
         let request_timeout = self.kafka.request_timeout();
 
         let commit = move || {
-            // The commit reports what was not stored in time.
+            // An error of the flush is ignored, because the commit then fails, too.
             let _ = flush(&producer, request_timeout);
             Ok(producer.commit_transaction(request_timeout))
         };
@@ -339,6 +342,8 @@ impl KafkaStorage {
 
         writer.recovery = Recovery::Nothing;
 
+        // After a later failure, `recover` reads the log from this offset to see whether another process took
+        // over.
         if let Some(lease_delivery) = writer.lease_delivery.take()
             && let Ok(Ok(lease)) = lease_delivery.await
         {
@@ -502,6 +507,8 @@ impl QueueStorage for KafkaStorage {
                 return Ok(false);
             }
 
+            // The new producer fences the previous owner. The empty transaction below writes only the new
+            // lease.
             let producer = self.new_fencing_producer("open").await?;
             let writer = Writer {
                 producer,
@@ -541,6 +548,7 @@ impl QueueStorage for KafkaStorage {
         })
     }
 
+    /// Returns the values that the reader has collected during `claim`. The owner needs no reader afterwards.
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>> {
         Box::pin(async {
             let Some(Reader { incoming, values, .. }) = self.reader.lock().await.take() else {

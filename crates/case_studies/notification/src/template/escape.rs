@@ -96,14 +96,16 @@ impl Writer {
         }
 
         let mut value = match self.url_so_far() {
-            // An empty URL so far: the value is the start of a link's target, and so decides its scheme.
+            // The value is the start of a link's target, and so decides its scheme. With an unsafe one, such
+            // as `javascript:`, the link leads to `#` instead.
             Some("") if !has_safe_scheme(value.trim()) => "#".to_owned(),
             Some("") => value.trim().to_owned(),
             Some(url) if !is_url_encoded => encode_for_url(url, value),
             _ => value.to_owned(),
         };
 
-        // The caller makes one line of a subject, with spaces instead of these characters.
+        // Control characters are removed. A subject keeps them for now, because the caller replaces them by
+        // spaces.
         if self.format != Format::Subject {
             value.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         }

@@ -49,6 +49,7 @@ pub(super) async fn send(
 ) -> HandlerResult {
     let recipient: TestRecipient = json::parse(&body)?;
 
+    // A channel without a server only records its messages, so there is nothing to test.
     let TestResult { outcome, reason } = if app.center.is_recording(channel) {
         TestResult::not_sent("recorded", NO_SERVER)
     } else {

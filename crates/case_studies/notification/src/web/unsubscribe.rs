@@ -1,4 +1,5 @@
-//! The pages behind the link in each mail by which its recipient opts out. They need no token.
+//! The pages behind the link in each mail by which its recipient opts out. They need no login: the `token`
+//! in the link is signed, and names the recipient, the category and the channel.
 
 use axum::{
     extract::{Path, State},

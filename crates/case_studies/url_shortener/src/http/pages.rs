@@ -61,7 +61,7 @@ impl From<Problem> for PageProblem {
 }
 
 /// The page needs the public URL, which only the service knows. So this response only carries the problem to
-/// the middleware [`show_problem`].
+/// the middleware [`show_problem`], which replaces it. Its status is a placeholder.
 impl IntoResponse for PageProblem {
     fn into_response(self) -> Response {
         let mut response = StatusCode::INTERNAL_SERVER_ERROR.into_response();
@@ -87,6 +87,7 @@ impl Service {
             "<header><h1>{title}</h1></header>\n<p class=\"card\">{}</p>\n<p><a href=\"./\">Make a short URL</a></p>",
             Text(problem)
         );
+        // `finish` gives the page the status and the headers of the problem.
         problem.finish(self.page(title, &body))
     }
 
@@ -103,6 +104,7 @@ impl Service {
 }
 
 async fn script() -> Response {
+    // `SESSION` has the functions that send the viewer to the login after a 401.
     let script = format!("{SESSION}\n{SCRIPT}");
     typed(StatusCode::OK, "text/javascript; charset=utf-8", script.into())
 }

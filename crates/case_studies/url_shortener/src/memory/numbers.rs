@@ -39,7 +39,8 @@ impl NumberAllocator {
                 current
             };
 
-            // A thread that loses this race wastes a block: gaps are fine.
+            // If another thread was faster, a block that was just taken is never used. Gaps in the numbers
+            // are fine.
             match block.compare_exchange(current, number + 1, SeqCst, Relaxed) {
                 Ok(_) => return number,
                 Err(other) => current = other,

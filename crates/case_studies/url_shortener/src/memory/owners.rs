@@ -80,6 +80,7 @@ impl Owners {
             (next < Self::MAX_OWNERS).then_some(next + 1)
         });
         let id = next.ok()?;
+        // The id is new, so its name is not set yet and this cannot fail.
         let _ = self.by_id.get_or_init(id).name.set(name.into());
 
         ids.insert_unique(hash, id, |&id| self.hasher.hash_one(self.name(id)));

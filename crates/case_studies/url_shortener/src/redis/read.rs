@@ -56,7 +56,8 @@ impl Client {
         Ok(found.filter(|stored| *stored.link.owner == *owner))
     }
 
-    /// The position behind the link `after`, or before the newest link; `None` if there is no such link.
+    /// The position at which a list continues: at the next link that is older than `after`, or else at the
+    /// newest one. `None` if there is no link `after`.
     pub(super) async fn cursor(&self, after: Option<&Code>) -> Result<Option<Cursor>> {
         let Some(after) = after else {
             return Ok(Some(Cursor::newest()));

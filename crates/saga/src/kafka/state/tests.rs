@@ -12,7 +12,8 @@ use crate::{Append, Lease, Phase, kafka::snapshot::SnapshotParts};
 /// The number of writers. Each also reads the topic.
 const WRITERS: u64 = 3;
 
-/// A snapshot that a writer has begun.
+/// A snapshot that a writer has begun. `mark` is the offset of its mark, `count` the number of its sagas,
+/// and `parts` has those that are still to be written.
 struct SnapshotInProgress {
     mark: u64,
     count: u64,
@@ -29,7 +30,7 @@ struct History {
     known: Vec<Sagas>,
     /// For each writer, the snapshot that it is writing.
     in_progress: Vec<Option<SnapshotInProgress>>,
-    /// Marks with a complete snapshot.
+    /// The offsets of the marks whose snapshot is complete.
     whole: Vec<u64>,
 }
 
@@ -50,6 +51,8 @@ impl History {
         }
     }
 
+    /// Appends a command to the topic, lets all readers apply it, and checks that they agree. Returns the
+    /// response that the writer gets.
     fn write(&mut self, writer: u64, command: &Command<'_>) -> Response {
         let offset = self.records.len() as u64;
         let record = command.write(Ticket {
@@ -75,6 +78,7 @@ impl History {
         let sagas = self.readers[0].sagas().clone();
         assert!(self.readers.iter().all(|reader| *reader.sagas() == sagas));
         self.known.push(sagas);
+        // A response is paired with the number of its ticket, which here is the offset.
         assert_eq!(all[0].0, offset);
         all.remove(0).1
     }
@@ -109,6 +113,7 @@ impl History {
         let record = text.as_bytes();
         match self.random.below(12) {
             0..=2 => {
+                // With so few different first records, some begins look like repetitions.
                 let record = &record[..record.len().min(1)];
                 self.write(
                     writer,
@@ -195,6 +200,7 @@ impl History {
                     count: stored.len() as u64,
                     parts: parts.into_iter(),
                 };
+                // One snapshot in five is abandoned after its mark.
                 self.in_progress[writer as usize] = Some(in_progress).filter(|_| self.random.below(5) > 0);
             }
         }
@@ -208,7 +214,7 @@ impl History {
         let mut next = begins[0];
         for (n, begin) in begins.iter().enumerate() {
             next = next.max(*begin);
-            // The deletion happens while the reader is between the two.
+            // The reader gets halfway to the next offset in `begins` before the deletion makes it jump there.
             let until = begins
                 .get(n + 1)
                 .map_or(self.records.len() as u64, |later| (begin + later) / 2);
@@ -234,6 +240,7 @@ impl History {
 
 #[test]
 fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
+    // Counts the snapshots that were tried, so that the test cannot pass without any.
     let mut begins = 0;
     for seed in 0..60 {
         let mut history = History::new(seed);
@@ -254,6 +261,8 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
             // A broker that is killed may forget a deletion, and keep some of the older files.
             let earlier = history.random.below(mark + 1);
             let later = &history.whole[n..];
+            // The reader starts at the mark, or before it. Or it jumps from mark to mark, starting at this
+            // one or at 0.
             for begins in [&[mark][..], &[earlier], later, &[&[0], later].concat()] {
                 assert_eq!(history.read_from(begins), all, "seed {seed}, from {begins:?}");
             }
@@ -308,6 +317,7 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
         )
     };
 
+    // First an offset comes twice. Then a snapshot claims one saga, but has no part.
     take(5, &Command::Mark).unwrap();
     assert_eq!(take(5, &Command::Mark), Err(Fault::OffsetReused));
     assert_eq!(
