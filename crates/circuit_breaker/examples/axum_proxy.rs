@@ -47,7 +47,7 @@ async fn price(State((breaker, upstream)): State<Shared>) -> Result<String, (Sta
     let ask = async || {
         timeout(Duration::from_secs(1), upstream.price())
             .await
-            .unwrap_or(Err("no answer in time"))
+            .unwrap_or(Err("no response in time"))
     };
 
     match breaker.call_async(ask).await {

@@ -106,7 +106,7 @@ impl<C: Clock> CircuitBreaker<C> {
     /// # Cancel safety
     ///
     /// That of the call. [`on_drop`](Builder::on_drop) determines how a dropped call is counted; by default,
-    /// a time-out around this call is a failure.
+    /// a timeout around this call is a failure.
     ///
     /// ```
     /// # use circuit_breaker::{CallError, CircuitBreaker};

@@ -226,10 +226,10 @@ impl Builder {
     }
 
     /// How a call that was dropped before its end is counted. The default depends on the side of the circuit.
-    /// Calls that this process makes are dropped by its own time-outs, so they count as failures. Calls to a
+    /// Calls that this process makes are dropped by its own timeouts, so they count as failures. Calls to a
     /// server (`CircuitBreakerLayer::http`) are dropped by clients that disconnect, so they are ignored.
     ///
-    /// For calls that a server makes on behalf of its clients, set [`Dropped::Ignored`] and put the time-out
+    /// For calls that a server makes on behalf of its clients, set [`Dropped::Ignored`] and put the timeout
     /// inside of the call: a client that disconnects drops these calls, too.
     ///
     /// ```
@@ -239,7 +239,7 @@ impl Builder {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn quote() -> io::Result<u32> { Ok(42) }
     /// let breaker = CircuitBreaker::builder().on_drop(Dropped::Ignored).build()?;
-    /// // A time-out is an `Err` of the call, which counts as a failure.
+    /// // A timeout is an `Err` of the call, which counts as a failure.
     /// let price = breaker.call_async(async || tokio::time::timeout(Duration::from_secs(1), quote()).await?).await?;
     /// # Ok(())
     /// # }

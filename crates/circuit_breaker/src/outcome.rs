@@ -28,13 +28,13 @@ impl Outcome {
     }
 }
 
-/// How a call that was dropped before its end is counted. Calls are dropped by a time-out around them, a
+/// How a call that was dropped before its end is counted. Calls are dropped by a timeout around them, a
 /// client that disconnects, or a faster concurrent call. See [`Builder::on_drop`](crate::Builder::on_drop)
 /// for how to choose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
-    /// It counts as a failure. If callers give up by a time-out, this is the only sign of an outage.
+    /// It counts as a failure. If callers give up by a timeout, this is the only sign of an outage.
     #[default]
     Failure,
     /// It counts as a failure if it took longer than [`Builder::slow_calls`](crate::Builder::slow_calls)

@@ -43,11 +43,11 @@
 //!
 //! | layer | the future is dropped by | counts as |
 //! |---|---|---|
-//! | [`CircuitBreakerLayer::new`], in a client | a time-out around it: the dependency hangs | a failure |
+//! | [`CircuitBreakerLayer::new`], in a client | a timeout around it: the dependency hangs | a failure |
 //! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing |
 //!
-//! A server that hangs is then detected only by its own time-out. Put the time-out inside of the circuit,
-//! with a status of 500 or above: in axum, add the layer with the time-out before the one with the circuit.
+//! A server that hangs is then detected only by its own timeout. Put the timeout inside of the circuit,
+//! with a status of 500 or above: in axum, add the layer with the timeout before the one with the circuit.
 //!
 //! **Retries.** [`RetryLayer`] goes outside of the circuit. It repeats failed calls, never rejected ones, and
 //! no more than its [`Budget`] allows.

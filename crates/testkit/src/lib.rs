@@ -19,7 +19,7 @@
 //! | [`SplitMix64`] | random numbers that depend only on the seed |
 //! | [`check_mutations`] | gives a parser damaged samples, the same ones in every run |
 //! | [`answered`] | runs a handler as a web server does |
-//! | [`fast_forward`], [`block_on`] | let a deliberate time-out end at once |
+//! | [`fast_forward`], [`block_on`] | let a deliberate timeout end at once |
 //! | [`eventually`] | waits for a condition, with a deadline, instead of sleeping |
 
 mod backend;

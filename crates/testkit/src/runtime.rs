@@ -1,4 +1,4 @@
-//! Runtimes for test functions, and a paused clock, so that a deliberate time-out takes no time.
+//! Runtimes for test functions, and a paused clock, so that a deliberate timeout takes no time.
 
 use tokio::{runtime::Builder, task::block_in_place, time};
 
@@ -32,8 +32,8 @@ pub fn block_on_threads<T>(workers: usize, future: impl Future<Output = T>) -> T
         .block_on(future)
 }
 
-/// Awaits a call that no server will respond to, on a paused clock: its time-out ends as soon as the request
-/// is sent. A connection can therefore have a time-out that its other calls never reach, also on a busy
+/// Awaits a call that no server will respond to, on a paused clock: its timeout ends as soon as the request
+/// is sent. A connection can therefore have a timeout that its other calls never reach, also on a busy
 /// machine.
 ///
 /// The server may not have received the request yet when this returns.

@@ -261,7 +261,7 @@ const CASES: &[Case] = &[
         let mut stream = TcpStream::connect(proxy.addr())?;
         proxy.drop_bytes(Direction::ToClient);
         stream.write_all(b"INCR n\r\n")?;
-        eventually(LONG, "the answer is swallowed", || proxy.traffic().dropped > 0);
+        eventually(LONG, "the reply is swallowed", || proxy.traffic().dropped > 0);
         ask(redis.addr(), "GET n", "$1")?;
         proxy.heal();
         assert_eq!(
@@ -305,7 +305,7 @@ fn killed_test(program: &str, freeze: bool) -> Result<(), Failed> {
     child.kill()?;
     child.wait()?;
     eventually(LONG, "the server is gone", || !alive(Some(pid)));
-    eventually(LONG, "its folder is gone", || {
+    eventually(LONG, "its directory is gone", || {
         !Path::new(log).parent().is_some_and(Path::exists)
     });
     Ok(())
