@@ -17,6 +17,8 @@ use bench::{
 };
 use clock::PreciseClock;
 
+/// Compares pairs of reports, and prints the result. `noise` and `alpha` decide which differences are
+/// significant.
 pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Result<ExitStatus> {
     if !paths.len().is_multiple_of(2) {
         bail!(Usage(

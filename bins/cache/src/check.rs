@@ -126,6 +126,7 @@ pub(crate) async fn check<T: Store<u64, Value>>(
         return result;
     }
 
+    // Read past the wrappers that time the calls, so that the check is not measured.
     let store = &cache.store().inner;
     let database = &cache.source().inner;
     let clock = PreciseClock::new();

@@ -294,6 +294,7 @@ impl<T: Store<u64, Value>> RunState<T> {
     /// Ends all faults, and compares the entries of the store with the rows of the database.
     fn run_final_check(&self) -> FinalCheck {
         self.faults.stop();
+        // The store stops losing invalidations on purpose.
         self.cache.store().recover();
 
         wait_on(&self.runtime, async {
@@ -409,7 +410,8 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
             invariants.insert(0, final_check.no_stale_entries());
         }
 
-        // After an interruption, writes and their invalidations may still be in progress.
+        // After an interruption, writes and their invalidations may still be in progress. A check that could
+        // not be completed is then no failure.
         if !run.interrupted || final_check.error.is_none() {
             invariants.push(final_check.completion());
         }

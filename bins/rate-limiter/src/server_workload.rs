@@ -174,6 +174,8 @@ impl RunState {
             .collect()
     }
 
+    /// Counts a decision. For the busiest key, it also notes when the request may go ahead, to find the worst
+    /// burst.
     fn record(&self, key: u64, decision: Decision) {
         self.tally.count(key, decision.is_allowed());
         if key == BUSIEST_KEY
@@ -233,6 +235,8 @@ impl Workload for ServerWorkload {
     }
 
     fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Vec<Result<Decision>>) -> Outcome {
+        // An operation has one outcome. It has failed if any decision has. Otherwise a batch has the class
+        // `BATCH`, and a single decision is allowed or denied.
         let mut last_class = BATCH;
         let mut failure = None;
         for (key, decision) in keys.iter().zip(decisions) {
@@ -257,8 +261,10 @@ impl Workload for ServerWorkload {
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let state = &*self.state;
+        // The quotas have refilled since the workload was created, which is before the measured phase.
         let elapsed = state.clock.now().since(state.start);
         let run = RunFacts {
+            // The tally counts decisions, and the runner batches.
             operations: run.operations * state.batch as u64,
             ..*run
         };

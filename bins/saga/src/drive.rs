@@ -41,11 +41,13 @@ fn drive_on_disk(args: &Args, runtime: &Runtime, directory: &Path) -> anyhow::Re
     let run = binkit::defaults::concurrency_on_disk("saga", &args.run);
     let args = &Args { run, ..args.clone() };
 
+    // Two runs in one directory would each mistake the other's orders for their own.
     let _lock = binkit::folder::take(directory)?;
     let disk = runtime.block_on(Disk::open(directory))?;
     let backend = backends::Backend::from(disk.clone());
     let open = |name| saga::open(&backend, name);
     let log = runtime.block_on(open(LOG))?;
+    // A second log, on which bare writes are measured for comparison.
     let ceiling_log = runtime.block_on(open("floor"))?;
     let ledger = Arc::new(Ledger::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
 

@@ -80,7 +80,7 @@ impl<T> Worker<T> {
     }
 
     /// Takes jobs as [`next_batch`](Self::next_batch) does, but returns an empty batch instead of finishing
-    /// while `has_other_work` returns `true`.
+    /// while `has_other_work` returns `true`. Both closures are called under the lock of the queue.
     pub fn next_batch_or_empty(
         &mut self,
         batch_size: impl FnOnce(&VecDeque<T>) -> usize,

@@ -137,6 +137,7 @@ impl Sampler {
             return 0.1;
         }
 
+        // The largest power of ten that is at most a thousandth of the time so far, but at least 1 s.
         let thousandth = (elapsed / 1_000.0).max(1.0);
         let exponent = thousandth.log10().floor();
         10_f64.powf(exponent)

@@ -59,6 +59,7 @@ pub(crate) fn read<V, C: Codec<V>>(mut bytes: Bytes, codec: &C) -> Envelope<V> {
         _ => return unknown_format,
     };
 
+    // The fingerprint identifies the codec that has written the payload.
     if u64_at(&header, FINGERPRINT) != codec.fingerprint() {
         return unknown_format;
     }

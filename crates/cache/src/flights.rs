@@ -157,7 +157,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         self.shard(key).lock().contains_key(key)
     }
 
-    /// Prevents further callers from joining the current flight.
+    /// Prevents further callers from joining the current flight. Writes call this, so that later reads do not
+    /// wait for a load that began before them.
     pub(crate) fn detach(&self, key: &K) {
         self.shard(key).lock().remove(key);
     }
@@ -237,6 +238,7 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
 
         drop(flights);
 
+        // The result for the followers if `finish` was not called.
         let fallback = if thread::panicking() {
             FlightResult::Panicked
         } else {

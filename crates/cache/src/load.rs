@@ -69,7 +69,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Records what a load waits for, if it reads the cache itself.
+    /// Detects deadlocks between loads that read the cache themselves. If the caller is such a load, records
+    /// that it waits for `flight` until the guard is dropped. Fails if `flight` already waits for the caller.
     fn begin_wait(&self, flight: u64, key: &K) -> Result<Option<WaitGuard>> {
         deadlock::begin_wait(flight, key)
             .map_err(|cycle| Error::new(ErrorKind::Invalid, self.backend(), "get", cycle))
@@ -99,6 +100,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> (Result<Option<V>>, FlightResult<V>) {
         let outcome = match self.settings.protocol {
             Protocol::Lease => self.acquire_lease(leader).await,
+            // These protocols have no leases. `load_and_fill` stores their rows without one.
             Protocol::DeleteAfter | Protocol::DeleteFirst => LeaseOutcome::NotGranted,
         };
 
@@ -157,7 +159,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Ok(LeaseResponse::Held { for_ms }) => {
                     lease.needs_release = false;
 
-                    // Wait for the holder for the duration of one lease, and then load without one.
+                    // Another process holds the lease for `for_ms` more. Wait for it for the duration of one
+                    // lease, and then load without one.
                     let now = Instant::now();
                     let deadline = *wait_deadline.get_or_insert(now + self.settings.lease);
                     if now >= deadline {
@@ -279,7 +282,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         })
     }
 
-    /// Records why a value was not cached.
+    /// Records why a value was not cached. `Invalid` means that the store rejects this value; any other error
+    /// is a failure of the store.
     pub(crate) fn record_fill_error(&self, error: &Error) {
         if error.kind() != ErrorKind::Invalid {
             self.counters.store_errors.increment();
@@ -293,7 +297,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         *self.last_rejection.lock() = Some(message);
     }
 
-    /// Returns the entry for `row`, or `None` if it is not to be cached.
+    /// Returns the entry for `row`. Returns `None` if the row is absent, and absence is not cached.
     fn fill_for(&self, row: Row<V>, load_time: Duration, random: u64) -> Option<Fill<V>> {
         let settings = &self.settings;
         let (ttl, stale_for) = match row.value {
@@ -318,10 +322,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if self.settings.protocol != Protocol::Lease {
             return;
         }
+        // After a refresh has failed, those of its key are paused for a while.
         if self.flights.is_loading(key) || self.cooldowns.is_paused(key) {
             return;
         }
 
+        // The permits limit how many refreshes run at once.
         let Ok(permit) = Arc::clone(&self.refresh_permits).try_acquire_owned() else {
             self.counters.refreshes_skipped.increment();
             return;
@@ -353,6 +359,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             seen: Some(old_fresh_until),
         };
 
+        // On this early return, dropping `leader` tells the callers that have joined to try again.
         let Ok(LeaseResponse::Granted) = self.store.lease(key, request).await else {
             lease.needs_release = false;
             return;
@@ -459,6 +466,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
 
         match filled {
+            // After an error, the state of the lease is unknown. The other refusals concern only the version
+            // of the row.
             Ok(FillResponse::Refused(Refusal::Revoked)) | Err(_) => false,
             Ok(_) => true,
         }
@@ -478,7 +487,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let key = self.key.clone();
             let token = self.token;
 
-            // The load does not wait for the renewal. A revoked lease stays lost.
+            // The load does not wait for the renewal. Its result is not needed: if the lease is lost, the
+            // store refuses the fill.
             spawn_boxed(&Handle::current(), async move {
                 drop(inner.store.renew(&key, token, ttl).await);
             });

@@ -162,6 +162,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 
     /// Stores a copy of `entry`, which was read under the lease of `token`.
     fn store_copy(&self, key: &K, token: LeaseToken, entry: &Entry<V>) {
+        // `fresh_ms` is negative for a stale entry, whose copy is stale at once.
         let fresh = Duration::from_millis(u64::try_from(entry.fresh_ms).unwrap_or_default());
         let keep = self.max_age.min(Duration::from_millis(entry.expires_ms));
         let copy = LocalCopy {
@@ -177,6 +178,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
             keep,
             load_time,
         };
+        // The fill is refused if an invalidation has revoked the lease. There is no copy then, which is as
+        // intended.
         self.copies.memory.fill_now(key, token, fill);
     }
 }
@@ -216,7 +219,8 @@ async fn apply_invalidations<K: Key, V: Clone + Send + Sync + 'static, C: Clock>
                 copies.memory.invalidate_now(&key, floor, FLOOR_DURATION);
             }
             InvalidationEvent::Linked => {
-                // The subscription is active. A running read may have begun before that.
+                // The subscription is active. A running read may have begun before that, and missed an
+                // invalidation. Clearing also revokes its lease, so that it stores no copy.
                 copies.clear();
                 copies.subscribed.store(true, Ordering::Release);
             }

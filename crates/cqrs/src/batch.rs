@@ -200,6 +200,7 @@ impl BatchBuilder {
             chunk.base = number;
         }
 
+        // A record stores its number in 32 bits, and the length of its name in 16.
         let Ok(from_base) = u32::try_from(number - chunk.base) else {
             return false;
         };
@@ -324,6 +325,8 @@ impl Chunk {
 
         if !metadata.is_empty() {
             self.data.extend_from_slice(metadata);
+            // Fill in 0 for the earlier events without metadata, so that the list has the indices of
+            // `records`.
             self.metadata_lengths.resize(self.records.len(), 0);
             self.metadata_lengths.push(metadata.len() as u32);
         }
@@ -351,6 +354,7 @@ impl Chunk {
             .copied()
             .collect();
 
+        // The copied data begins at 0, so the offsets into it move.
         let mut records = self.records[range].to_vec();
         for record in &mut records {
             record.end -= from as u32;

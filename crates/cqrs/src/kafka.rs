@@ -217,7 +217,8 @@ impl Feed for KafkaFeed {
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
         let is_ready = || {
-            // Takes the lock before the check of `is_closed`; `close` relies on that.
+            // `take_error` takes the lock of `tail`. That has to happen before the check of `is_closed`; see
+            // `close`.
             let consumer_error = inner.tail.take_error();
             inner.ensure_open("news")?;
 

@@ -173,6 +173,7 @@ impl Progress {
             }
         }
 
+        // The stream of that write was checked above, and no other stream matters.
         if goal.is_single_write() {
             return Some(Ok(()));
         }
@@ -259,6 +260,7 @@ impl Progress {
         let is_seen = number <= self.seen.at(shard);
 
         match pass {
+            // The check for an empty map saves decoding the name of the stream.
             Pass::New => !is_seen && (self.parked.is_empty() || !self.parked.contains_key(event.stream())),
             // A stream that has failed again in this round gets no further events.
             Pass::Round(round) => {
@@ -303,7 +305,8 @@ impl Progress {
         let position = event.position();
 
         if self.parked.len() >= MAX_PARKED && !self.parked.contains_key(stream) {
-            // The event is offered again when a slot is free.
+            // Move the checkpoint to just before this event. The earlier events of the batch then count as
+            // seen, and this one is offered again when a slot is free.
             self.seen.advance(Position {
                 number: position.number - 1,
                 ..position

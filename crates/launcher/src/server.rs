@@ -268,6 +268,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         // If this fails, closing the lifeline makes the supervisor clean up.
         let _ = self.kill();
+        // A test has failed. The log is about to be removed with the directory, so keep a copy.
         if thread::panicking() {
             let saved_log = std::env::temp_dir().join(format!("launcher-{}.log", self.port.number()));
             if fs::copy(self.log(), &saved_log).is_ok() {

@@ -39,7 +39,8 @@ pub(crate) struct Bucket {
     /// Microseconds until an empty bucket is full.
     fill_micros: u64,
     tick_micros: NonZeroU64,
-    /// Holds for most rates, and allows the fast paths.
+    /// Whether exactly one unit flows in per microsecond. That holds for most rates, and allows the fast
+    /// paths.
     is_one_unit_per_micro: bool,
     /// Ticks in the period of the quota. If a reading of the clock is further back than this, the clock was
     /// set back; a smaller difference comes from concurrent threads.
@@ -113,11 +114,13 @@ impl Bucket {
         let divisor = gcd(quota.tokens(), period_micros);
         let units_per_tick = NonZeroU64::new(quota.tokens() / divisor)?;
 
-        // The units per token for a tick of one microsecond, and the most with which a full bucket, and one
-        // tick's inflow above it, can be counted. A longer tick needs fewer.
+        // `exact_units` is the number of units in a token if a tick is one microsecond. `max_units` is the
+        // most that a token may have, so that a full bucket plus the inflow of one tick stays within
+        // `MAX_EXACT`.
         let exact_units = period_micros / divisor;
         let max_units = MAX_EXACT.saturating_sub(units_per_tick.get()) / quota.burst();
 
+        // A tick that is n times as long divides the units of a token by n. Choose one that is long enough.
         let mut tick_micros = exact_units.div_ceil(max_units.max(1));
         if div_round(exact_units, tick_micros) > max_units {
             tick_micros += 1;

@@ -43,7 +43,9 @@ use crate::{
 pub struct RateLimiter<S = Memory> {
     store: S,
     limit: Limit,
+    /// `Some` in shadow mode.
     shadow: Option<Shadow>,
+    /// Counts the decisions in the metrics.
     decisions: Decisions,
     #[cfg(feature = "wait")]
     queues: crate::wait::WaitQueues,
@@ -61,6 +63,7 @@ impl<S> RateLimiter<S> {
     pub fn new(store: S, limit: Limit) -> Self {
         Self {
             store,
+            // A limit without a name gets one from its quotas, which separates its state from that of others.
             limit: limit.or_named_as(None),
             shadow: None,
             decisions: Decisions::default(),

@@ -75,6 +75,7 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Memory<K = Vec<u8>, R: Rule = Limit, C = PreciseClock> {
+    /// The rings of all shards.
     slots: Slots,
     shards: Box<[ShardCell<R::State>]>,
     /// Maximum number of keys in a shard.
@@ -251,6 +252,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
             return Ok(allowed);
         }
 
+        // The key is new, or its state needs the lock.
         let take = Take { rule, clock, cost: 1 };
         Ok(self.decide_locked(location, &take)?.is_allowed())
     }
@@ -343,7 +345,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         };
 
         if self.change_lock_free(location, &refund).is_none() {
-            // An evicted key has its full quota: there is nothing to give back.
+            // This fails only if the key is not stored and its shard is full. Such a key has its full quota,
+            // so there is nothing to give back.
             let _ = self.change_locked(location, &refund);
         }
         Ok(())
@@ -413,7 +416,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
     #[inline(always)]
     fn change_lock_free<T: Change<R>>(&self, location: KeyLocation, change: &T) -> Option<T::Result> {
         let slot = self.slots.ring(location.shard).find(location.hash)?;
-        // The clock is read while the slot is loaded from memory.
+        // The clock is read before the state, so that reading it overlaps with the fetch of the slot from
+        // memory.
         let reading = ClockReading::BeforeLoad(change.read_clock());
         let changed = slot.change(location.hash, change, reading)?;
         if changed.expires_sooner {
@@ -444,6 +448,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         match locked.change(&context, hash, change) {
             Ok(result) => Ok(result),
             Err(ShardFull) => {
+                // `last_insert_at` is the time of the attempt that has just failed.
                 let expires_at = next_expiry.load(Ordering::Relaxed);
                 Err(Duration::from_micros(
                     expires_at.saturating_sub(locked.last_insert_at()),

@@ -49,6 +49,7 @@ use crate::{DynStore, Limit, Memory};
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
+    // Limits may be lost with the process, so a backend that has only a directory keeps them in memory.
     let storage = backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])?;
 
     Ok(match storage {
@@ -80,7 +81,8 @@ fn table_name(name: Name<'_>) -> String {
     escape(&name.or_substitute(fits))
 }
 
-/// Replaces each character that a table cannot have, and then also `_`, by `_` and two hexadecimal digits.
+/// Returns a name unchanged if a table can have all its characters. Otherwise replaces each other character,
+/// and also each `_`, by `_` and two hexadecimal digits.
 #[cfg(feature = "scylla")]
 fn escape(name: &str) -> String {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';

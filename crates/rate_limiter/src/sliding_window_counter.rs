@@ -22,9 +22,10 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlidingWindowCounter {
     tokens: u64,
-    /// The length of a window.
+    /// The length of a window in ticks.
     period_ticks: u64,
-    /// The step in which time is counted: 1, or more so that `tokens * period_ticks` is below 2^53.
+    /// The microseconds in a *tick*, the step in which time is counted. It is 1, or more so that
+    /// `tokens * period_ticks` is below 2^53.
     tick_micros: u64,
     /// The length of a window in microseconds, for finding the window of a time.
     window: Period,
@@ -149,7 +150,9 @@ impl SlidingWindowCounter {
     /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
     /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
-        // The cost fits within this window unless the tokens of this window alone leave too few.
+        // `max_counted` is how many tokens of the earlier window may still count, beside those of this window
+        // and the cost. If the latter two alone exceed the quota, the request has to wait into the next
+        // window, in which this one is the earlier window.
         let fits_at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
             Some(max_counted) => current.end - self.max_overlap_micros(current.before, max_counted),
             None => {
@@ -238,6 +241,7 @@ impl Rule for SlidingWindowCounter {
 
     fn refund(&self, state: &mut CounterState, now: u64, taken_at: u64, cost: u32) {
         let mut current = self.current(*state, now.min(MAX_TIME));
+        // The tokens go back to the window in which they were taken. Older ones no longer count anyway.
         let start = current.end - self.period_micros();
         if taken_at >= start {
             current.taken = current.taken.saturating_sub(cost);
@@ -248,6 +252,7 @@ impl Rule for SlidingWindowCounter {
         *state = current;
     }
 
+    /// Moves a state from before the clock was set back into the current window.
     fn mend(&self, state: &mut CounterState, now: u64) {
         let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
@@ -272,6 +277,8 @@ const MAX_PACKED_PERIOD: u8 = (1 << PERIOD_BITS) - 1;
 const SECOND_LOG2: u8 = 20;
 
 impl State for CounterState {
+    /// When the tokens no longer count: a period after `end`, rounded up by `period_log2`. An unused state
+    /// has the end 0.
     #[inline]
     fn fresh_at(&self) -> u64 {
         if self.end == 0 {

@@ -1,4 +1,5 @@
-//! Atomics and locks, which the model checker replaces by its own.
+//! Atomics and locks. Under `--cfg patterns_loom`, they are those of the model checker Loom, which tests the
+//! interleavings of threads.
 
 #[cfg(not(patterns_loom))]
 pub(crate) use std::sync::atomic::{AtomicU64, Ordering};

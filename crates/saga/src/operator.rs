@@ -169,6 +169,8 @@ impl<L: SagaLog> Operator<L> {
         let now = self.clock.now().as_micros();
         let records = encode_events(&replay, &events, now).ok_or_else(conflict)?;
 
+        // The claim starts a new epoch, so only one of several operators can append. It fails if the saga has
+        // changed since it was loaded.
         let lease = Lease {
             owner: "operator".into(),
             until: now + LEASE_MICROS,

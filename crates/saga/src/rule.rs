@@ -129,6 +129,7 @@ impl State {
     }
 
     fn next_forward(&self, plan: &Plan, busy: StepSet) -> Next {
+        // `mark_done` puts a step into `started` as soon as its predecessors are done, before it is called.
         let ready = self.started.without(self.done | self.stuck | busy);
 
         if !ready.is_empty() {
@@ -198,6 +199,7 @@ impl State {
                 self.refused.insert(step);
                 self.is_undoing = true;
             }
+            // The step stays in `started` and not in `refused`, so it is undone too.
             Change::Unknown(_) => self.is_undoing = true,
             Change::Undone(step) => self.undone.insert(step),
             Change::Turned(called) => {

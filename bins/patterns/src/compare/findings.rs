@@ -77,6 +77,7 @@ pub(super) fn warnings(results: &Results) -> Vec<String> {
     warnings
 }
 
+/// The rows whose run has failed or broken an invariant, each with the reason.
 fn faults(comparison: &Comparison) -> Vec<(String, String)> {
     let mut faults = Vec::new();
     for row in &comparison.rows {
@@ -185,6 +186,7 @@ fn ratio(ratio: f64) -> String {
     }
 }
 
+/// When to choose each variant. A variant has a row for each backend, but is listed once.
 fn advice(comparison: &Comparison) -> Vec<(String, String)> {
     let mut advice: Vec<(String, String)> = Vec::new();
     for row in comparison.rows.iter().filter(|row| !row.variant.is_empty()) {

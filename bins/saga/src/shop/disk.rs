@@ -96,6 +96,7 @@ impl OnDisk {
     }
 
     pub(super) async fn refund(&self, key: Key<'_>, customer: u64) -> StepResult {
+        // The barrier passes in what `charge` has returned: the id of the payment.
         let refund = move |connection: &Connection, payment: u64| {
             let sql = "DELETE FROM shop_payments WHERE payment = ?1 RETURNING cents";
             let mut delete = connection.prepare_cached(sql)?;
@@ -132,6 +133,7 @@ fn money_totals(connection: &Connection, customers: i64) -> rusqlite::Result<Tot
     Ok(Totals {
         balances: customers * initial_balance - spent,
         revenue: query_number("SELECT coalesce(sum(cents), 0) FROM shop_payments")?,
+        // A negative total means that a customer was refunded more than was charged.
         is_overdrawn: min_spent < 0 || max_spent > initial_balance,
         ..Totals::default()
     })

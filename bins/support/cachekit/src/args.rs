@@ -179,6 +179,7 @@ pub fn run_with_defaults(command: &str, run: &RunArgs, uses_redis: bool, db: Db,
         _ => Backend::Memory,
     };
 
+    // The batch size is given, so only the concurrency gets a default.
     let (run, _batch) = defaults::concurrency_and_batch(command, slowest, run, Some(batch));
     run
 }

@@ -87,7 +87,8 @@ impl Producer {
         if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // The error is read first, so that it is reported also by the call that replaces the driver.
+        // The error is read first, so that it is reported also by the call that replaces the driver. If the
+        // replacement fails, the next call tries it again.
         let error = fatal_error(&self.driver("health")?, "health");
         let _ = self.replace_if_failed("health");
         error.map_or(Ok(()), Err)
@@ -156,6 +157,7 @@ impl Producer {
 
             match error.rdkafka_error_code() {
                 Some(Code::QueueFull) => tokio::time::sleep(QUEUE_FULL_PAUSE).await,
+                // The driver has failed permanently. The record is sent again with its replacement.
                 Some(Code::Fatal) => {
                     self.was_used.store(true, Ordering::Relaxed);
                     self.replace_if_failed(op)?;
@@ -169,6 +171,7 @@ impl Producer {
     /// too recently.
     pub(super) fn driver_for_sending(&self, op: &'static str) -> Result<FutureProducer> {
         self.was_used.store(true, Ordering::Relaxed);
+        // If that fails, the caller gets the failed driver, which reports its error with the first record.
         let _ = self.replace_if_failed(op);
         self.driver(op)
     }

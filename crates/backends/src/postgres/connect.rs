@@ -52,6 +52,7 @@ impl Connector {
     pub(super) fn new(config: &Config) -> Result<Self> {
         let mut hosts = Vec::new();
         for (index, (name, port)) in config.nodes().iter().enumerate() {
+            // A URL has an IPv6 address in brackets, and the directory of a socket percent-encoded.
             let name = decode(name.trim_matches(['[', ']'])).unwrap_or_default();
             let address = config.postgres().addresses.get(index).copied().flatten();
 
@@ -103,6 +104,7 @@ impl Connector {
     /// Tries each address of `host`, and returns the first session that ends the search. Errors and a
     /// fallback are recorded in `search`.
     async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
+        // Both look-ups may hang, so they share a timeout. The host is skipped after it.
         let lookups = async { (self.resolve(op, host).await, self.password_from_file(host).await) };
         let (peers, password) = timeout(self.config.effective_connect_timeout(), lookups)
             .await
@@ -172,6 +174,7 @@ impl Connector {
             }
         };
 
+        // The name that the server's certificate must have.
         let name = self
             .config
             .tls()
@@ -226,13 +229,14 @@ impl Connector {
             }
         };
 
-        // The mode of the first attempt, and that of a second one if the server refuses the first for its
-        // encryption.
+        // Without TLS for this peer, `sslmode` does not apply.
         let ssl_mode = if tls.is_some() {
             self.config.postgres().ssl_mode
         } else {
             SslMode::Disable
         };
+        // The mode of the first attempt, and that of a second one if the first fails because of its
+        // encryption.
         let (first_mode, second_mode) = match ssl_mode {
             SslMode::Disable => (DriverSslMode::Disable, None),
             SslMode::Allow => (DriverSslMode::Disable, Some(DriverSslMode::Require)),

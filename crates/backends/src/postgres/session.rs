@@ -142,6 +142,8 @@ impl Session {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
+        // The columns arrive as text: `transaction_read_only`, whether the server is in recovery, the default
+        // isolation level, and `IS_DIRECT`.
         let column = |index: usize| row.and_then(|row| row.try_get(index).ok().flatten());
 
         self.status = Status {
@@ -203,6 +205,7 @@ impl Session {
             if has_ended || started.elapsed() >= max_wait {
                 break;
             }
+            // The statement still runs, so ask the server to end it.
             self.cancel();
         }
 

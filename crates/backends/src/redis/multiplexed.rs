@@ -126,7 +126,8 @@ impl MultiplexedConnection {
             read_count: AtomicU64::new(0),
         });
 
-        // If the runtime ends before the connection, its users are informed.
+        // The task owns this guard. If the task is aborted or its runtime ends, dropping the guard fails the
+        // waiting requests.
         let guard = EndGuard {
             shared: Arc::clone(&shared),
         };
@@ -216,7 +217,7 @@ impl MultiplexedConnection {
     }
 
     /// Waits for the replies, one per command. After `deadline` the request fails with a timeout. If the
-    /// server has sent nothing since the request, the whole connection is closed.
+    /// server has by then been silent for too long (see `MIN_SILENCE`), the whole connection is closed.
     pub(super) async fn wait(&self, pending: PendingReply, deadline: Instant) -> Result<Vec<Reply>, Failure> {
         let PendingReply { receiver, ticket } = pending;
         match timeout_at(deadline, receiver).await {
@@ -263,6 +264,7 @@ impl Shared {
 
     /// How long the server has been silent, according to a request that timed out.
     fn measure_silence(&self, ticket: Ticket) -> Duration {
+        // Data has arrived since the request was queued, so the server is slow but not silent.
         if self.read_count.load(Ordering::Relaxed) != ticket.read_count {
             return Duration::ZERO;
         }
@@ -279,7 +281,7 @@ impl Shared {
         first.queued_at.elapsed()
     }
 
-    /// Whether more replies are outstanding than those for the requests in the buffer.
+    /// Whether a request that the writer has taken still waits for its reply.
     fn has_replies_in_flight(&self) -> bool {
         let unsent_commands = self.queue().unsent_commands;
         self.outstanding.load(Ordering::Relaxed) > unsent_commands
@@ -354,6 +356,7 @@ async fn read_replies(shared: &Shared, mut reader: impl AsyncRead + Unpin) -> Fa
     // is dropped, they are dropped too, which wakes their callers.
     let mut waiters = VecDeque::<Waiter>::new();
     loop {
+        // Keep room for the next read. For a long reply, the buffer doubles.
         if buffer.capacity() - buffer.len() < READ_BYTES / 2 {
             buffer.reserve(READ_BYTES.max(buffer.len()));
         }

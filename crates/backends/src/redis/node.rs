@@ -57,7 +57,7 @@ struct SharedConnection {
     connection: Option<Arc<MultiplexedConnection>>,
     /// Why the last attempt failed, or the connection was closed. Cleared by the next successful attempt.
     down_reason: Option<Failure>,
-    /// When the current attempt began.
+    /// When the task that connects was started; `None` if none is running.
     connecting_since: Option<Instant>,
     /// When a connection was last closed because its server does not accept writes.
     replaced_at: Option<Instant>,
@@ -107,6 +107,7 @@ impl Node {
         }
 
         let now = Instant::now();
+        // Start a task that connects, unless one is running. Its `ConnectGuard` clears `connecting_since`.
         if state.connecting_since.is_none() {
             tokio::spawn(connect(Arc::downgrade(self), runtime));
         }
@@ -132,6 +133,7 @@ impl Node {
         self: &Arc<Self>,
         deadline: Instant,
     ) -> Result<Arc<MultiplexedConnection>, Failure> {
+        // Subscribe before the check, so that the end of an attempt in between is not missed.
         let mut attempt_ended = self.attempt_ended.subscribe();
         loop {
             if let Some(connection) = self.try_connection()? {

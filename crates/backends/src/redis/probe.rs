@@ -183,7 +183,7 @@ impl Redis {
     }
 }
 
-/// Finds a key for each master, by trying candidates.
+/// Finds for each master a key in one of its slots, so that the probe's write goes to that master.
 fn key_for_each_master(cluster: &Arc<Cluster>) -> Result<Vec<(Arc<Node>, String)>, Failure> {
     let mut masters: HashMap<Address, (Arc<Node>, String)> = HashMap::new();
     for key in (0..CANDIDATE_KEYS).map(probe_key) {
@@ -285,6 +285,7 @@ async fn read_policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
     get.arg("GET").arg("append*");
 
     let reply = send_dedicated(node, &[&get], Duration::ZERO).await?.pop();
+    // Any other reply is a refusal, as on hosted servers that disable `CONFIG`.
     let Some(Value::Array(settings)) = reply else {
         return Ok(Some(Policy::Unreadable));
     };
@@ -332,6 +333,7 @@ fn verdict(policy: Policy, samples: &[Sample]) -> Option<FsyncSupport> {
     match policy {
         // Such a server sends no reply before all earlier writes are on disk.
         Policy::Always if any_on_disk => Some(FsyncSupport::Honest),
+        // Such a server never calls fsync, so its report is false.
         Policy::No if any_on_disk => Some(FsyncSupport::AnswersEarly),
         Policy::Always | Policy::No => None,
 

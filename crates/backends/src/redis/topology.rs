@@ -79,6 +79,7 @@ async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView
     if let Value::ServerError(error) = slots_reply {
         let failure = Failure::from_server(&error.into());
         return Err(match failure.kind() {
+            // A server without cluster support refuses the command.
             ErrorKind::Invalid => Failure::new(
                 ErrorKind::Config,
                 Retry::Never,

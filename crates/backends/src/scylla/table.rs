@@ -72,9 +72,11 @@ pub(super) async fn wait_until_ready(
     schemas_disagree: &AtomicBool,
 ) -> Result<()> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+    // This statement is only prepared, to test whether the table is usable.
     let select = format!("SELECT * FROM {quoted_name}");
 
     loop {
+        // Read before the attempt, so that one more attempt is made after the deadline.
         let is_expired = Instant::now() >= deadline;
         match session.prepare(&*select).await {
             Ok(_) => {

@@ -45,6 +45,7 @@ pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
     )
 }
 
+/// Whether the run had a simulated clock.
 fn is_virtual(report: &Report) -> bool {
     report
         .config
@@ -139,6 +140,8 @@ fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<
         ""
     };
 
+    // A closed loop says once, under p50, what it measures. An open loop adds the service time to each
+    // figure.
     let detail = if !is_open_loop && quantile == 0.5 {
         "closed loop: service time only".to_owned()
     } else if is_open_loop

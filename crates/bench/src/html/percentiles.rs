@@ -4,7 +4,9 @@
 //! latency is its list of quantiles for plotting. Horizontal positions are shares of the width, and vertical
 //! ones pixels from the top.
 //!
-//! Only an open loop, in which operations are due at planned times, has `response` times.
+//! The `service` time of an operation counts from its start. In an open loop, operations are due at planned
+//! times, and also have a `response` time, which counts from then. A *class* is one outcome of operations,
+//! such as `allowed`.
 
 use super::{
     axis::{LatencyAxis, nines_ticks},
@@ -168,6 +170,7 @@ fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
         }
     }
 
+    // Move apart the names that would overlap.
     spread_labels(&mut names, HEIGHT);
     for CurveLabel { position, text } in names {
         labels += &format!(

@@ -55,6 +55,7 @@ pub(super) fn section(report: &ExtendedReport) -> String {
         "one axis of time"
     };
 
+    // A long run has fewer spans than intervals.
     let merge_note = if spans.len() < report.timeline.len() {
         " Intervals are merged for this plot: p50 is a mean of theirs, p99 and max are their highest."
     } else {
@@ -251,6 +252,7 @@ impl Timeline<'_> {
             }
         }
 
+        // Move apart the names that would overlap.
         spread_labels(&mut names, LATENCIES_HEIGHT);
         let labels = names.iter().map(|name| margin_label(&name.text, name.position.y));
 

@@ -22,6 +22,8 @@ impl Display for Report {
 /// Formats the report for a terminal, and counts in the unit of its work.
 impl Display for ExtendedReport {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        // In this copy, the names of classes, invariants, facts and ceilings are replaced by their texts for
+        // people.
         let report = &self.for_display();
 
         write_headline(f, report)?;
@@ -357,6 +359,7 @@ fn write_resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
     Ok(())
 }
 
+/// Writes what the measuring itself costs. Writes nothing if that was not measured.
 fn write_harness(f: &mut Formatter<'_>, harness: &Harness, service: Option<&Latency>) -> fmt::Result {
     if harness.noop_ns <= 0.0 {
         return Ok(());

@@ -32,6 +32,7 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
         return Ok(value);
     }
 
+    // This future runs only if the caller becomes the leader, or gives up waiting.
     let load = pin!(run_and_count(entries.counters(), load));
     let mut has_waited = false;
     let mut failures = 0;
@@ -81,14 +82,18 @@ async fn lead<K: Eq + Hash, V: Clone, E>(
     load: impl Future<Output = Result<V, E>> + Unpin,
     deadline: Instant,
 ) -> Result<V, E> {
+    // If the caller is itself a load, it now waits for this flight. The flight is new and waits for nothing,
+    // so this cannot fail for a cycle.
     let _wait_guard = begin_wait(leader.flight_id());
 
     let loaded = load_and_fill(entries, &leader, load, deadline).await;
 
-    // Callers that join from now on are too late for the value, and try again.
+    // Without followers, the clone of the value is saved. A caller may still join after this check. Dropping
+    // `leader` without `finish` then tells it to try again.
     if leader.has_followers() {
         leader.finish(match &loaded {
             Ok((value, step)) => FlightResult::Value(Some(value.clone()), *step),
+            // The error `E` belongs to this caller. Followers only count the failure.
             Err(_) => FlightResult::Failed(Arc::new(Error::transient("the load failed"))),
         });
     }
@@ -118,7 +123,8 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
 
     let value = renew_during(&*lease, deadline, load).await?;
 
-    // If the lease is still valid, there was no invalidation since the load began.
+    // If the lease is still valid at the fill, there was no invalidation since the load began. The value then
+    // belongs to this later step, so followers that joined during the load may use it too.
     let before_fill = leader.begin_step();
     let was_lease_valid = lease.fill(value.clone()).await;
 
@@ -151,7 +157,8 @@ async fn run_and_count<V, E>(counters: &Counters, load: impl Future<Output = Res
     loaded
 }
 
-/// Records what a load waits for, if it reads the cache itself. Fails for a cycle.
+/// Detects deadlocks between loads that read the cache themselves. If the caller is such a load, records that
+/// it waits for `flight` until the guard is dropped. Fails if `flight` already waits for the caller.
 fn begin_wait(flight: u64) -> Result<Option<WaitGuard>, String> {
     deadlock::begin_wait(flight, &format_args!("a key of a SimpleCache"))
 }

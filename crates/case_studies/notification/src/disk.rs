@@ -52,7 +52,8 @@ pub struct Disk(pub(super) JournaledQueue<DiskJournal>);
 #[derive(Debug)]
 pub(super) struct DiskJournal {
     directory: backends::Disk,
-    /// Holds the lock until it is closed, which the system does when the process dies.
+    /// The lock file, which keeps other processes from opening the queue. The system releases the lock when
+    /// the file is closed, even if the process dies.
     _lock: File,
 }
 
@@ -109,6 +110,8 @@ impl Journal for DiskJournal {
         let directory = self.directory.clone();
         let key_lifetime = settings.keys_for;
 
+        // Unlike changes, new notifications are not retried here: they are not in the queue yet, so the
+        // sender can get the error.
         let write = move |connection: &_| {
             let receipts = rows::insert(connection, &entries, now, key_lifetime)?;
             Ok(Inserted { entries, receipts })

@@ -139,7 +139,7 @@ impl<J: Journal> JournaledQueue<J> {
                 queue.insert_dead_letter(dead.id, dead.channel, dead.at, dead.reason);
             }
 
-            // All of this is stored already.
+            // Restoring has recorded changes. They are discarded, since all of this is stored already.
             queue.take_changes();
 
             // Statuses beyond the limit are removed from the journal with the next change.
@@ -210,10 +210,12 @@ impl<J: Journal> JournaledQueue<J> {
         Ok(self.queue.with(|queue, _| work(queue)))
     }
 
+    /// Stores new notifications, and then admits those that are no duplicates to the queue in memory.
     async fn accept(&self, notifications: Vec<Notification>) -> Result<Vec<Receipt>> {
         self.queue.check_open("put")?;
 
-        // Calls that are writing now may be admitted, too, so the capacity can be exceeded for a moment.
+        // The check does not count the notifications that other calls are storing right now, so the capacity
+        // can be exceeded for a moment.
         let (entries, now, settings) = self.queue.with(|queue, now| {
             if !queue.has_capacity_for(notifications.len()) {
                 return Err(full(self.journal.backend(), queue.settings.capacity));
@@ -234,18 +236,23 @@ impl<J: Journal> JournaledQueue<J> {
         Ok(receipts)
     }
 
+    /// Waits for messages, and returns them once the journal says that they are being sent. A `reserved`
+    /// worker takes only critical ones.
     async fn take_batch(&self, channel: Channel, reserved: bool, max: usize) -> Result<Vec<OutgoingMessage>> {
         let store = |changes| self.journal.store("take", changes);
         let (batch, written) = self.queue.take(channel, reserved, max, store).await?;
+        // If the write fails or this call is dropped, dropping `taken` returns the messages to the queue.
         let mut taken = TakenMessages {
             queue: &self.queue,
             messages: batch,
         };
 
         written.await?;
+        // This leaves `taken` empty, so it returns nothing.
         Ok(std::mem::take(&mut taken.messages))
     }
 
+    /// Replaces the notification `id`, and returns whether the queue has accepted that.
     async fn replace_notification(&self, id: u64, notification: Notification) -> Result<bool> {
         let (is_replaced, written) = self.queue.with(|queue, now| {
             let entry = queue.replace(now, id, &notification);

@@ -124,6 +124,8 @@ impl Provider for Recording {
         true
     }
 
+    /// Recording takes no time, so few workers suffice, and each takes a large batch (`lot`). The `reserved`
+    /// one serves only critical messages.
     fn staff(&self) -> WorkerConfig {
         WorkerConfig {
             general: 2,
@@ -138,6 +140,7 @@ impl Provider for Recording {
                 after: None,
                 why: "421 try again later".into(),
             }),
+            // After `None`, the worker calls `send`, which never completes.
             Some(Fault::Hang) => None,
             Some(Fault::Refused) => Some(Outcome::Refused {
                 why: "554 refused".into(),
@@ -168,7 +171,7 @@ impl Faults {
     /// The fault of this attempt, if it has one. That is the same whenever the attempt is made.
     #[inline]
     fn draw(self, message: &OutgoingMessage) -> Option<Fault> {
-        // `mix` is a hash function.
+        // Hash the seed, the message and the attempt with `mix`, to get a repeatable point below a million.
         let attempt =
             (u64::from(message.round) << 16) | (u64::from(message.attempt) << 8) | message.channel as u64;
         let hash = mix(mix(self.seed ^ message.id) ^ attempt);

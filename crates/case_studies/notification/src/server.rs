@@ -199,7 +199,8 @@ impl ServerQueue {
         let (value, written) = {
             let mut secrets = journal.secrets.lock();
             if let Some(known) = secrets.get(name) {
-                // The call that has inserted it may still be waiting for the server.
+                // The call that has inserted it may still be waiting for the server. `flush` waits for that
+                // write, so that no caller uses a value that a crash could lose.
                 (known.clone(), journal.writer.flush("keep"))
             } else {
                 secrets.insert(name.into(), new.into());
@@ -312,6 +313,7 @@ impl ServerQueueOptions {
         }
 
         let mut text = format!("the notifications called {} are with another process", self.name);
+        // The holder only improves the message, so a failure to read it is ignored.
         if let Ok(Some(holder)) = self.holder().await {
             text = format!("{text}: {holder}");
         }
@@ -401,7 +403,8 @@ impl ServerQueueOptions {
         let mut loaded = match self.storage.load().await {
             Ok(loaded) => loaded,
             Err(error) => {
-                // If the writer went on, it could release what the next attempt has claimed.
+                // Give the lease back, and wait for that. In the background, the release could come after the
+                // next attempt has claimed the queue again, and would end its lease.
                 writer.release().await;
                 return Err(error);
             }

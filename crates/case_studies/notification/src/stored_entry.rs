@@ -1,9 +1,11 @@
 //! The stored form of the parts of a notification that all backends encode alike.
 //!
-//! **A delivery**, the state of a notification on one channel, has 12 bytes: the index of its state, its
-//! attempts, its round, a byte of flags, and the time of its next attempt in nanoseconds, little-endian.
+//! **A delivery** is the state of a notification on one of its three channels. It has 12 bytes: the index of
+//! its state, its attempts, its round, a byte of flags, and the time of its next attempt in nanoseconds,
+//! little-endian. The *round* counts how often it was sent again from the dead letters.
 //!
-//! **A plan** has two texts: one of the following, and the name of a time zone.
+//! **A plan** says how the due time of a notification is found. It has two texts: one of the following, and
+//! the name of a time zone.
 //!
 //! | text | plan |
 //! |---|---|
@@ -11,8 +13,8 @@
 //! | `daily 09:00` | a recurrence |
 //! | `digest 3600000000000` | an item of a digest, with its period in nanoseconds |
 //!
-//! A space before a local time or a recurrence says that its zone does not follow the recipient. 0.1.0 skips
-//! that space, so both releases read what the other has written.
+//! A space before a local time or a recurrence says that its zone stays when the recipient changes theirs.
+//! Release 0.1.0 skips that space, so both releases read what the other has written.
 
 use std::{sync::Arc, time::Duration};
 
@@ -106,6 +108,7 @@ impl StoredPlan {
                     zone: Zone::UTC.name().to_owned(),
                 });
             }
+            // One copy of a recurring notification. The recurrence is stored with the original.
             Plan::Occurrence { .. } => return None,
         };
 
@@ -123,6 +126,7 @@ impl StoredPlan {
     /// The due time of a local time is computed again, since the rules of its zone may have changed. If the
     /// zone no longer exists, the due time stays as it was.
     pub(crate) fn restore(&self, entry: &mut Entry) {
+        // `Held` is a channel that is not due yet, and `Unasked` one that the notification does not use.
         let has_not_started = |delivery: &Delivery| matches!(delivery.state, State::Held | State::Unasked);
         if !entry.deliveries.iter().all(has_not_started) {
             return;

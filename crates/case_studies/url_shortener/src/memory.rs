@@ -228,6 +228,8 @@ impl Memory {
         let full_hash = self.hasher.hash_one((owner, url));
         let hash = (full_hash >> 32) as u32;
 
+        // The lock is held until the new link is in the table, so that concurrent requests for one URL get
+        // one link.
         let mut shard = self.shared[full_hash as usize % SHARDS].0.lock();
         let is_same_link =
             |entry: &SharedEntry| entry.hash == hash && self.is_plain_link_to(entry.number, owner, url);
@@ -252,6 +254,7 @@ impl Memory {
     }
 
     /// Whether the link with this number has this owner and URL, and neither an alias nor a changed URL.
+    /// Entries stay in `shared` when their link is changed or reassigned, and no longer match then.
     #[inline]
     fn is_plain_link_to(&self, number: u32, owner: u32, url: &str) -> bool {
         self.slots
@@ -514,6 +517,8 @@ impl Store for Memory {
             return Ok(false);
         };
 
+        // A slot's URL is never overwritten, since `resolve` borrows it without a lock. A new URL gets its
+        // own slot.
         let mut url_slot = None;
         if let Some(url) = change.target.map(Target::as_str)
             && self.current_url(number, slot) != Some(url)
@@ -525,6 +530,7 @@ impl Store for Memory {
             .changes
             .apply(number, change, url_slot, || !slot.is_removed());
 
+        // The flag sends readers to `changes`, so it is set only after the new URL is there.
         if is_changed && url_slot.is_some() {
             slot.mark_url_changed();
         }
@@ -534,6 +540,7 @@ impl Store for Memory {
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         self.check_open("free")?;
         let found = self.owned_slot(alias, owner);
+        // Only the alias of a removed link can be freed. A generated code is never used again.
         let Some((number, _)) = found.filter(|(_, slot)| slot.is_removed() && !slot.has_code()) else {
             return Ok(false);
         };

@@ -144,6 +144,8 @@ impl<S: ClickStore> ClickWorker<S> {
         while let Some(event) = self.batches.next().await {
             match event {
                 Event::Message(message) => self.handle_message(message.payload(), &mut on_error).await?,
+                // Messages may be missing, or the topic may not be read. Report it, and go on with later
+                // ones.
                 Event::Gap(cause) => {
                     let kind = if cause == Cause::Forbidden {
                         ErrorKind::Config
@@ -265,7 +267,8 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
     /// Closes the bus first, and then the store. The workers on this bus thus end while their store still
     /// accepts their clicks.
     async fn close(&self) -> Result<()> {
-        // All clicks are sent. Those whose acknowledgement failed are received again.
+        // An error of the bus loses no clicks: all are sent, and a worker receives again those whose
+        // acknowledgement has failed.
         let _ = self.bus.close().await;
         self.store.close().await
     }
@@ -276,6 +279,7 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
     /// failed.
     async fn add(&self, batch: &Batch) -> Result<()> {
         for part in split_into_parts(batch).skip_while(|part| self.was_sent(part)) {
+            // The writer is the key, so that the bus keeps its parts in order.
             let message = Message::new(&self.topic, encode(&part))
                 .with_key(part.writer.to_string())
                 .with_id(format!("{}-{}", part.writer, part.number));

@@ -13,5 +13,6 @@ thread_local! {
 /// The shard, out of `count`, that this thread uses, so that threads seldom contend.
 #[inline]
 pub(super) fn thread_shard(count: usize) -> usize {
+    // A thread whose locals are being destroyed uses shard 0.
     THREAD_INDEX.try_with(|index| *index).unwrap_or_default() % count
 }

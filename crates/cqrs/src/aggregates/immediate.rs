@@ -90,6 +90,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         if let Some(snapshots) = &self.snapshots
             && snapshots.is_interval_crossed(expected, appended.version)
         {
+            // A snapshot is only a cache, so it does not matter if this one is not stored.
             poll_once(snapshots.save(stream, loaded));
         }
 

@@ -25,7 +25,8 @@ pub(super) struct StateCache<A: Aggregate> {
 pub(super) struct Shard<A: Aggregate> {
     /// The entries are boxed, so that the table stays small, and can grow without moving states.
     table: HashTable<Box<Entry<A>>>,
-    /// A buffer that is reused.
+    /// The buffer into which a command that runs under this shard's lock encodes its events. It is reused,
+    /// which saves allocations.
     pub(super) events: NewEvents,
 }
 
@@ -80,6 +81,7 @@ impl<A: Aggregate> StateCache<A> {
         key: &str,
     ) -> Result<(&'a mut Entry<A>, &'a mut NewEvents)> {
         let Shard { table, events } = shard;
+        // Make room only if the key is new.
         if table.len() >= self.shard_capacity && table.find(hash, |entry| entry.has_key(hash, key)).is_none()
         {
             evict(table, self.shard_capacity);
@@ -142,7 +144,8 @@ fn evict<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, shard_capacity: usi
         was_used || entry.has_task()
     });
 
-    // Less than an eighth of the capacity is free.
+    // If less than an eighth of the capacity is free, the next eviction would follow soon. Each scans the
+    // whole table, so remove more now.
     if table.len() > shard_capacity - shard_capacity / 8 {
         let mut keep_this_one = false;
         table.retain(|entry| {

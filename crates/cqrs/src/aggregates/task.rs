@@ -156,6 +156,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
 
     /// Executes commands in rounds until each has its response.
     async fn serve(&mut self, mut jobs: Vec<QueuedCommand<A>>) {
+        // At version 0, the state may never have been loaded. A cached state is used as it is: the append or
+        // `confirm_round` finds out if it is out of date.
         if self.loaded.last_event.version == 0
             && let Err(error) = self.load().await
         {
@@ -166,6 +168,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
         let mut backoff = BACKOFF;
         while !jobs.is_empty() {
             let round = self.decide(jobs);
+            // Every command was dropped by its caller, or has had its error already.
             if round.decided.is_empty() {
                 return;
             }
@@ -268,6 +271,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 continue;
             }
 
+            // A repetition of a command in this round waits for the next one, where the store recognizes its
+            // id.
             if job.id.is_some() && round.decided.iter().any(|other| other.job.id == job.id) {
                 round.deferred.push(job);
                 continue;
@@ -345,6 +350,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
                 _ => Ok(None),
             };
 
+            // Each command reports the version after its own events, and the position of the round's last
+            // event.
             let command_end = Appended {
                 version: version_before + event_count as u64,
                 ..last
@@ -407,6 +414,8 @@ impl<A: Aggregate, S: EventStore + 'static> Drop for AggregateTask<A, S> {
             return;
         }
 
+        // Dropping the queue closes the channel of each waiting command. The entry keeps the empty state that
+        // `enqueue` left there, so the next task loads it again.
         let waiting = self
             .inner
             .states

@@ -87,7 +87,7 @@ async fn a_token_of_several_writes_is_waited_for(fixture: Fixture) {
     );
 }
 
-/// Registers that are chosen at run time.
+/// Lets `Reactor::start` take the fixture's checkpoint store, which is a trait object.
 #[derive(Clone, Debug)]
 struct BoxedRegisters(Arc<dyn DynCheckpointStore>);
 
@@ -135,7 +135,8 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
     let sent = Arc::default();
 
     for round in 1..=3 {
-        // The last round continues where the others stopped.
+        // Each round starts a new reactor, which continues from the stored progress. The customer `away` is
+        // unreachable in the first two rounds, and gets all its letters in the third.
         let letters = Letters {
             sent: Arc::clone(&sent),
             unreachable: (round < 3).then_some("away"),
@@ -143,11 +144,13 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
         let reactor = expect_ok(Reactor::start("letters", &fixture.other, &registers, letters).await);
         let unreachable = count("away").await;
 
+        // The other streams are handled although `away` fails.
         for key in 0..20 {
             let position = count(&key.to_string()).await;
             expect_ok(with_timeout("another stream", reactor.wait(position, TIMEOUT)).await);
         }
 
+        // `replay` retries the failed stream, and returns how many streams still wait.
         if round < 3 {
             assert_eq!(
                 expect_ok(with_timeout("another attempt", reactor.replay()).await),
@@ -168,6 +171,7 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
 
     let mut sent = sent.lock();
     let count: usize = sent.values().map(Vec::len).sum();
+    // A letter may be repeated after a restart. The last assertion limits how often.
     for versions in sent.values_mut() {
         versions.dedup();
     }

@@ -105,6 +105,7 @@ impl<R: Reaction> Attempts<R> {
         let mut round = self.round.subscribe();
         self.spawn(move |shared| async move {
             if attempts > 0 {
+                // The timeout is the pause. Whether it runs out or a new round ends it, the retry follows.
                 let _ = timeout(BACKOFF.after(attempts - 1).pause(), round.changed()).await;
             }
 
@@ -150,7 +151,7 @@ impl<R: Reaction> Attempts<R> {
         self.round.send_replace(round);
     }
 
-    /// Aborts all tasks.
+    /// Aborts all tasks, by dropping their `JoinSet`, and discards the reports that they have left.
     pub(super) fn abort(&self) {
         *self.tasks.lock() = JoinSet::new();
         self.take_reports();
@@ -197,6 +198,9 @@ impl<R: Reaction> AttemptContext<R> {
             }
         };
 
+        // A stream that catches up is stored at the position after its last success, which may hold an event
+        // of another stream. There is nothing to retry then, and a report without a failure lets it catch up
+        // from there.
         let Some(event) = batch.get(0).filter(|event| event.stream() == &*stream) else {
             return Report {
                 stream,

@@ -85,7 +85,7 @@ impl<R: Reaction> ReactorState<R> {
         let mut streams = streams.into_iter();
         // The streams whose tasks this call waits for, each with its first event.
         let mut running = HashMap::new();
-        // Reports of tasks from earlier calls.
+        // Reports of tasks that this call does not wait for: they belong to streams that are parked already.
         let mut late_reports = Vec::new();
 
         // Keeps up to `CONCURRENCY` tasks running, until each stream has reported or timed out.
@@ -177,6 +177,7 @@ impl<R: Reaction> ReactorState<R> {
         let reports = self.attempts.take_reports();
         let round = self.round.load(Ordering::Relaxed);
 
+        // Work on a copy of the progress, unless there is nothing to do.
         let mut stored = {
             let stored = self.stored.lock();
             let has_new_round = stored.progress.round() != round;
@@ -268,6 +269,7 @@ impl<R: Reaction> ReactorState<R> {
                     *self.stored.lock() = stored;
                     return Ok(());
                 }
+                // The register has another revision, so something was written since it was read.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
                     let current = StoredProgress::load(&self.checkpoints, &self.register).await?;
                     if current.progress.encode() == value {
@@ -277,6 +279,7 @@ impl<R: Reaction> ReactorState<R> {
                         return Ok(());
                     }
 
+                    // Another process runs a reactor of the same name.
                     self.adopt(current);
                     return Err(error);
                 }

@@ -61,7 +61,8 @@ impl Offsets {
     /// Adds a delivered message.
     pub(super) fn push(&mut self, offset: i64) {
         if self.end < 0 {
-            // Also commit the start, so that the next member knows that the group has begun.
+            // The start was unknown, and is this offset. With `committed` below it, `take_uncommitted`
+            // returns it at once, so that the next member knows that the group has begun.
             self.committed = offset - 1;
         }
         self.pending.push_back(PendingMessage {

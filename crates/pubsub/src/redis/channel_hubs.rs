@@ -19,9 +19,11 @@ use crate::{
     backend::{Closed, Hub, SubscriptionHook},
 };
 
-/// A server sends a message once for each matching channel or glob. Each of these therefore has its own hub,
-/// so that a subscription receives the message once. On a cluster, each message arrives on one channel only,
-/// and all subscriptions share one hub.
+/// The channels in use, and their hubs.
+///
+/// A single server sends a message once for each matching channel or glob. Each of these therefore has its
+/// own hub, so that a subscription receives the message once. On a cluster, each message arrives on one
+/// channel only, and all subscriptions share one hub.
 #[derive(Debug)]
 pub(super) struct ChannelHubs {
     pub(super) names: Arc<ChannelNames>,
@@ -90,7 +92,9 @@ impl ChannelHubs {
         // An ACL may refuse the exact glob, yet allow the one for all channels of the bus.
         match (subscribed, catch_all) {
             (Err(error), Some(catch_all)) if error.kind() == ErrorKind::Config => {
-                // This channel receives more than the pattern matches. The hub drops the rest.
+                // This channel receives more than the pattern matches. The hub drops the rest. If this
+                // attempt fails too, the caller gets the first error, which is about the glob that it asked
+                // for.
                 self.subscribe_to(vec![catch_all], pattern, options, server)
                     .await
                     .map_err(|_| error)
@@ -110,7 +114,8 @@ impl ChannelHubs {
         let closed = || Error::new(ErrorKind::Closed, self.backend, "subscribe", "the bus was closed");
         let (hub, numbered) = self.acquire_all(&channels).map_err(|Closed| closed())?;
 
-        // Releases the channels if the call is dropped during the wait.
+        // The guard releases the channels if this call fails or is dropped. After a success, the
+        // subscription owns it.
         let guard = ChannelGuard {
             channels,
             hubs: Arc::clone(self),
@@ -118,8 +123,8 @@ impl ChannelHubs {
         };
 
         server.subscribe(numbered).await?;
-        // Subscribe only now: messages that other subscriptions receive on these channels until then were
-        // published earlier.
+        // Join the hub only after the server has confirmed. Messages that reach the hub until then, for other
+        // subscriptions, were published earlier.
         hub.subscribe(pattern, options, Some(Box::new(guard)))
             .map_err(|Closed| closed())
     }
@@ -241,6 +246,7 @@ struct ChannelGuard {
     server: Weak<Channels>,
 }
 
+// Redis keeps no positions, so the guard needs none of the trait's methods. Its work is done in `drop`.
 impl SubscriptionHook for ChannelGuard {}
 
 impl Drop for ChannelGuard {

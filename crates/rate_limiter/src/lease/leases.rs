@@ -90,7 +90,8 @@ pub(super) enum Lookup {
     Decided(Response),
     /// Look again after this fetch.
     InProgress(FetchWaiter),
-    /// The source has to be called.
+    /// The caller has to ask the source itself: its shard is full, or the request is a peek that the lease
+    /// cannot grant.
     Miss,
 }
 
@@ -146,6 +147,7 @@ impl Leases {
 
         let lease = match shard.get_mut(key) {
             Some(lease) => lease,
+            // A peek takes nothing, so it creates no lease.
             None if is_peek => return Ok((Lookup::Miss, None)),
             None => {
                 if shard.len() >= self.shard_capacity {
@@ -215,6 +217,8 @@ impl Leases {
 
         lease.adapt_batch_size(now, max_batch);
 
+        // Permits that have outlived their lease go back to the source. Those of a running lease stay, and
+        // the new batch is added to them.
         let has_ended = now >= lease.ends_at && lease.permits > 0;
         let unused = match &lease.limit {
             Some(limit) if has_ended => Some(UnusedPermits {
@@ -300,7 +304,7 @@ impl Leases {
 
     /// Waits until no fetch is in progress.
     pub(super) async fn wait_for_fetches(&self) {
-        // The sender lives as long as `self`.
+        // The wait fails only without a sender, and that lives as long as `self`.
         let _ = self
             .fetches_in_progress
             .subscribe()
@@ -330,6 +334,7 @@ impl Leases {
         Ok(true)
     }
 
+    /// Counts permits that a caller has taken from the source itself, without a lease.
     pub(super) fn count_direct(&self, permits: u32) {
         self.direct.fetch_add(permits.into(), Ordering::Relaxed);
     }

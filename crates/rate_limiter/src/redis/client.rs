@@ -84,6 +84,7 @@ impl Client {
     ) -> Vec<Result<Response>> {
         let hash = &self.scripts.for_one(limit).hash;
         let mut batch = Batch::with_capacity(requests.len());
+        // A request with invalid arguments is not sent. Its error waits in `invalid`, with its index.
         let mut sent = Vec::with_capacity(requests.len());
         let mut invalid = Vec::new();
 
@@ -196,8 +197,10 @@ impl Client {
         };
 
         if limit.name() != 0 {
-            // The script also looks for a state under the key in braces, which the limit had without a name.
-            // The first argument carries both the operation, in its last digit, and the offset of that key.
+            // The key of a named limit contains, in braces, the key that it had without a name; see
+            // `write_redis_key`. The script also looks for a state there, so it needs the offset of that key.
+            // The first argument carries both: the operation in its last decimal digit, and the offset in the
+            // digits before it.
             let unnamed_key_offset = self.prefix.len() + "{".len();
             arguments[0] += 10 * unnamed_key_offset as u64;
         }
@@ -348,7 +351,8 @@ fn to_integers(value: &Value) -> Result<Vec<i64>> {
     integers.collect::<Option<_>>().ok_or_else(unexpected_reply)
 }
 
-/// Loads a script on every master. If that fails, the servers still reply that they do not know it.
+/// Loads a script on every master. A failure is ignored: the servers then reply again that they do not know
+/// the script, and `send_each` sends its text with the requests.
 async fn load_script(connection: &RedisConnection, text: &str) {
     let mut load = ::redis::cmd("SCRIPT");
     load.arg("LOAD").arg(text);

@@ -184,6 +184,8 @@ async fn a_cancel_keeps_a_record_from_ending_the_saga(fixture: Fixture) {
         ..append_at(1, b"last")
     };
 
+    // After a cancel, the owner may have to turn back, so an append with a record leaves the saga running. So
+    // does a repetition of that append.
     for _ in 0..2 {
         assert!(fixture.log.append(&saga, end).await.unwrap());
         assert_eq!(fixture.head(&saga).await.phase, Phase::Running);

@@ -27,7 +27,8 @@ const MAX_BATCH: usize = 1_000;
 pub(super) struct Follower {
     queue: RecordQueue<DefaultConsumerContext>,
     log: Arc<TopicLog>,
-    /// Dropped last: when the channel closes, everything else is gone.
+    /// Tells callers how far the topic has been read. `TopicLog::close` waits until this channel closes, so
+    /// the field must stay last: the other fields are dropped before it.
     progress: watch::Sender<Progress>,
 }
 
@@ -54,6 +55,7 @@ impl Follower {
 
         let queue = topic.read_from(Offset::Offset(first_offset.cast_signed()), &[], wake)?;
         let follow = move || {
+            // `wake` and `TopicLog::stop` unpark the thread by this handle.
             *log.thread.lock() = Some(thread::current());
 
             Self { queue, log, progress }.run();
@@ -73,6 +75,7 @@ impl Follower {
                 continue;
             }
 
+            // Something has arrived, so an earlier error of the driver no longer explains a timeout.
             *self.log.last_error.lock() = None;
             let mut responses = Responses::new();
             let applied = batch
@@ -101,7 +104,8 @@ impl Follower {
                 return ControlFlow::Break(());
             }
 
-            // The consumer does not join a group, so it does not need the right to one.
+            // The driver retries after other errors. The last one is kept, to be reported by a call that
+            // times out. A missing right to a group is left out, since this consumer joins none.
             if code != Code::GroupAuthorizationFailed {
                 *log.last_error.lock() = Some(code);
             }

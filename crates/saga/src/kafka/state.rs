@@ -1,7 +1,7 @@
 //! Rebuilds the sagas by applying the records of the topic in order.
 //!
-//! Compaction writes a *mark*, and then a snapshot of all sagas at that mark. A *gap* is a range of
-//! records that were deleted before this process read them.
+//! Compaction writes a *mark*, then a snapshot of all sagas at that mark, and then deletes the records before
+//! the mark. A *gap* is a range of records that were deleted before this process read them.
 //!
 //! A snapshot consists of `Part` records and a final `Complete` record, and other commands may lie between
 //! them. Without a gap, snapshots are ignored. After a gap, records are buffered until a snapshot is
@@ -29,6 +29,7 @@ pub(super) struct State {
     /// The offset of the next record.
     next_offset: u64,
     sagas: Sagas,
+    /// `Some` from a gap until a snapshot is complete.
     catch_up: Option<CatchUp>,
     /// The size of all records since the beginning, or since the last mark with a complete snapshot.
     topic_bytes: u64,
@@ -247,6 +248,7 @@ impl CatchUp {
         match *command {
             Command::Mark => _ = self.snapshots.insert(offset, PartialSnapshot::default()),
             Command::Part { mark, sagas } => {
+                // A snapshot whose mark lies in the gap is not in `snapshots`, since it may lack parts.
                 if let Some(snapshot) = self.snapshots.get_mut(&mark) {
                     snapshot.bytes += record.len() as u64 + RECORD_OVERHEAD;
                     snapshot::read(sagas, &mut snapshot.sagas).ok_or(DAMAGED)?;

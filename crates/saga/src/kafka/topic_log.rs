@@ -48,11 +48,13 @@ pub(super) struct TopicLog {
     /// Identifies this process in the records that it writes.
     writer: u64,
     producer: Producer,
-    /// Fetches the end offset of the topic. The consumer that reads the topic would first wait for records.
-    /// `None` once the thread has ended.
+    /// A second consumer, which only fetches offsets. On the consumer that reads the topic, such a request
+    /// would queue behind its wait for records. `None` once the thread has ended.
     offsets_consumer: Mutex<Option<Arc<BaseConsumer>>>,
+    /// Lets concurrent reads share one request for the end offset.
     end_offset: EndOffset,
     pub(super) state: Mutex<State>,
+    /// The callers that wait for the response to a command.
     pub(super) pending: PendingCommands,
     /// The progress of the thread. The channel is closed when the thread has ended.
     progress: watch::Receiver<Progress>,
@@ -79,6 +81,7 @@ impl TopicLog {
             .client_config()
             .set("reconnect.backoff.max.ms", "1000")
             .create();
+        // A random number: each `RandomState` has different keys.
         let writer = RandomState::new().hash_one(0);
 
         let shared = Arc::new(Self {
@@ -125,7 +128,7 @@ impl TopicLog {
         self.failure.get().is_some()
     }
 
-    /// Stores why the thread cannot continue.
+    /// Stores why the thread cannot continue. The first reason is kept.
     pub(super) fn fail(&self, kind: ErrorKind, text: String) {
         let _ = self.failure.set((kind, text));
     }
@@ -134,6 +137,7 @@ impl TopicLog {
     pub(super) async fn send(&self, op: &'static str, command: Command<'_>) -> Result<Response> {
         self.check_usable(op)?;
         let deadline = Instant::now() + self.kafka.request_timeout();
+        // The record carries a ticket. When the follower reads it back, the ticket leads it to this caller.
         let mut caller = self.pending.register();
         let record = command.write(Ticket {
             writer: self.writer,
@@ -160,10 +164,12 @@ impl TopicLog {
             .payload(payload);
         let delivery = self.producer.send(op, record).await?;
 
+        // The report is missing if the producer was closed. The record may have been stored before that.
         let Ok(report) = delivery.await else {
             return Err(closed_error(BACKEND, op).with_retry(Retry::Ambiguous));
         };
         let delivered = report.map_err(|(error, _record)| kafka_error(op, error))?;
+        // The offset itself is not needed. Without a valid one, no broker has confirmed the record.
         confirmed_offset(delivered.offset).map_err(|error| kafka_error(op, error))?;
         Ok(())
     }
@@ -200,6 +206,7 @@ impl TopicLog {
         .await
         .map_err(open_error)?;
 
+        // The topic has had records, and has none now. Compaction would have left a snapshot.
         if first_offset > 0 && first_offset == self.fetch_end(op).await? {
             let text = format!("all records of the topic {} have been deleted", self.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
@@ -215,6 +222,7 @@ impl TopicLog {
         let request_timeout = self.kafka.request_timeout();
 
         loop {
+            // Read before the end is fetched, so an intact topic cannot end before `before.read`.
             let before = *progress.borrow();
             let end = self.fetch_end(op).await?;
             if end < before.read {
@@ -225,6 +233,7 @@ impl TopicLog {
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
 
+            // Wait until the follower has read up to `end`. Each advance starts the timeout again.
             let current = loop {
                 let current = *progress.borrow_and_update();
                 if current.read >= end {

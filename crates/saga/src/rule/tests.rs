@@ -93,6 +93,7 @@ fn a_step_without_a_compensation_does_not_let_the_order_slip() {
 #[test]
 fn there_is_no_way_back_behind_the_pivot() {
     let plan = plan(&[('r', 0), ('f', 0b1), ('f', 0b10)]);
+    // Step 1 is the pivot. The saga can turn back only as long as that was not called.
     let at_pivot = state_after(&plan, &[Change::Done(0)]);
     assert!(at_pivot.can_turn_back(&plan, set(0b1)) && !at_pivot.can_turn_back(&plan, set(0b11)));
     assert!(is_illegal(&plan, at_pivot, Change::Unknown(1)));
@@ -142,6 +143,8 @@ fn a_refusal_is_believed_only_of_the_first_call() {
 #[test]
 fn a_cancel_undoes_what_was_called_and_nothing_else() {
     let plan = plan(&[('r', 0), ('r', 0b1)]);
+    // `Turned` has the steps that were called. Step 1 is started in both cases, but called only in the
+    // second.
     let state = state_after(&plan, &[Change::Done(0), Change::Turned(set(0b1))]);
     assert_eq!(state.next(&plan, set(0)), Next::Undo(set(0b1)));
     let state = state_after(&plan, &[Change::Done(0), Change::Turned(set(0b11))]);

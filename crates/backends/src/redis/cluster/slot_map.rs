@@ -21,7 +21,7 @@ pub(super) struct SlotMap {
     master_count: usize,
     /// The index of the master whose turn it was for the last command without a key.
     round_robin_index: usize,
-    /// How often slots have changed their master.
+    /// How often slots have changed their master. Callers compare two readings to detect a change.
     pub(super) epoch: u64,
 }
 
@@ -168,6 +168,7 @@ impl SlotMap {
         }
 
         let master_count = addresses.in_order.len();
+        // The replicas are added after all masters, so that `nodes` begins with the masters.
         for replica in ranges.iter().flat_map(|range| &range.replicas) {
             addresses.find_or_add(replica);
         }

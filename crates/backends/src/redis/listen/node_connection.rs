@@ -35,7 +35,8 @@ pub(super) struct NodeConnection {
     pub(super) socket: Option<BufferedSocket>,
     /// When the connection was established.
     pub(super) connected_at: Instant,
-    /// Whether no change of subscriptions has been sent on it yet.
+    /// Whether no change of subscriptions has been sent on it yet. Until then, a node that reports a broken
+    /// cluster may be given up for another.
     pub(super) is_new: bool,
     /// Changes that were not sent yet.
     pub(super) to_subscribe: Vec<Channel>,
@@ -183,7 +184,9 @@ impl NodeConnection {
         });
     }
 
-    /// Forgets queued changes that the user has reversed meanwhile.
+    /// Forgets queued changes that the user has reversed meanwhile. An unsubscription is dropped if its
+    /// channel is assigned to this connection again. A subscription is dropped unless it is still requested
+    /// here.
     fn drop_outdated_changes(&mut self, subscriptions: &Subscriptions) {
         self.to_unsubscribe
             .retain(|channel| subscriptions.stage(channel).and_then(Stage::connection) != Some(self.id));

@@ -87,6 +87,7 @@ impl Drop for ReservedGate {
 }
 
 impl Dispatcher {
+    /// Whether the messages of this channel reach nobody, because all its providers only record them.
     pub(super) fn is_recording(&self, channel: Channel) -> bool {
         self.providers[channel as usize]
             .iter()
@@ -102,6 +103,8 @@ impl Dispatcher {
         now: &mut Time,
         gate: &Gate,
     ) -> Attempt {
+        // Enter the gate before the opt-outs are checked. It is left when this function returns, or earlier
+        // in `wait_for_outcome`.
         let inside_gate = gate.enter();
         if let Some(verdict) = self.reason_to_skip(message, *now) {
             return Attempt::Skipped(verdict);
@@ -155,11 +158,13 @@ impl Dispatcher {
         {
             return Some(Verdict::Dropped(reason));
         }
+        // A critical message ignores the recipient's quiet hours. Others wait for their end.
         if message.priority == Priority::Critical {
             return None;
         }
 
         let quiet_end = self.recipients.preferences().quiet_until(message.to, now)?;
+        // A message that expires before then comes back at its expiry, and is dropped above.
         Some(Verdict::postponed(quiet_end.min(message.expires)))
     }
 
@@ -215,7 +220,8 @@ impl Dispatcher {
         }
     }
 
-    /// The verdict after a panic outside of a provider: in a guard, a clock, or the code around them.
+    /// The verdict after a panic outside of a provider: in a guard, a clock, or the code around them. It is
+    /// unknown whether the message was sent before the panic, so it is retried with `doubt`.
     pub(super) fn verdict_after_panic(&self, message: &OutgoingMessage) -> Verdict {
         const RETRY_DELAY: Duration = Duration::from_secs(60);
 

@@ -1,10 +1,15 @@
 //! How messages and notifications end: by the verdict of a worker, or by a cancellation.
 //!
-//! A notification is *finished* when none of its messages is in progress. It is *retired* from its slot of
-//! the queue when it has no dead letter either; only its status is remembered then.
+//! A *message* is a notification on one channel, and a `Delivery` is its state. A *dead letter* is a message
+//! that was given up, and that an operator can send again.
 //!
-//! A *message* is a notification on one channel. A *dead letter* is a message that was given up, and that an
-//! operator can send again.
+//! A notification is *open* while one of its messages is in progress, and *finished* after that. It is
+//! *retired* from its slot of the queue when it has no dead letter either. Only its status is remembered
+//! then.
+//!
+//! A message that waits is `Held` (not due yet, or another channel is tried first), `Queued` (due, and
+//! waiting for a worker) or `Waiting` (for its next attempt). The `journal_` methods record changes for a
+//! durable queue to store.
 
 use clock::Time;
 
@@ -33,6 +38,7 @@ impl DeliveryQueue {
         } in batch
         {
             let handle = Handle::from_bits(handle);
+            // A verdict on a message that is no longer being sent is ignored.
             if self.is_with_worker(handle, channel) {
                 self.counts.sending[channel as usize] -= 1;
                 self.apply_verdict(now, handle.slot, channel, verdict, provider);
@@ -211,6 +217,7 @@ impl DeliveryQueue {
 
         self.counts.open -= 1;
         self.content_bytes -= entry.content_bytes();
+        // Wake the senders that a full queue has refused.
         if self.is_capacity_awaited && self.is_a_quarter_free() {
             self.is_capacity_awaited = false;
             self.wakeups.capacity = true;
@@ -239,12 +246,14 @@ impl DeliveryQueue {
 
     /// Remembers a notification that had ended before a restart.
     pub(crate) fn restore_ended(&mut self, id: u64, deliveries: &[Delivery; 3]) {
+        // A notification that was merged into a digest has the id of that digest in its deliveries.
         if let Some(digest) = plans::merged_into(deliveries) {
             self.merged_into.insert(id, digest);
         }
         self.remember(Report::new(id, deliveries));
     }
 
+    /// Adds a status to the history, and forgets the oldest ones beyond the limit.
     fn remember(&mut self, report: Report) {
         self.history.push_back(report);
 

@@ -68,6 +68,7 @@ impl PostgresStorage {
 
     /// Adds a row of the query in `load`.
     fn load_row(&self, row: &Row, loaded: &mut LoadedValues) -> Result<()> {
+        // Column 1 is the shortened key, which only paging needs. `add` refuses a kind that it does not know.
         let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
         let full_key = column("open", row, 2)?;
         let value = column("open", row, 3)?;
@@ -213,12 +214,14 @@ impl QueueStorage for PostgresStorage {
             let row = rows
                 .first()
                 .ok_or_else(|| Error::unexpected_reply(BACKEND, "write"))?;
+            // The function returns whether this process still holds the lease.
             column("write", row, 0).map(Ownership::kept_if)
         })
     }
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
+            // `heard` is when the holder last renewed its lease.
             let sql = "UPDATE patterns.notice_queues1 SET holder = NULL, heard = NULL WHERE queue = $1 AND holder = $2";
             self.query_queue("release", sql, &[(&self.holder, Type::TEXT)])
                 .await
@@ -228,7 +231,8 @@ impl QueueStorage for PostgresStorage {
 
     fn remove(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            // In parts, each within the timeout of a request.
+            // Delete the values 10,000 at a time, so that each request ends within its timeout. `DELETE` has
+            // no `LIMIT`, so the rows are selected by their physical address, `ctid`.
             let sql = "DELETE FROM patterns.notice_values1 WHERE ctid = ANY (ARRAY(
                     SELECT ctid FROM patterns.notice_values1 WHERE queue = $1 LIMIT 10000
                 )) RETURNING 1";

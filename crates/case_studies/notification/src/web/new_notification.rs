@@ -136,6 +136,8 @@ impl Posted {
             )
         })?;
 
+        // The members that `NewNotification` cannot express are taken out first, since it refuses unknown
+        // ones.
         let timing = Timing::take_from(&mut members)?;
         // `fields` is read from the body again, where its numbers are still as they were written.
         let has_fields = members.remove("fields").is_some();
@@ -195,7 +197,7 @@ impl Posted {
         Ok(addressed)
     }
 
-    /// What the notifications of all recipients have in common.
+    /// Builds the part of the notification that is the same for all recipients.
     fn without_recipient(&self, app: &AppState) -> Result<Notification> {
         let posted = &self.members;
         let category = match &posted.category {
@@ -239,7 +241,8 @@ impl Posted {
             }
         };
 
-        // It is rendered again when it is sent. Now, the sender can still correct an error.
+        // Render it once now, so that the sender learns of a missing template or field. It is rendered again
+        // when it is sent.
         let rendered = app.templates.render(&content)?;
         if !self.timing.is_digest() {
             return Ok(content);
@@ -253,6 +256,7 @@ impl Posted {
         Ok(item)
     }
 
+    /// The distinct recipients that `to` names. Fails if there are none, or more than `max`.
     fn targets(&self, recipients: &Recipients, max: usize) -> Result<Vec<Target>> {
         let names: Vec<&str> = self.to.iter().flat_map(|to| names_in(recipients, to)).collect();
 
@@ -420,7 +424,8 @@ fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
     Ok(fields)
 }
 
-/// Completes the list of members in an error about an unknown one.
+/// An error about an unknown member lists the fields of `NewNotification`. This adds the three members that
+/// only `Timing` has.
 fn mention_timing_members(error: Error) -> Error {
     let message = json::bare_message(&error);
     if !message.contains(": unknown field") {

@@ -182,6 +182,7 @@ fn exclusive_end(until: &str, recurrence: Recurrence, start: &Schedule, zone: Zo
     }
 
     let last = Schedule::parse(until, zone)?.time();
+    // If a message is due in the very second of `until`, the end has to lie after that second.
     let next = first_occurrence(recurrence, start, zone, last);
     let is_occurrence = next.map(unix_seconds) == Some(unix_seconds(last));
     Ok(if is_occurrence {
@@ -193,6 +194,7 @@ fn exclusive_end(until: &str, recurrence: Recurrence, start: &Schedule, zone: Zo
 
 /// The first time at or after `from` of a recurrence whose rhythm begins at `start`.
 fn first_occurrence(recurrence: Recurrence, start: &Schedule, zone: Zone, from: Time) -> Option<Time> {
+    // A start that was given as a local time is used as it was written.
     let local_start = match start.plan {
         Some(Plan::Local(local, _)) => local,
         _ => zone.local_time(start.time()),

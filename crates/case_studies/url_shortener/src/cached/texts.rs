@@ -36,7 +36,7 @@ pub(super) struct LinkText {
 const MAX_AGE: Duration = Duration::from_secs(600);
 /// After this time, they are read again while they are used.
 const REFRESH_AFTER: Duration = Duration::from_secs(60);
-/// The maximum number of links of an owner; with 100 bytes each, they take 150 MB.
+/// The maximum number of links of an owner whose texts are kept. With texts of 100 bytes, that is 150 MB.
 pub(super) const MAX_LINKS: usize = 1 << 20;
 
 impl LinkText {
@@ -61,6 +61,7 @@ impl Texts {
     pub(super) fn start_loading(&self, owner: &str) -> bool {
         let now = WallClock.now();
         let mut owners = self.0.lock();
+        // Drop the expired texts of all owners, so that those who no longer search take no memory.
         owners.retain(|_, texts| texts.is_loading || now.since(texts.loaded_at) < MAX_AGE);
 
         let texts = owners.entry(owner.into()).or_default();

@@ -48,6 +48,7 @@ impl OwnedNewLink {
             return self.create(connection, numbering);
         };
 
+        // Delete expired responses first, so that their keys count as new.
         let expired_up_to = self.now.saturating_sub(IdempotencyKey::RETENTION_SECS);
         let mut delete = connection.prepare_cached("DELETE FROM short_requests WHERE at <= ?1")?;
         delete.execute([expired_up_to.cast_signed()])?;
@@ -95,6 +96,7 @@ impl OwnedNewLink {
         };
         let is_new = matches!(response, Created::New(_));
 
+        // The columns are `owner`, `key`, `digest`, `code`, `is_new` and `at`.
         let sql = "INSERT INTO short_requests VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
         let row = params![
             self.owner,

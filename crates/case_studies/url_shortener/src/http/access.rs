@@ -88,6 +88,7 @@ impl Service {
 
         match self.create_limiter.try_acquire(key, links)? {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many new links", retry_after)),
+            // The request has more links than the whole quota, so waiting would not help.
             Decision::NeverFits { burst } => {
                 let detail = format!("without tokens, at most {burst} links can be created at once");
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))

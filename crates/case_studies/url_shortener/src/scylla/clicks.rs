@@ -61,6 +61,7 @@ impl Client {
         let part = i64::from(update.hour / HOURS_PER_PART);
         let hour = i64::from(update.hour);
 
+        // The row has the number of its last batch, and its clicks so far.
         let key = (name, code, part, hour, update.writer);
         let stored = self
             .cql
@@ -71,7 +72,7 @@ impl Client {
             Some((last_batch, _)) if last_batch >= update.batch => return Ok(()),
             Some((_, sums)) => sums,
             None => {
-                // Register the partition before it has any clicks.
+                // List the part before the row is written. Reads and deletions find only listed parts.
                 self.cql
                     .write(
                         "add clicks",
@@ -84,6 +85,8 @@ impl Client {
         };
 
         for (referrer, count) in update.clicks {
+            // Once a row has `MAX_PER_HOUR` referrers, the clicks of new ones count as "other". Bots and
+            // imported clicks are exempt.
             let exceeds_limit = referrer.is_limited()
                 && !sums.contains_key(referrer.as_str())
                 && sums.len() >= Referrer::MAX_PER_HOUR;

@@ -1,7 +1,11 @@
 //! Keeps the partitions that a [`Poller`] reads in line with the topics on the brokers.
 //!
-//! The poller is the thread that polls one consumer of librdkafka ("the driver"). Outside of a consumer group
-//! it assigns partitions to itself. It also recovers from two kinds of loss, and reports each as a gap:
+//! The poller is the thread that polls one consumer of librdkafka ("the driver"). Unless it is a *member* of
+//! a consumer group, it assigns partitions to itself. A *source* is its state for one topic. An *ack log*
+//! tracks which messages of a partition are acknowledged.
+//!
+//! It also recovers from two kinds of loss. Each is reported to subscriptions as a *gap*, the event that says
+//! that messages may be missing:
 //!
 //! - Retention has deleted the next record: reading continues with the oldest stored one.
 //! - A topic was deleted and created again: reading restarts at its beginning. This shows either as a new
@@ -60,6 +64,7 @@ impl Poller {
 
         // No caller waits for the result. After a failure, the next listing tries again.
         let _ = self.assign(&starts);
+        // The task that lists the topics needs to know which ones are read now.
         if !starts.is_empty() {
             self.share_wanted_topics();
         }
@@ -103,6 +108,7 @@ impl Poller {
             return;
         }
 
+        // A message carries its partition as this number, in one `u64` with its offset.
         let number = self
             .state
             .partition_numbers
@@ -110,6 +116,7 @@ impl Poller {
             .get_or_assign(start.partition_name());
         let mut partition = Partition::new(start, number);
 
+        // The poller serves one subscription, which may acknowledge messages in any order.
         if matches!(self.role, Role::Dedicated { tracks_acks: true }) {
             let ack_log = Arc::new(AckLog::new(start, topic_id));
             self.state.ack_logs.lock().push(Arc::clone(&ack_log));
@@ -189,6 +196,7 @@ impl Poller {
     /// Pauses newly assigned partitions if all others are paused, because a subscription is full.
     pub(super) fn pause_if_stalled(&self, partitions: &TopicPartitionList) {
         if self.is_paused {
+            // If this fails, their records still arrive, and wait in `ready` with the others.
             let _ = self.consumer.pause(partitions);
         }
     }
@@ -202,7 +210,8 @@ impl Poller {
         list
     }
 
-    /// Marks a partition whose next record does not exist.
+    /// Marks a partition whose next record does not exist. The poller's loop then calls
+    /// `recover_out_of_range`.
     pub(super) fn mark_out_of_range(&mut self, topic: &str, partition: i32) {
         if let Some(partition) = self.sources.partition_mut(topic, partition) {
             partition.is_out_of_range = true;
@@ -235,6 +244,7 @@ impl Poller {
                 }
                 // If the topic does not exist, its partitions are marked again when it is re-created.
                 Err(error) if is_unknown_topic(&error) => partition.is_out_of_range = false,
+                // The partition stays marked, and is tried again later.
                 Err(_) => self.recover_at = Some(Instant::now() + BROKER_TIMEOUT),
             }
         }
@@ -261,6 +271,7 @@ impl Poller {
     /// Reads a topic that was deleted and re-created from its beginning.
     fn restart_topic(&mut self, topic: &str) {
         self.flush();
+        // The offsets at which a new group would start belong to the deleted topic.
         if let Role::Member(group) = &mut self.role {
             group.starts.retain(|start| &*start.topic != topic);
         }
@@ -277,7 +288,7 @@ impl Poller {
             // deleted topic.
             if partition.grace_listings == 0 && partition.is_past_start() {
                 partition.restart(0, topic_id);
-                // The driver accepts no other offset here.
+                // This call fails only for an invalid offset, which 0 is not.
                 let _ = restarted.add_partition_offset(topic, id, Offset::Offset(0));
             }
         }

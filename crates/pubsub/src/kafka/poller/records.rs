@@ -80,6 +80,7 @@ impl Poller {
         while self.polled.records < MAX_POLL_RECORDS as u64 && self.polled.bytes < MAX_POLL_BYTES {
             match consumer.poll(Duration::ZERO) {
                 Some(Ok(record)) => self.accept(Record::of(&record)),
+                // The consumer cannot continue, so its subscriptions end.
                 Some(Err(KafkaError::MessageConsumptionFatal(_))) => return self.hub.close(),
                 Some(Err(error)) => {
                     if let Some(code) = error.rdkafka_error_code() {
@@ -112,6 +113,7 @@ impl Poller {
         match partition.reader.check(&self.consumer, record) {
             Continuity::Continuous => {}
             // The offset went backwards while the partition was read, so the topic was re-created.
+            // (`is_resumed` is set while a group is at its committed offset, and no record has arrived yet.)
             Continuity::Replaced if !partition.is_resumed => return self.accept_after_restart(record),
             // A group has lost records. Deliver the earlier ones, report a gap, and continue at this record.
             // After the reset, the second call finds it continuous.
@@ -125,19 +127,22 @@ impl Poller {
             Continuity::Replaced | Continuity::Deleted { .. } => {}
         }
 
+        // The receipt goes with the message: it has its position, and receives its acknowledgement.
         let receipt = partition.advance(record);
+        // While a subscription is being added, the records that are held back for it collect in `deferred`.
         let decoder = if partition.is_deferred(record.offset()) {
             &mut self.deferred
         } else {
             &mut self.decoder
         };
 
-        // The records in `deferred` stay there even if it is full.
+        // `decode` empties only `self.decoder`. The records in `deferred` stay there even if it is full.
         let is_full = decoder.push(source, record, receipt);
         if is_full {
             self.decode();
         }
 
+        // A record has arrived, so an error that was reported for its topic is over.
         if self.has_faults {
             self.clear_fault(record.topic());
         }
@@ -237,6 +242,7 @@ impl Poller {
             self.is_paused = false;
             // The call fails only for partitions that are no longer assigned.
             let _ = self.consumer.resume(&self.all_partitions());
+            // Partitions that have had an error are read again from their next record.
             self.rewind_failed();
         }
     }

@@ -41,7 +41,9 @@ pub(super) struct PlannedLink {
     pub(super) title: Arc<str>,
     pub(super) created: Option<Time>,
     pub(super) expires: Option<Time>,
+    /// Whether a redirect passes the query of the short URL on to the target.
     pub(super) passes_query: bool,
+    /// The clicks that the file reports: by people here, and by bots in `bots`.
     pub(super) clicks: u64,
     pub(super) bots: u64,
 }
@@ -135,6 +137,7 @@ impl Plan {
     fn add_row(&mut self, line: u64, row: LinkRow, default_owner: &Arc<str>) -> Result<(), LineError> {
         let owner = row.owner.map_or_else(|| Arc::clone(default_owner), Arc::from);
 
+        // Check all names first, so that a refused row adds none of its links.
         for name in &row.names {
             let Some(index) = self.find(&Identity::Named(*name)) else {
                 continue;
@@ -203,6 +206,7 @@ impl Plan {
         }
 
         self.links.retain(|link| !lines.contains(&link.line));
+        // The indices have moved, so the table is rebuilt.
         self.by_identity.clear();
         for index in 0..self.links.len() {
             self.add_to_index(index);

@@ -77,6 +77,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> PageResu
     }
 }
 
+/// Creates the link that the form asks for, and returns its code.
 async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Option<Code>, Problem> {
     let lifetime = form.text("lifetime");
     if !LIFETIMES.iter().any(|(seconds, _)| *seconds == lifetime) {
@@ -165,6 +166,7 @@ fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> String {
         let _ = write!(options, "<option value=\"{seconds}\"{selected}>{label}</option>");
     }
 
+    // These fields are folded away, unless one of them has a value to show.
     let has_options = ["alias", "title", "lifetime", "unique", "passes_query"]
         .iter()
         .any(|name| !submitted.text(name).is_empty());
