@@ -106,7 +106,8 @@ impl Faults {
                     // The constant, "evic" in ASCII, separates these draws from others with the same seed.
                     let key = keys.choose(&mut Rng::new(seed ^ 0x6576_6963, index));
 
-                    // A store that is down has nothing to lose.
+                    // A removal fails while the store is down. That is no error of the run, and is not
+                    // counted.
                     if store.remove(&key).await.is_ok() {
                         counts.evicted.fetch_add(1, Ordering::Relaxed);
                     }
@@ -197,6 +198,7 @@ impl Faults {
         let mut stop_signal = self.stop_signal.subscribe();
         let task = runtime.spawn(async move {
             let mut ticks = interval_at(Instant::now() + period, period);
+            // A fault may take longer than the period. The missed ones must not follow in a burst.
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
             loop {

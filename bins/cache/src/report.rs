@@ -25,6 +25,7 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report
 fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
     let reads = stats.hits + stats.misses;
 
+    // Only a store in memory has a known capacity, from which the best possible hit rate follows.
     let comparison = if args.backend.is_memory() {
         let best = best_hit_rate::hit_rate(args.workload.rows, args.capacity(), args.workload.distribution);
         format!(

@@ -188,7 +188,8 @@ impl LaggingReplica {
         is_served
     }
 
-    /// Increments the version, and returns the previous one.
+    /// Increments the version, and returns the previous one. The time of the write is recorded under the same
+    /// lock, so that `version` never sees one without the other.
     fn write(&self, key: u64, counter: &AtomicU64) -> u64 {
         let mut write_times = self.shard(key).lock();
         let times = write_times.entry(key).or_default();

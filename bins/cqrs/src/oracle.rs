@@ -23,6 +23,7 @@ pub(crate) struct Tally {
     pub(crate) events: u64,
     /// Balances in cents by account number, without trailing zeros, so that equal tallies have equal lengths.
     pub(crate) accounts: Vec<i64>,
+    /// For each product, the number of orders that reached each step, and the revenue.
     pub(crate) products: Vec<Product>,
 }
 
@@ -124,6 +125,7 @@ struct LogReader {
 
 impl LogReader {
     fn add(&mut self, shard: u32, event: &Recorded<'_>) {
+        // The key of a stream is the number of its account or order.
         let Ok(key) = decimal_key::read(event.key()) else {
             return;
         };

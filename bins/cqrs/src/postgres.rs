@@ -1,4 +1,5 @@
-//! Runs the benchmark in PostgreSQL, and measures the ceiling of the server.
+//! Runs the benchmark in PostgreSQL. The report compares it with a *ceiling*: the throughput of bare
+//! statements on the same server.
 
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
         shop.shards,
     ))?;
 
+    // `Vec::new` stands for the facts about the server's memory, of which there are none here. An error is
+    // returned only after the store has been removed.
     let status = ceiling(settings, &postgres, &name)
         .and_then(|ceiling| settings.measure_stored(store.clone(), ceiling, &Vec::new));
     runtime.block_on(store.remove())?;
@@ -66,7 +69,8 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
     match run(format!(
         "CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)"
     )) {
-        // The rights of a service do not include `CREATE`.
+        // The user may lack the right to `CREATE`, as a service usually does. Plain round trips are measured
+        // instead.
         Err(error) if error.kind() == ErrorKind::Config => {
             let rows = Rows {
                 postgres: postgres.clone(),

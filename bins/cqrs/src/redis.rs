@@ -1,4 +1,5 @@
-//! Runs the benchmark on a Redis server or a cluster, and measures the ceiling of the server.
+//! Runs the benchmark on a Redis server or a cluster. The report compares it with a *ceiling*: the throughput
+//! of bare `XADD`s on the same server.
 
 use std::sync::Arc;
 
@@ -56,6 +57,8 @@ fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Res
         .collect();
     let connection = redis.connection()?;
 
+    // These commands delete the streams after the measurement. They are built now, since `keys` is moved
+    // below.
     let mut unlink = Batch::with_capacity(keys.len());
     for key in &keys {
         unlink.push_filled(&[b"UNLINK"], key.len(), |out| out.extend(key.as_bytes()));

@@ -82,7 +82,7 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
 
 async fn run(args: &ServeArgs) -> anyhow::Result<()> {
     if args.demo {
-        // The page shows the generated failures.
+        // The demo generates failures. The page shows them, so they are left out of the log.
         args.service.log.start_without("patterns.notification");
     }
     args.check_backend()?;
@@ -104,6 +104,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
 
         let center = match args.start(&server, &templates, &queue, &backend).await {
             Ok(center) => center,
+            // `wait_for` does not block: it makes the server respond with 503 and this reason.
             Err(error) if is_queue_lost(&error) => {
                 server.wait_for(LEASE_EXPIRED);
                 continue;
@@ -115,8 +116,11 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
             }
         };
 
+        // The service now runs, until a signal arrives or another process takes over the queue.
         let is_asked_to_end = server.unless_asked(queue.lost()).await.is_none();
         if is_asked_to_end {
+            // First no more requests are accepted, then the workers finish their messages, and only then may
+            // another process take over.
             let closed = server.close().await;
             center.close(DRAIN_TIMEOUT).await;
             queue.release().await;
@@ -139,6 +143,7 @@ fn is_queue_lost(error: &anyhow::Error) -> bool {
 async fn check_health(center: Center, backend: Backend) -> backends::Result<()> {
     // The queue serves from memory, and learns only after a while that its server is gone.
     backend.health().await?;
+    // The counts are not needed, only whether the queue responds.
     center.queue().counts().await?;
 
     if !center.queue().may_send() {
@@ -169,16 +174,18 @@ impl OpenQueue {
     async fn lost(&self) {
         match self {
             Self::Server(queue) => queue.lost().await,
+            // Only a lease on a server can be lost.
             _ => pending().await,
         }
     }
 
-    /// The key to which browsers subscribe.
+    /// The VAPID key for web push, to which browsers subscribe. A durable queue keeps it across restarts.
     async fn push_key(&self) -> anyhow::Result<VapidKey> {
         let key = match self {
             Self::Memory => VapidKey::from_pkcs8(&VapidKey::generate()?)?,
             Self::Disk(_, disk) => load_or_create_push_key(disk.directory())?,
             Self::Server(queue) => {
+                // The new key is stored only if the queue has none yet, so all processes use the same one.
                 let stored = queue.get_or_insert("vapid", &VapidKey::generate()?).await?;
                 VapidKey::from_pkcs8(&stored)?
             }

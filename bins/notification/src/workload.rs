@@ -45,11 +45,13 @@ pub(crate) struct RunState {
     center: OnceLock<Center>,
     /// Ends the tasks that run beside the operations.
     is_over: AtomicBool,
-    /// Held while a batch is added to the backlog.
+    /// Held while a batch is added to the backlog, so that `finish` can wait for that batch.
     backlog_lock: tokio::sync::Mutex<()>,
+    /// The number of opt-outs that `toggle_opt_outs` has completed.
     opt_outs: AtomicU64,
     /// The time of the first operation.
     started_at: OnceLock<Time>,
+    /// Set by `verify`, for the report.
     pub(crate) end: OnceLock<FinalState>,
 }
 
@@ -75,6 +77,7 @@ pub(crate) struct FinalState {
 }
 
 impl FinalState {
+    /// The messages that were sent, over all channels.
     pub(crate) fn sent(&self) -> u64 {
         self.counts.sent.iter().sum()
     }
@@ -165,6 +168,7 @@ impl RunState {
         Ok(())
     }
 
+    /// Replaces the notifications that leave the backlog, until the run is over or the queue fails.
     async fn keep_backlog_filled(self: Arc<Self>, backlog: u64) {
         while !self.is_over.load(Ordering::Relaxed) {
             if self.fill_backlog(backlog).await.is_err() {
@@ -218,7 +222,9 @@ impl RunState {
                 return;
             }
 
-            // The flag is set only between the confirmed opt-out and the opt-in, when nothing may arrive.
+            // The ledger counts a message that arrives while this flag is set as a violation. So the flag is
+            // set only between the confirmed opt-out and the opt-in. The yield lets the workers run in
+            // between.
             is_opted_out.store(true, Ordering::SeqCst);
             yield_now().await;
             is_opted_out.store(false, Ordering::SeqCst);
@@ -241,6 +247,8 @@ impl RunState {
         // Wait for a batch of the backlog that is being added. No other follows, since `is_over` is set.
         drop(self.backlog_lock.lock().await);
 
+        // `open` counts the notifications in progress. A queue that fails gives zero counts, which end the
+        // wait and do not match the messages that have arrived.
         let mut counts = self.queue.counts().await.unwrap_or_default();
         while counts.open > 0 && !interrupted {
             sleep(POLL_INTERVAL).await;
@@ -279,6 +287,7 @@ impl Workload for NotifyWorkload {
     }
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
+        // All workers share one center, which the first one starts.
         if id == 0 { self.0.start().await } else { Ok(()) }
     }
 

@@ -98,6 +98,7 @@ impl Runner {
         fs::remove_file(&path)?;
 
         let report: ExtendedReport = serde_json::from_slice(&json).context("the report cannot be read")?;
+        // Another exit code than the report names means that the child has failed after writing it.
         if status.code() != Some(report.verdict.exit_code.into()) {
             bail!(self.failure_message(status));
         }

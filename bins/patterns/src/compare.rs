@@ -69,12 +69,13 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         let table = text::render(&comparison);
         results.comparisons.push(comparison);
 
-        // Save now, so that hours of runs survive a kill or a closed terminal. Only regular files can be
-        // overwritten later, so a pipe such as `/dev/stdout` is written once, after the loop.
+        // The results are saved after each pattern, so that hours of runs survive a kill or a closed
+        // terminal. They count as interrupted until the last pattern is done.
         let is_interrupted = runner.is_interrupted();
         results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
 
-        // If one of saving and printing fails, the other still happens.
+        // Only regular files can be overwritten later, so a pipe such as `/dev/stdout` is written once, after
+        // the loop. If one of saving and printing fails, the other still happens.
         let saved = save(&results, &args, Path::is_file);
         bench::print(&table)?;
         saved?;

@@ -171,6 +171,7 @@ fn measure_in_memory(
         .build()?;
     let workload = MemoryWorkload::new(RateLimiter::new(store, limit), keys.clone(), clock);
 
+    // The run consumes the workload. The report needs these two afterwards.
     let limiter = Arc::clone(&workload.limiter);
     let worst_burst = Arc::clone(&workload.worst_burst);
 

@@ -28,8 +28,10 @@ pub(crate) fn drive(
     let batch = args.server.batch_size();
     let ceiling = measure_ceiling(args, config, &server, &runtime)?;
 
+    // With `--share`, other processes take tokens from the same quotas.
     let is_shared = args.server.share.is_some();
     let workload = ServerWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
+    // The run consumes the workload. This handle keeps its counts for the report and for `--tally`.
     let state = workload.state();
 
     let config = config.in_batches(batch);
@@ -76,6 +78,7 @@ fn measure_ceiling(
 
 /// Connects to the server, and returns the strategy that the flags select.
 async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
+    // Processes share their quotas by using the same name. Without `--share`, the run has a name of its own.
     let name = match &args.server.share {
         Some(name) => format!("rate-limiter:{name}"),
         None => servers::run_name("rate-limiter"),
@@ -91,7 +94,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
 
             let store = Arc::new(store);
 
-            // These two strategies exist only on Redis.
+            // Only Redis can wait for replicas (`--wait`), or make a batch of decisions in one round trip.
             if let Some(replicas) = args.server.wait {
                 return Ok(Strategy::Acknowledged(store, replicas));
             }

@@ -38,7 +38,8 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     )?;
 
     let coordinator = Coordinator::new(ledger, log, args.faults.crash_every)?;
-    // These sagas are left from an earlier run that was killed.
+    // Finishes the sagas of an earlier run that was killed, so that they do not change the totals during this
+    // one.
     let left_over = runtime.block_on(coordinator.finish())?;
     let initial_totals = runtime.block_on(coordinator.ledger().totals())?;
 
@@ -68,6 +69,8 @@ pub(crate) fn measure<L: SagaLog + Clone>(
 
     let status = binkit::drive("saga", &args.run, &config, workload, complete_report)?;
 
+    // The HTML report is written by now. It gets the history of one saga that the workload has picked as an
+    // example.
     let sample_saga = state.sample_saga.lock().clone();
     if let Some(page) = &args.run.output.report
         && let Some(id) = sample_saga

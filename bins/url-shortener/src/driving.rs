@@ -239,6 +239,7 @@ fn create(
 /// Reports the memory of a link. `growth` is how many bytes the process has grown while it created the links.
 fn add_memory_fact(report: &mut Report, growth: u64, ledger: &Ledger) {
     let links = ledger.end().max(1) as u64;
+    // The ledger has grown too, but belongs to the load test and not to the store.
     let per_link = (growth / links).saturating_sub(LEDGER_BYTES_PER_LINK);
 
     let value = format!("{per_link} bytes each, {} in all", bytes(per_link * links));
@@ -335,6 +336,7 @@ fn search(
     };
 
     let clock = PreciseClock::new();
+    // The first search is timed separately, since most stores still read the links into memory then.
     let first_search_time = runtime.block_on(async {
         workload.create_links().await?;
         let start = clock.now();

@@ -41,7 +41,8 @@ pub(crate) async fn open_for_service(
         _ => format!("as {name} on {kind}"),
     };
 
-    // Only a store on a server has an identity. The others are fast, or have a cache already.
+    // A store on a server gets a cache in front of it. Only such a store has an identity; the others are
+    // fast, or have a cache already.
     let builder = match (store.identity(), clicks) {
         (None, None) => Shortener::builder(store),
         (None, Some(_)) => {

@@ -136,6 +136,8 @@ impl Redis {
         let mut connection = redis.open("connect")?;
         let deadline = Instant::now() + config.effective_connect_timeout();
 
+        // Opens the connection now instead of with the first request. A single node keeps its connection, so
+        // the returned handle is not needed.
         let result = match connection.server() {
             Server::Single(node) => node.connection(deadline).await.map(drop),
             Server::Cluster(cluster) => cluster.ensure_slot_map(deadline).await,
@@ -143,9 +145,9 @@ impl Redis {
 
         result.map_err(|failure| failure.into_error(backend, "connect").mark_idempotent())?;
 
-        // On a cluster, every master has to reply.
+        // The ping checks that the server accepts commands. On a cluster, every master has to reply.
         if let Err(error) = ping(&mut connection).await
-            // A server that cannot save its data still serves reads.
+            // `MISCONF` says that the server cannot save its data. It still serves reads.
             && error.code() != Some("MISCONF")
         {
             return Err(redis_error(backend, "connect", error).mark_idempotent());

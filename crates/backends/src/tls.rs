@@ -47,6 +47,7 @@ impl ServerCertVerifier for ConfiguredNameVerifier {
             return result;
         }
 
+        // The certificate is not valid for the IP address. It may still be valid for a configured host name.
         for name in &self.names {
             if let Ok(verified) = verify(name) {
                 return Ok(verified);
@@ -112,6 +113,7 @@ fn trusted_roots(tls: &TlsFiles) -> Result<RootCertStore, String> {
                 .map_err(|error| unusable_file_message("ca", file, &error))?;
         }
     } else {
+        // System certificates that cannot be read are skipped. Only an empty result is an error.
         roots.add_parsable_certificates(load_native_certs().certs);
     }
 
@@ -139,6 +141,7 @@ pub(crate) fn connector_with(
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| invalid(error.to_string().to_lowercase()))?
+        // rustls requires this for any verifier that is not its own.
         .dangerous()
         .with_custom_certificate_verifier(verifier);
 

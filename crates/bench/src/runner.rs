@@ -125,6 +125,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     let cpu_before = crate::process::cpu_seconds();
     let phase = Phase::new(&*workload, config, amount, 0);
+    // The workers stay alive until the invariants are checked.
     let (mut run, _workers) = phase.run(workers, config, config.progress).await?;
     run.cpu_seconds = crate::process::cpu_seconds() - cpu_before;
     run.interrupted |= interrupted;
@@ -152,6 +153,7 @@ struct Phase {
     clock: PreciseClock,
     recorder: Recorder,
     seed: u64,
+    /// Only one in this many operations is timed.
     sample_every: u64,
     /// The index of the next operation that no worker has claimed.
     next_index: AtomicU64,
@@ -162,7 +164,8 @@ struct Phase {
     stop_flag: AtomicBool,
     /// Wakes the workers that wait for a due time when `stop_flag` is set.
     stop_signal: Notify,
-    /// The sum of the hashes of all inputs, if it is requested.
+    /// The sum of the hashes of all inputs, if it is requested. It shows whether two runs had the same
+    /// operations.
     digest: Option<Mutex<u64>>,
     /// The number of operations that became due in an open loop.
     due_count: AtomicU64,
@@ -229,6 +232,7 @@ impl Phase {
         let elapsed = self.clock.now().since(start);
         let sampler = sampler_thread.finish();
 
+        // A closed loop that is limited by time has no planned number of operations.
         let planned = if self.duration.is_none() {
             Some(self.end_index - first_index)
         } else if let Some(pacer) = pacer {

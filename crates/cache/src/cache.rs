@@ -131,11 +131,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 return self.inner.check_open("get").map(|()| None);
             }
 
+            // A database may accept several spellings of a key. All of them use one entry, so that a write
+            // under any spelling invalidates it.
             let canonical = self.inner.source.canonical_key(key);
             let key = canonical.as_ref().unwrap_or(key);
 
             if self.inner.retry_queue.contains(key) {
-                // The entry may be stale, so the store is skipped. It thus cannot report that it is closed.
+                // An invalidation of this key still waits for a retry, so its entry may be stale, and the
+                // store is skipped. The store then cannot report that it is closed, so that is checked here.
                 self.inner.check_open("get")?;
             } else {
                 match self.inner.store.get(key).await {
@@ -167,6 +170,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 return self.get_many_unfiltered(keys).await;
             }
 
+            // A filter that fails denies nothing.
             let absent_flags = match self.inner.filter.which_are_absent(keys).await {
                 Ok(flags) => flags,
                 Err(_) => {
@@ -211,8 +215,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 .collect();
         }
 
-        // Check the queue before the query as well: the response may be older than an invalidation that is
-        // delivered in the meantime.
+        // The entry of a key in the retry queue may be stale. The queue is checked before the query as well
+        // as after it: the invalidation may be delivered in between, and the response may still be older than
+        // that.
         let keys = &*self.inner.canonical_keys(keys);
         let was_queued: Vec<bool> = keys
             .iter()
@@ -454,6 +459,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.counters.stale_hits.increment();
         }
 
+        // A stale entry is always refreshed. A fresh one is refreshed early by chance, which grows towards
+        // its end.
         let random = || fraction(self.rng.next());
         if freshness::should_refresh(entry.fresh_ms, entry.load_ms, self.settings.early_refresh, random) {
             self.refresh(key, entry.fresh_until);

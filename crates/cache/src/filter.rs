@@ -61,7 +61,8 @@ mod disabled {
 }
 
 impl AnnouncedKey {
-    /// Reports that the outcome of the write is known.
+    /// Reports that the outcome of the write is known. Until then, a rebuild of the filter keeps the key,
+    /// since its row may still appear.
     pub(crate) fn settle(self) {
         #[cfg(feature = "filters")]
         if let Some(announced) = self.announced {

@@ -100,6 +100,7 @@ pub(crate) struct StripedCounter {
 struct Stripe(AtomicU64);
 
 thread_local! {
+    // Threads get the stripes in turn, when they first count something.
     static THREAD_STRIPE: usize = {
         static THREAD_COUNT: AtomicUsize = AtomicUsize::new(0);
         THREAD_COUNT.fetch_add(1, Relaxed) % STRIPES
@@ -127,6 +128,7 @@ impl StripedCounter {
 
     #[inline]
     pub(crate) fn increment(&self) {
+        // A thread that is ending may have lost its thread-local value, and then uses stripe 0.
         let stripe = THREAD_STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
         self.stripes[stripe].0.fetch_add(1, Relaxed);
         #[cfg(feature = "metrics")]

@@ -29,6 +29,7 @@ impl CommandId {
     /// An id that no other command has.
     #[must_use]
     pub fn unique() -> Self {
+        // The high half is a random number for this process, and the low half counts its calls.
         static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);

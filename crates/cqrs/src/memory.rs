@@ -36,7 +36,9 @@ struct Inner {
     /// tag.
     tag: u32,
     shards: Box<[CachePadded]>,
+    /// Wakes the readers that wait for new events.
     notifier: Notifier,
+    /// Named values with a revision, for checkpoints and snapshots.
     registers: Mutex<HashMap<String, Register>>,
 }
 
@@ -135,7 +137,8 @@ impl Memory {
     }
 
     fn shard_of(&self, stream: &StreamId) -> &Mutex<Shard> {
-        // Hash tables use the lowest and the highest bits, so the shard is chosen by others.
+        // The hash table within a shard uses the lowest and the highest bits of the same hash, so the shard
+        // is chosen by other bits.
         let shards = self.0.shards.len() as u64;
         // Takes bits 16 to 47, and scales them to `0..shards` without a division.
         let middle_bits = (stream.hash() >> 16) & 0xffff_ffff;
@@ -181,6 +184,7 @@ impl Feed for Memory {
     }
 
     async fn health(&self) -> Result<()> {
+        // Only the error matters: the check fails if the store is closed.
         self.has_new_events(&Checkpoint::default()).map(|_| ())
     }
 

@@ -244,6 +244,7 @@ impl Inner {
     async fn publish_end(&self, shard: u32) {
         let state = &self.shards[shard as usize];
         let end = state.indexed.load(Ordering::Acquire);
+        // Each end is written only once, by the caller that raises `published` to it.
         if state.published.fetch_max(end, Ordering::AcqRel) >= end {
             return;
         }
@@ -252,7 +253,10 @@ impl Inner {
         let end = end.cast_signed();
         let timestamp = end;
         let tables = &self.tables;
+        // The values are the store, `name`, `part`, `place`, `number` and `lot`; see the table of the index
+        // above.
         let values = (tables.store, ENDS, EMPTY, i64::from(shard), end, EMPTY, timestamp);
+        // A failure is harmless: a published end only says where to begin, and may be outdated.
         let _ = tables
             .cql
             .write("append", &tables.statements.add_entry_with_timestamp, values)
@@ -318,6 +322,7 @@ impl Feed for CqlStore {
             .read_log(shard, after, limit, inner.ends.at(shard))
             .await?;
 
+        // `read_log` has returned `None` if the log ends before `after`.
         let lost = || {
             let text =
                 format!("the log of shard {shard} ends before {after}, which was seen: events were lost");
@@ -330,6 +335,7 @@ impl Feed for CqlStore {
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
+        // The check needs no request. While it fails, the throttle calls `refresh_ends` at intervals.
         let is_ready = || {
             inner
                 .ensure_open("news")
@@ -368,6 +374,8 @@ impl EventStore for CqlStore {
 
         let shard = inner.shard_of(stream);
         let queue = &inner.shards[shard as usize].queue;
+        // The append waits in the queue of its shard. The closure is called only if no task serves that queue
+        // yet.
         append_queue::append(BACKEND, shard, queue, stream, expected, events, |worker| {
             tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
         })
@@ -437,6 +445,7 @@ async fn published_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
         .cql
         .rows("read", &tables.statements.entries, values)
         .await?;
+    // The columns are `place`, which is the shard here, `number`, and the unused `lot`.
     let end = |(shard, number, _): (i64, i64, Vec<u8>)| (shard as u32, number.cast_unsigned());
     Ok(ends.into_iter().map(end).collect())
 }
@@ -446,6 +455,7 @@ async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: AppendWorker) {
     let state = &inner.shards[shard as usize];
     let has_end_to_publish =
         || state.published.load(Ordering::Acquire) != state.indexed.load(Ordering::Acquire);
+    // If no append waits but an end is still to be published, `jobs` is empty.
     while let Some(jobs) = worker.next_batch_or_empty(batch_size, has_end_to_publish) {
         // The end of one batch is published while the next one is appended.
         let serve = async {

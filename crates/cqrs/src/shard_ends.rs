@@ -80,8 +80,8 @@ impl ShardEnds {
         self.known.lock()[shard as usize].small = last_large..number;
     }
 
-    /// How many events after `after` can be read without exceeding the size of a reply; `None` if there may
-    /// be a large one.
+    /// How many events after `after` can be read without exceeding the size of a reply: those that are known
+    /// to be small, and a few of unknown size. `None` if `after` is before the last large event.
     #[cfg(feature = "redis")]
     pub(crate) fn safe_read_count(&self, shard: u32, after: u64) -> Option<u64> {
         let small = self.known.lock()[shard as usize].small.clone();

@@ -1,5 +1,6 @@
 //! The bus within one process. Publishing delivers straight to the [`Hub`], which queues the message for each
 //! matching subscription.
+//! A `DeliveryBatch` collects the subscribers that have to be woken, and wakes them when it is dropped.
 
 use std::sync::{
     Arc,
@@ -33,6 +34,7 @@ const WAKE_EVERY: usize = 32;
 /// ```
 pub struct Memory {
     shared: Arc<Inner>,
+    /// Stamps each message with its origin: this clone, and a sequence number.
     publisher: Publisher,
 }
 

@@ -25,6 +25,7 @@ use crate::{Decision, Limit, Memory, RateLimiter};
 pub struct Reservation<'a, K: Hash, C: Clock> {
     limiter: &'a RateLimiter<Memory<K, Limit, C>>,
     key: K,
+    /// When the tokens were taken, in microseconds. A refund needs it.
     at: u64,
     /// The tokens that a drop gives back.
     cost: u32,
@@ -51,11 +52,13 @@ pub enum Refusal {
 impl<K: Hash, C: Clock> Reservation<'_, K, C> {
     /// Keeps the tokens taken.
     pub fn commit(mut self) {
+        // `self` is dropped here, and then has nothing to give back.
         self.cost = 0;
     }
 
     /// Keeps `used` of the tokens taken, and gives the rest back.
     pub fn commit_part(mut self, used: u32) {
+        // `self` is dropped here, and gives back what is left.
         self.cost = self.cost.saturating_sub(used);
     }
 
@@ -124,6 +127,7 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     {
         requests
             .into_iter()
+            // At the first refusal, `collect` drops the earlier reservations, which gives their tokens back.
             .map(|(key, cost)| self.try_reserve(key, cost))
             .collect()
     }

@@ -263,6 +263,7 @@ impl CqlStore {
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
+        // The time is a column of the result. Without a row, it takes a second request.
         let Some((bytes, at, coordinator_time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
             return Ok(RowState {
                 bytes: None,
@@ -293,8 +294,8 @@ impl CqlStore {
         })
     }
 
-    /// Fills `row`, which does not exist, with the state that an earlier release has stored for `key` under a
-    /// former name of `limit`, if there is one.
+    /// Looks for a state of `key` that an earlier release has stored under a former name of `limit`, and
+    /// copies it into `row`, which has none. So an upgrade does not reset the quota.
     async fn take_over(
         &self,
         session: &Session,
@@ -372,6 +373,8 @@ impl CqlStore {
         let session = self.cql.session()?;
         let primary_key = row_key(key, limit.stored_name());
 
+        // The lock orders the decisions of this process. Those of other processes make the write below fail,
+        // and the decision is then made again on the new state.
         let _turn = self.locks.lock(&primary_key).await?;
         for _ in 0..MAX_ATTEMPTS {
             let mut row = self.read_row(&session, statements, &primary_key).await?;
@@ -380,8 +383,10 @@ impl CqlStore {
             }
 
             let mut next = row.state.clone();
+            // `change_stored` corrects the state for the current time before it applies the change.
             let result = limit.change_stored(&mut next, row.now, |state| change(state, row.now));
 
+            // A decision that changes nothing needs no transaction.
             if next == row.state {
                 return Ok(result);
             }

@@ -64,6 +64,7 @@ impl Rule for TokenBucket {
             return Decision::NeverFits { burst: self.0.burst };
         }
 
+        // The fast path covers only some rates and states, and returns `None` for the others.
         if let Some(decision) = self.0.take_fast(state, now, cost) {
             return decision;
         }
@@ -75,6 +76,7 @@ impl Rule for TokenBucket {
 
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
+        // The state seems to be from after `now`. `None` makes the store read the clock again.
         if self.0.is_ahead(word, now) {
             return None;
         }
@@ -102,7 +104,7 @@ impl Rule for TokenBucket {
     }
 }
 
-/// Implements [`Rule`](crate::Rule) for a newtype around [`TokenBucket`], by forwarding every method to it.
+/// Implements [`Rule`](crate::Rule) for a newtype around [`TokenBucket`], by forwarding to it.
 macro_rules! forward_rule_to_token_bucket {
     ($rule:ty) => {
         impl crate::Rule for $rule {

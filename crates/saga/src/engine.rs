@@ -167,11 +167,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         value: T,
     ) -> impl Future<Output = Result<SagaOutcome<T>>> + Send {
         async move {
-            // A future that is always ready would starve the other tasks of its thread.
+            // A saga may end without ever waiting. This yields to the runtime now and then, so that a loop of
+            // such calls does not starve the other tasks of its thread.
             consume_budget().await;
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
             let backend = self.0.log.capability().backend;
 
+            // The saga runs in the caller's task, which saves a spawn. It gets a task of its own only if the
+            // caller drops it.
             let run = DetachOnDrop {
                 future: Some(Box::pin(run)),
                 was_polled: false,

@@ -137,10 +137,12 @@ impl SagaLog for PostgresLog {
                 &values,
             )
             .await?;
+        // The function returns whether this call has begun the saga; `false` if another saga has the id.
         column("begin", first_row("begin", &rows)?, 0)
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
+        // `place` is the index of the new record. A null record or a null `until` leaves that part unchanged.
         let values: [Value<'_>; 8] = [
             (&self.name(), Type::TEXT),
             (&saga.as_str(), Type::TEXT),
@@ -154,7 +156,8 @@ impl SagaLog for PostgresLog {
 
         let sql = "SELECT patterns.saga_append1($1, $2, $3, $4, $5, $6, $7, $8)";
         let rows = self.query("append", sql, &values).await?;
-        // Null means that the append was rejected.
+        // The function returns whether a cancel was requested, or null if it has rejected the append because
+        // the saga has another owner.
         let is_cancelled: Option<bool> = column("append", first_row("append", &rows)?, 0)?;
         is_cancelled.ok_or_else(|| taken_over_error(BACKEND, saga))
     }
@@ -169,6 +172,8 @@ impl SagaLog for PostgresLog {
             (&sql_int(lease.until), Type::INT8),
         ];
 
+        // The claim succeeds only if the saga still has the epoch and the end of the lease that `head` shows.
+        // Otherwise there is no row.
         let sql = "SELECT * FROM patterns.saga_claim1($1, $2, $3, $4, $5, $6)";
         let rows = self.query("claim", sql, &values).await?;
         rows.first().map(|row| parse_stored("claim", row)).transpose()
@@ -259,7 +264,7 @@ fn first_row<'a>(op: &'static str, rows: &'a [Row]) -> Result<&'a Row> {
     rows.first().ok_or_else(|| Error::unexpected_reply(BACKEND, op))
 }
 
-/// Reads a head, and the array of records that follows it.
+/// Reads a head from the first eight columns, and the array of records from the ninth.
 fn parse_stored(op: &'static str, row: &Row) -> Result<Stored> {
     Ok(Stored {
         head: parse_head(op, row)?,

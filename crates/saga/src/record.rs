@@ -186,6 +186,7 @@ impl<'a> Event<'a> {
             _ => return None,
         };
 
+        // Bytes that are left over mean that the record is damaged.
         reader.is_empty().then_some((at, event))
     }
 

@@ -173,6 +173,8 @@ impl Inner {
         let found = stored.records.len();
 
         let length = stored.head.length;
+        // The head and the records are separate keys, so a server that evicts keys may have dropped only the
+        // records.
         if found as u64 != length {
             let text =
                 format!("saga {saga} has {found} of its {length} records: does the server evict keys?");
@@ -217,6 +219,7 @@ impl Inner {
 
             let mut unfinished = Vec::with_capacity(partitions.len());
             for (keys, quota) in partitions.into_iter().zip(quotas) {
+                // This partition was not called in this round, so it has no reply.
                 if quota == 0 {
                     unfinished.push(keys);
                     continue;
@@ -298,6 +301,7 @@ impl SagaLog for RedisLog {
         // An empty string leaves the lease as it is.
         let until = append.until.map_or_else(String::new, |until| until.to_string());
         let phase = append.phase.number().to_string();
+        // The record is the last argument, and is left out if there is none.
         let fixed_arguments = [saga.as_str(), &epoch, &index, &phase, &until, &at].map(str::as_bytes);
         let arguments: Vec<&[u8]> = fixed_arguments.into_iter().chain(append.record).collect();
 
@@ -312,6 +316,7 @@ impl SagaLog for RedisLog {
 
         let reply = inner.scripts.append.run(&inner.redis, &keys, &arguments).await?;
         match reply {
+            // The record was appended. The reply says whether a cancel was requested.
             Value::Int(cancelled @ 0..=1) => Ok(cancelled == 1),
             Value::Int(APPEND_REJECTED) => Err(taken_over_error(inner.backend(), saga)),
             _ => Err(inner.unexpected_reply("append")),
@@ -322,6 +327,7 @@ impl SagaLog for RedisLog {
         let inner = &*self.0;
         inner.check_open("claim")?;
         let partition = inner.keys(&head.saga);
+        // The claim succeeds only if the saga still has the epoch and the end of the lease that `head` shows.
         let [epoch, expected_until, until] =
             [head.epoch, head.lease.until, lease.until].map(|number| number.to_string());
         let arguments = [head.saga.as_str(), &epoch, &expected_until, &lease.owner, &until];

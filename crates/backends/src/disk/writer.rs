@@ -37,6 +37,7 @@ pub(super) fn run(mut connection: Connection, mut queue: mpsc::Receiver<PendingW
     while let Some(write) = queue.blocking_recv() {
         batch.push(write);
 
+        // Adds the jobs that have arrived during the last commit, without waiting for more.
         while batch.len() < MAX_BATCH
             && let Ok(write) = queue.try_recv()
         {
@@ -50,6 +51,8 @@ pub(super) fn run(mut connection: Connection, mut queue: mpsc::Receiver<PendingW
     }
 }
 
+/// Runs the jobs of `batch` in one transaction. Each job keeps its own outcome; an error means that the whole
+/// transaction has failed.
 fn run_and_commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> rusqlite::Result<()> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
 

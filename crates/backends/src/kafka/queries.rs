@@ -87,7 +87,8 @@ pub(super) fn topics(
     }
 }
 
-/// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`.
+/// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`. The wait is
+/// best effort, so errors only end it early.
 ///
 /// The leader of a consumer group queries one broker which partitions there are. If this broker does not know
 /// a new topic yet, no member reads it, and nothing makes the driver assign it later.
@@ -256,6 +257,7 @@ fn request(
 
         // The call cannot fail for these values, and there is no buffer for an error.
         rd_kafka_AdminOptions_set_request_timeout(options.ptr, millis, ptr::null_mut(), 0);
+        // Without this option, the driver chooses the broker.
         if broker > ANY_BROKER {
             rd_kafka_AdminOptions_set_broker(options.ptr, broker, ptr::null_mut(), 0);
         }

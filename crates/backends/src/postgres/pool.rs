@@ -32,7 +32,7 @@ use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target}
 /// A parameter of a statement, and its type. The type saves a round trip.
 pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// The size of a pool.
+/// The size of a pool, unless the URL sets `max_connections`.
 const DEFAULT_MAX_CONNECTIONS: usize = 16;
 /// A connection that was idle for this long is checked before it is used.
 const MAX_IDLE: Duration = Duration::from_secs(10);
@@ -148,6 +148,7 @@ impl Pool {
                 return Some(session);
             }
 
+            // A session is dropped if its check fails, or if its server has changed its role.
             match timeout(GRACE_PERIOD, session.check()).await {
                 Ok(Ok(())) if self.matches_target(&session) => return Some(session),
                 Ok(_) => {}
@@ -285,7 +286,8 @@ impl Connection {
 
         let is_cancelled = reply.is_none();
         if is_cancelled {
-            // A statement that waits for a lock would otherwise be executed some time later.
+            // The statement is cancelled, since one that waits for a lock would otherwise be executed some
+            // time later. Its reply is awaited a little longer: an error shows that it was not executed.
             self.state = State::Retired;
             session.cancel();
             reply = timeout(GRACE_PERIOD, query).await.ok();
@@ -294,6 +296,8 @@ impl Connection {
             return Err(no_reply_in_time(op));
         };
 
+        // The server has committed without the standbys, so a failover may lose the write. That is no
+        // success.
         if reply.is_ok() && session.has_skipped_replication() {
             self.state = State::Retired;
             let text = "committed, but no synchronous standby has confirmed it";
@@ -312,7 +316,7 @@ impl Connection {
         Ok(reply)
     }
 
-    /// Reads the status of the server, and returns why it does not suit the URL.
+    /// Reads the status of the server. Returns why it does not suit the URL, or `None` if it does.
     async fn check(&mut self, op: &'static str) -> Result<Option<&'static str>> {
         let request_timeout = self.pool.request_timeout;
         match timeout(request_timeout, self.session_mut().check()).await {
@@ -367,7 +371,8 @@ impl Drop for Connection {
         if self.state == State::Clean {
             self.pool.put_back(session);
         } else {
-            // At once rather than before the next use: an open transaction holds locks.
+            // The session is reset or closed at once rather than before its next use, since an open
+            // transaction holds locks.
             let runtime = session.runtime.clone();
             runtime.spawn(Arc::clone(&self.pool).recycle(session, self.state, permit));
         }

@@ -32,6 +32,7 @@ pub(super) struct Cluster {
     /// The nodes in the URL, from which the others are learned.
     seeds: Vec<Address>,
     slot_map: RwLock<SlotMap>,
+    /// Coordinates the reloads of the slot map in `cluster/refresh.rs`, which `refresh_soon` requests.
     refresh_state: Mutex<RefreshState>,
 }
 
@@ -102,6 +103,8 @@ impl Cluster {
                 return Ok(reply);
             };
 
+            // `prepare_retry` pauses if that helps, and limits the redirects by number and by the deadline.
+            // The slot map learns from the refusal even if the command is not sent again.
             let may_retry = redirects.prepare_retry(&refusal, deadline).await;
             match self.apply_refusal(refusal, slot, &target) {
                 Some(next_target) if may_retry => target = next_target,
@@ -123,6 +126,7 @@ impl Cluster {
         let deadline = Instant::now() + self.settings.request_timeout;
         self.ensure_slot_map(deadline).await?;
 
+        // A pipeline without keys can run on any master.
         let Some(slot) = common_slot(pipeline)? else {
             let replies = self
                 .any_master()
@@ -190,12 +194,15 @@ impl Cluster {
         refused_by: &Target,
     ) -> Option<Target> {
         match refusal {
+            // The slot has a new master. Other slots may have moved with it, so the whole map is reloaded
+            // too.
             Refusal::Moved(Some(address)) => {
                 let node = self.get_or_add_node(address.or_host_of(&refused_by.node));
                 self.slot_map_mut().set_owner(slot, &node.address);
                 self.refresh_soon();
                 Some(Target::new(node))
             }
+            // The slot is still moving. Only this command goes to the other node, and the map stays as it is.
             Refusal::Ask(Some(address)) => Some(Target {
                 node: self.get_or_add_node(address.or_host_of(&refused_by.node)),
                 needs_asking: true,
@@ -256,7 +263,7 @@ impl Cluster {
         node
     }
 
-    /// How often slots have changed their master.
+    /// How many times slots have changed their master.
     #[cfg(feature = "redis-1")]
     pub(super) fn epoch(&self) -> u64 {
         self.slot_map().epoch
@@ -295,6 +302,7 @@ impl Target {
             command.write_packed_command(out);
         };
 
+        // The reply to `ASKING` comes first, and is ignored.
         let replies = self.node.request(reply_count, deadline, encode).await?;
         Ok(last_value(replies))
     }

@@ -241,6 +241,8 @@ async fn send(server: &Server, write: &Cmd, wait: Wait) -> Result<Replies, Failu
 
     let deadline = Instant::now() + cluster.settings.request_timeout + wait.capped_timeout();
     let attempt = |target| send_to(target, write, wait);
+    // A node that does not serve the key refuses the write. Both commands are then sent to the node that it
+    // names.
     let find_refusal = |replies: &Replies| Refusal::parse(&replies.write);
     cluster
         .with_redirects(slot, deadline, attempt, find_refusal)
@@ -263,6 +265,7 @@ async fn send_to(target: Target, write: &Cmd, wait: Wait) -> Result<Replies, Fai
     };
 
     let mut replies = node.request_dedicated(reply_count, timeout, encode).await?;
+    // The replies are taken from the end, which leaves out that to `ASKING`.
     let mut pop_reply = || replies.pop().map(Reply::into_value).ok_or_else(Failure::broken);
     let wait = pop_reply()?;
     let write = pop_reply()?;

@@ -182,6 +182,7 @@ fn is_redirect(error: &RedisError) -> bool {
 /// The driver reports only the first failure of a pipeline. The other commands may have been executed, except
 /// in an aborted transaction.
 fn is_partly_executed_pipeline(error: &RedisError) -> bool {
+    // The error of a pipeline is recognized by its form: it has a list of server errors, and no source.
     let is_pipeline = error.source().is_none() && error.clone().into_server_errors().is_some();
     let is_aborted = error.kind() == DriverErrorKind::Server(ServerErrorKind::ExecAbort);
     is_pipeline && !is_aborted

@@ -38,6 +38,7 @@ impl Redis {
         let mut addresses: Vec<String> = node_list.lines().filter_map(parse_node_address).collect();
         addresses.sort();
 
+        // Commands on a cluster go only to masters, so each node is queried over a connection of its own.
         let mut nodes = Vec::with_capacity(addresses.len());
         for node in addresses {
             let config_of_node = self

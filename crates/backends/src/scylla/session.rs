@@ -79,15 +79,16 @@ impl LazySession {
         let mut state_changes = self.connect_state.subscribe();
         self.connect_in_background();
 
-        // The sender exists for as long as `self`, so this cannot fail.
+        // Waits until the task has connected, or has failed once. The wait itself cannot fail, since its
+        // sender exists for as long as `self`.
         let first_attempt =
             state_changes.wait_for(|state| !state.is_connecting || state.last_error.is_some());
         if timeout(self.config.effective_request_timeout(), first_attempt)
             .await
             .is_err()
         {
-            // With a frozen node, an attempt of the driver takes a minute. Later callers do not have to wait
-            // for it as well.
+            // With a frozen node, an attempt of the driver takes a minute. An error is recorded now, so that
+            // later callers fail at once instead of waiting as well.
             let last_error = (ErrorKind::Unavailable, "no node has replied yet");
             self.connect_state.send_modify(|state| {
                 state.last_error.get_or_insert(last_error);
@@ -163,6 +164,8 @@ async fn connect_until_success(guard: ConnectGuard) {
 
         match result {
             Ok(session) => {
+                // If there is a session already, that one stays. Dropping `guard` then wakes the callers that
+                // wait.
                 let _ = lazy_session.session.set(Arc::new(session));
                 return;
             }
@@ -178,7 +181,7 @@ async fn connect_until_success(guard: ConnectGuard) {
     }
 }
 
-/// Makes one attempt.
+/// Makes one attempt to connect, and selects the keyspace of the URL.
 pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError> {
     let mut profile = ExecutionProfile::builder().request_timeout(Some(config.effective_request_timeout()));
     if let Some(datacenter) = config.datacenter() {

@@ -74,6 +74,7 @@ impl ProgressDisplay {
 
     /// Removes the block from the terminal.
     pub(super) fn finish(&mut self) {
+        // A closed standard error must not end the run.
         let _ = self.redraw("");
     }
 
@@ -114,6 +115,7 @@ impl ProgressDisplay {
         let operations = sampler.totals.operations;
         let share = match self.length.duration {
             Some(duration) => elapsed.as_secs_f64() / duration.as_secs_f64().max(f64::MIN_POSITIVE),
+            // Operations that were dropped for being late are part of the planned number too.
             None => (operations + sampler.totals.dropped) as f64 / self.length.operations.max(1) as f64,
         };
 

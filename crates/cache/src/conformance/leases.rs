@@ -51,6 +51,7 @@ async fn a_renewed_lease_holds_for_longer(f: Fixture) {
     f.advance(15 * SECOND).await;
     assert_eq!(f.lease("k", 2).await, LeaseResponse::Held { for_ms: 5_000 });
     assert_eq!(f.fill("k", 1, row("v", 1)).await, FillResponse::Stored);
+    // The lease of a refresh can be renewed too, even beyond the expiry of its entry.
     f.load("stale", row("v", 1)).await;
 
     let seen = f.entry("stale").await.fresh_until;
@@ -181,6 +182,7 @@ async fn an_expired_entry_does_not_prevent_a_lease(f: Fixture) {
     let seen = f.entry("k").await.fresh_until;
     f.advance(MINUTE).await;
     assert_eq!(f.lease("k", 1).await, LeaseResponse::Granted);
+    // The same holds for a request that names an entry as `seen`.
     f.load("other", row("v", 1)).await;
     f.advance(MINUTE).await;
     assert_eq!(
@@ -228,6 +230,7 @@ async fn of_64_requests_at_once_one_is_granted(f: Fixture) {
         });
 
         let mut granted = 0;
+        // `collect` spawns all requests before the first is awaited.
         for request in requests.collect::<Vec<_>>() {
             match request.await {
                 Ok(LeaseResponse::Granted) => granted += 1,

@@ -173,6 +173,7 @@ async fn random_operations_match_the_reference_rule(f: Fixture) {
                 slot.put(content(&fill, now_ms));
                 f.put(key, fill).await;
             }
+            // Time passes, so that leases, floors and entries expire.
             _ => {
                 now_ms += 5_000;
                 f.advance(5 * SECOND).await;

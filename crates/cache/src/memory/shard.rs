@@ -106,7 +106,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     }
 
     /// Returns the entry of `key`. A hit keeps the entry for at least another `idle_ms`; see `Slot::touch`.
-    /// After a miss, call `record_miss`.
+    /// After a miss, call `record_miss` with the `node_index` of the `Miss`.
     #[inline]
     pub(super) fn get<Q>(&mut self, lookup: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Miss>
     where
@@ -245,6 +245,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
                 continue;
             }
 
+            // This drops the content and the lease, and sets no new floor. A node stays only for an earlier
+            // floor.
             self.change_content(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
 
             if self.has_ended(lookup.now, index)
@@ -336,6 +338,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let index = self.insert_node(node);
 
         let nodes = &self.nodes;
+        // The table stores only indices. When it grows, it needs the hashes of the keys behind them.
         let rehash = |index: &u32| {
             nodes[*index as usize]
                 .as_ref()
@@ -379,7 +382,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    /// Records that an entry was filled.
+    /// Moves an entry that was filled to its queue. Under S3-FIFO, an entry that had content before keeps its
+    /// place.
     fn record_fill(&mut self, lookup: Lookup<'_>, index: u32) {
         match (self.policy, self.queues.queue(index)) {
             (Policy::Lru, _) => self.queues.move_to_front(index, Queue::Main),
@@ -511,7 +515,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             };
             let uses = self.queues.uses(index);
 
-            // An entry that was used gets another round in the main queue.
+            // An entry that was used more than once in the small queue moves to the main one. There, each use
+            // buys it another round.
             match self.queues.queue(index) {
                 Queue::Small if uses > 1 => self.queues.set_uses(index, 0),
                 Queue::Main if uses > 0 => self.queues.set_uses(index, uses - 1),

@@ -135,8 +135,9 @@ impl Center {
         Err(invalid(op, format!("there is no category {category}")))
     }
 
-    /// Checks an item of a digest. If the digest would be due within quiet hours, it is collected until their
-    /// end: otherwise several digests would wait for that, and leave together.
+    /// Checks an item of a digest. If the digest would be due within the recipient's quiet hours, the item is
+    /// scheduled for their end. Otherwise several digests would pile up during those hours, and all leave at
+    /// once.
     fn prepare_digest_item(&self, item: &mut Notification, period: Duration) -> Result<()> {
         let template = item.content.as_ref().map(|content| &*content.template);
         if template != Some(Content::MESSAGE) {
@@ -275,6 +276,7 @@ impl Center {
         self.0.dispatcher.queue.close();
         let mut workers = std::mem::take(&mut *self.0.workers.lock());
         let all_finished = async { while workers.join_next().await.is_some() {} };
+        // After a timeout, dropping `workers` aborts those that are still sending.
         let _ = timeout(within, all_finished).await;
     }
 }

@@ -164,6 +164,7 @@ impl Recipients {
             return Err(Error::new(ErrorKind::Corrupt, "notification", "open", text));
         }
 
+        // `choices` has the opt-outs and the dead addresses as bits.
         self.preferences.restore(id, record.choices)?;
         self.preferences.set_quiet(id, record.profile.quiet)?;
         directory.add(record.name, record.profile, &self.preferences);
@@ -239,7 +240,8 @@ impl Recipients {
         }
         Self::check_name(name)?;
 
-        // Another call may have added the recipient while this one waited.
+        // The name is looked up again under the lock, since another call may have added it while this one
+        // waited.
         let _adding = self.add_lock.lock().await;
         if let Some(id) = find(self, name) {
             return Ok(id);
@@ -363,6 +365,8 @@ impl Recipients {
         self.preferences.opt_in(recipient, category, channels)?;
         self.save(recipient).await?;
 
+        // An opt-out of another recipient with the same address would still stop the messages, so it is
+        // lifted too.
         for channel in channels.iter() {
             while let Some(other) = self.opted_out_with_same_address(recipient, category, channel) {
                 self.preferences.opt_in(other, category, channel.into())?;

@@ -96,7 +96,8 @@ impl CqlRecipientStore {
             statements,
         };
 
-        // Another process may take the next epoch first.
+        // Takes the next epoch by compare-and-set. If another process takes it first, the loop tries the one
+        // after.
         loop {
             let expected = store.epoch_of(HEAD_PAGE).await?;
             store.epoch = expected.unwrap_or_default() + 1;
@@ -211,6 +212,7 @@ impl RecipientStore for CqlRecipientStore {
 
             // Numbers are consecutive, so a page that is not full is the last one.
             while records.len() < max {
+                // Fencing comes first, so that no earlier process can change the page after it was read.
                 self.fence("load", page).await?;
                 let limit = i32::try_from(max - records.len()).unwrap_or(i32::MAX);
                 let rows = self
@@ -221,6 +223,7 @@ impl RecipientStore for CqlRecipientStore {
                         (&*self.name, page, first_number, limit),
                     )
                     .await?;
+                // The page is full if the last row has the highest number that belongs to it.
                 let is_page_full = rows
                     .last()
                     .is_some_and(|(number, ..)| (number + 1) % PAGE_SIZE == 0);
@@ -249,6 +252,8 @@ impl RecipientStore for CqlRecipientStore {
             self.fence("save", page).await?;
             let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::encode(&profile);
 
+            // The new columns, then the primary key, and last the epoch that the partition must still have.
+            // `choices` has the opt-outs and the dead addresses as bits.
             let values = (
                 &*name,
                 choices as i64,

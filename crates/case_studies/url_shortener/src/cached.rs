@@ -53,6 +53,7 @@ impl<S: Store> Cached<S> {
     /// [`Config`](ErrorKind::Config) if `links` is zero.
     pub fn new(store: S, links: usize) -> Result<Self> {
         let memory = Memory::builder().capacity(links).build()?;
+        // Without a negative TTL, the absence of a link is not cached.
         let cache = Cache::builder(LinkSource(store), memory)
             .ttl(Duration::from_secs(60))
             .negative_ttl(None);
@@ -118,7 +119,9 @@ impl<S: Store> Cached<S> {
         const NEWEST_LINKS: usize = 100;
 
         self.spawn_text_loader(owner);
+        // The empty text matches every link.
         let newest = self.store().search(owner, "", None, NEWEST_LINKS).await?;
+        // This fails if the texts are not loaded yet, or if more links may be new than were read.
         if !self.texts.add_newest(owner, &newest, NEWEST_LINKS) {
             return Ok(None);
         }
@@ -228,7 +231,8 @@ impl<S: Store> Store for Cached<S> {
         if let Created::New(code) = created
             && new.alias.is_some()
         {
-            // The alias may have belonged to a link that was removed.
+            // The cache may still have a removed link with this alias. Invalidating fails only if the cache
+            // is closed.
             let _ = self.cache.invalidate(&code, Floor::UNKNOWN).await;
         }
         Ok(created)
@@ -246,6 +250,7 @@ impl<S: Store> Store for Cached<S> {
         let is_changed = self
             .write_and_invalidate(code, self.store().change(code, owner, change))
             .await?;
+        // The texts get the changed link, so that searches find it by its new text at once.
         if is_changed && let Some(link) = self.cache.get(code).await? {
             self.texts.change(&link);
         }
@@ -265,6 +270,7 @@ impl<S: Store> Store for Cached<S> {
         limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         let pattern = Pattern::new(text);
+        // An empty search is a plain list, which the store serves directly.
         if text.trim().is_empty() {
             let links = self.store().search(owner, text, after, limit).await?;
             if links.len() == limit {
@@ -319,7 +325,8 @@ impl<S: Store> Store for Cached<S> {
         self.texts.forget(from);
         self.texts.forget(to);
 
-        // The entries of the moved links still name their former owner, also if only some were moved.
+        // The cached entries of the moved links still name their former owner. A failed call may have moved
+        // some links too, so its error is returned only after the invalidation.
         let mut after = None;
         loop {
             let page = self.store().list(to, after.as_ref(), PAGE_SIZE).await?;

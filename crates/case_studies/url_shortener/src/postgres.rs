@@ -150,11 +150,13 @@ impl PostgresStore {
         let count = NUMBERS_PER_RANGE.cast_signed();
         let rows = self.query("create", sql, &[(&count, Type::INT8)]).await?;
 
+        // The statement returns the counter after the increase, which is the end of the range.
         let end = column::<i64>("create", first_row("create", &rows)?, 0)?.unsigned_abs();
         Ok(end.saturating_sub(NUMBERS_PER_RANGE)..end)
     }
 
-    /// Links of an owner, the newest first, each with its position in the order of creation.
+    /// Links of an owner whose position in the order of creation is below `before`: the newest first, each
+    /// with that position.
     async fn page(&self, owner: &str, before: i64, limit: usize) -> Result<Vec<(i64, Arc<DetailedLink>)>> {
         let sql = format!(
             "{SELECT_LINK}, place FROM patterns.short_links1
@@ -170,7 +172,7 @@ impl PostgresStore {
             .collect()
     }
 
-    /// The position behind which a list continues; `None` if there is no such link.
+    /// The position below which a list continues after the link `after`; `None` if there is no such link.
     async fn position_of(&self, owner: &str, after: Option<&Code>) -> Result<Option<i64>> {
         let Some(code) = after else {
             return Ok(Some(i64::MAX));
@@ -277,6 +279,7 @@ impl Store for PostgresStore {
             .map(|found| Arc::clone(&found.link)))
     }
 
+    /// Erases the URL, the title and the clicks. The row stays, so that its code or alias remains taken.
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         let sql = "WITH gone AS (
                 UPDATE patterns.short_links1 SET url = '', title = '', is_shared = false, is_removed = true
@@ -307,6 +310,7 @@ impl Store for PostgresStore {
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
+        // A null argument keeps the stored value. A link that gets another URL is no longer shared.
         let sql = "UPDATE patterns.short_links1 SET is_shared = is_shared AND url = coalesce($4, url), url = coalesce($4, url),
                 title = coalesce($5, title), passes_query = coalesce($6, passes_query)
              WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING 1";
@@ -321,6 +325,7 @@ impl Store for PostgresStore {
         Ok(!self.query("change", sql, &values).await?.is_empty())
     }
 
+    /// Deletes the row of a removed link with this alias, so that the alias can be used again.
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let sql = "WITH gone AS (
                 DELETE FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3 AND is_alias AND is_removed RETURNING code
@@ -340,6 +345,8 @@ impl Store for PostgresStore {
         let pattern = Pattern::new(text);
         let mut found = Vec::new();
 
+        // The pattern is matched in this process, so the owner's links are read page by page until enough
+        // match.
         let mut before = self.position_of(owner, after).await?;
         while found.len() < limit
             && let Some(start) = before
@@ -408,6 +415,8 @@ impl ClickStore for PostgresStore {
             .collect();
         let counts: Vec<i64> = rows.iter().map(|(_, count)| count.cast_signed()).collect();
 
+        // The writer and the number identify the batch, so that a repeated batch counts once. The last two
+        // values limit the referrers of an hour: clicks beyond the maximum count under `other`.
         let values: [Value<'_>; 12] = [
             (&batch.writer.cast_signed(), Type::INT8),
             (&batch.number.cast_signed(), Type::INT8),
@@ -451,6 +460,7 @@ impl ClickStore for PostgresStore {
             offered: number(0)?,
             counted: number(1)?,
             dropped: number(2)?,
+            // Clicks wait in the queue of the `Shortener`, which adds their number.
             waiting: 0,
             open_writers: number(3)?,
         })

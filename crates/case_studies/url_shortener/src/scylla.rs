@@ -46,7 +46,7 @@ pub struct CqlStore(Arc<Client>);
 
 impl CqlStore {
     /// Opens the links with this name in the keyspace of `cql`, and creates missing tables. Codes are
-    /// scattered by a key that is created with the first link and stays in the database.
+    /// scattered by a key that is created when the store is first opened, and stays in the database.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -121,7 +121,8 @@ impl Store for CqlStore {
         limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         let pattern = Pattern::new(text);
-        // Few links of a page may match.
+        // The pattern is matched in this process. Few links of a page may match, so a search with a text
+        // reads larger pages.
         let page_size = if text.trim().is_empty() {
             limit
         } else {
@@ -171,6 +172,8 @@ impl Store for CqlStore {
 
 impl ClickStore for CqlStore {
     async fn add(&self, batch: &Batch) -> Result<()> {
+        // A batch may be sent again. The row of its writer, the sending process, shows whether it is stored
+        // already.
         let stored = self.0.read_writer(batch.writer).await?;
 
         if !stored.includes(batch) {

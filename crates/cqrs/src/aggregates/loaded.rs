@@ -24,6 +24,8 @@ impl<A: Aggregate> LoadedState<A> {
     /// events the next time.
     pub(super) fn apply_batch(&mut self, batch: &Batch) -> Result<()> {
         let Some(last) = batch.last() else { return Ok(()) };
+        // `self` is empty while the events are applied, so that an error cannot leave a half-applied state in
+        // it.
         let mut state = mem::take(&mut self.state);
         self.last_event = Appended::default();
 

@@ -32,7 +32,7 @@ struct Cursor {
     last_read: u64,
     /// The offset after the last record of the partition, as last fetched from the brokers; 0 before that.
     end: i64,
-    /// The last record if it did not fit into the batch.
+    /// The last record, if only a part of it fitted into the batch. The next read begins with it.
     unfinished: Option<Batch>,
 }
 
@@ -82,7 +82,7 @@ impl History {
         let mut idle = self.idle.lock();
         idle.push(cursor);
         if idle.len() > MAX_IDLE {
-            // The oldest cursor is dropped outside of the lock.
+            // The oldest cursor is dropped outside of the lock, since closing its consumer blocks.
             let oldest = idle.remove(0);
             drop(idle);
             drop(oldest);

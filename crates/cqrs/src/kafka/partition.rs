@@ -44,6 +44,7 @@ pub(super) struct Partition {
     topic: Box<str>,
     shard: u32,
     request_timeout: Duration,
+    /// The offset at which `next_record` continues.
     pub(super) next_offset: i64,
     is_assigned: bool,
 }
@@ -79,7 +80,8 @@ impl Partition {
         let partition = self.shard.cast_signed();
         let target = Offset::Offset(offset);
 
-        // Seeking is faster than assigning.
+        // Seeking is faster than assigning, but needs an assigned partition. If it fails, assigning moves the
+        // consumer too.
         let has_moved = self.is_assigned
             && self
                 .consumer
@@ -97,7 +99,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns the next record with its offset, or `None` at `end`.
+    /// Returns the next record with its offset, or `None` once the offset `end` is reached.
     pub(super) fn next_record(&mut self, end: i64) -> Result<Option<(i64, Batch)>> {
         let deadline = Instant::now() + self.request_timeout;
         while self.next_offset < end {
@@ -131,7 +133,8 @@ impl Partition {
         Ok(None)
     }
 
-    /// Returns the offset after the last record, and a record with the last event.
+    /// Returns the offset after the last record, and the record with the highest event number among the last
+    /// `TAIL_RECORDS`.
     pub(super) fn last(&mut self) -> Result<(i64, Batch)> {
         let (low, high) = self.watermarks()?;
         self.seek(low.max(high - TAIL_RECORDS))?;

@@ -57,6 +57,7 @@ impl Log {
         );
     }
 
+    /// Moves the tail to the full chunks, and starts a new one at the next event number.
     fn begin_chunk(&mut self) {
         let bytes = self.tail.bytes();
         let next = self.last_number() + 1;
@@ -67,6 +68,7 @@ impl Log {
             Chunk::with_capacity(next, CHUNK_LEN, bytes + bytes / 16),
         );
 
+        // Before the first event, the old tail is only an empty placeholder.
         if full.len() > 0 {
             self.full.push(Arc::new(full));
         }

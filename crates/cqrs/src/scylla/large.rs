@@ -63,6 +63,7 @@ pub(super) async fn get(tables: &Tables, row: Vec<u8>) -> Result<Vec<u8>> {
 
     let mut batch = Vec::new();
     for first in (0..i64::from(count)).step_by(CONCURRENCY) {
+        // Reads up to `CONCURRENCY` pieces from the index `first` on.
         let values = (tables.store, INDEX_NAME, id.to_vec(), first, CONCURRENCY as i32);
         let pieces = tables
             .cql
@@ -73,6 +74,7 @@ pub(super) async fn get(tables: &Tables, row: Vec<u8>) -> Result<Vec<u8>> {
         if pieces.len() != remaining.min(CONCURRENCY) {
             return Err(damaged());
         }
+        // A row has the index of the piece, the unused `number`, and the bytes.
         for (_, _, bytes) in &pieces {
             batch.extend(bytes);
         }

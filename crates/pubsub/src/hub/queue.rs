@@ -101,18 +101,21 @@ impl Queue {
         Reservation(self.permits.acquire().await.ok())
     }
 
-    /// Reserves capacity for one message if it is available now.
+    /// Reserves capacity for one message if it is available now. The permit is not kept: `read` adds one for
+    /// each message that leaves the queue.
     fn try_reserve(&self) -> bool {
         match self.permits.try_acquire() {
             Ok(permit) => {
                 permit.forget();
                 true
             }
+            // A closed queue discards the message, and so needs no capacity.
             Err(error) => error == TryAcquireError::Closed,
         }
     }
 
-    /// Adds a message. Under [`Overflow::Block`], the caller has reserved capacity.
+    /// Adds a message. Under [`Overflow::Block`], the caller has reserved capacity. The wakers of waiting
+    /// readers are moved to `wakers`, so that the caller can wake them once for a whole batch.
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         if state.is_closed || state.reader_count == 0 {
@@ -149,6 +152,7 @@ impl Queue {
     /// Reports that messages may be missing at this point.
     pub(super) fn gap(&self, cause: Cause) {
         let mut state = self.state.lock();
+        // Consecutive gaps are reported once. A subscription that has overflowed gets no more entries.
         if !state.ends_with_gap() && state.rejected == 0 {
             state.entries.push_back(Entry::Gap(cause));
             // Messages after the gap must not replace those before it.
@@ -186,6 +190,7 @@ impl Queue {
         state.reader_count -= 1;
         state.waiting.retain(|(waiting, _)| *waiting != reader);
 
+        // Publishers that wait for capacity would otherwise wait forever.
         if state.reader_count == 0 {
             self.permits.close();
         }
@@ -199,7 +204,8 @@ impl Queue {
         drop(state);
     }
 
-    /// Takes the next events in reverse order, or registers the waker if there are none.
+    /// Moves the next events to `events` in reverse order, so that the reader can pop them from the end.
+    /// Registers the waker if there are none.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut state = self.state.lock();
         let messages = state.take_events(events);
@@ -438,6 +444,7 @@ impl State {
                 return Some(Event::Lagged(mem::take(replaced)));
             }
             Some(_) => {}
+            // Under `Disconnect`, the rejected messages are the last event, and the subscription ends.
             None if self.rejected > 0 => {
                 self.is_closed = true;
                 return Some(Event::Lagged(mem::take(&mut self.rejected)));

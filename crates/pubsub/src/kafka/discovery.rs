@@ -39,6 +39,7 @@ pub(super) async fn run(bus: Weak<Inner>, interval: Duration, new_subscription: 
 
         let Some(bus) = bus.upgrade() else { return };
         let wanted = bus.readers.wanted_topics();
+        // `Any` stands for a pattern that begins with a wildcard, and `Dotted` for one with a later wildcard.
         let list_all = match wanted.listing {
             Listing::None => false,
             Listing::Dotted => listed_at.elapsed() >= interval.saturating_mul(DOTTED_LISTING_FACTOR),

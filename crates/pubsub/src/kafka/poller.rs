@@ -146,10 +146,11 @@ impl Poller {
         }
     }
 
-    /// Runs until there are no subscriptions left.
+    /// Runs until there are no subscriptions left, or a shutdown is complete.
     pub(super) fn run(mut self) {
         loop {
-            // The command queue stays open if a command has just arrived. That one needs another round.
+            // The thread may end only once its command queue is closed. Closing fails if a command has just
+            // arrived, which then gets another round.
             if self.is_finished() && self.state.try_close_commands() {
                 break;
             }
@@ -203,6 +204,7 @@ impl Poller {
             return;
         }
 
+        // No new records are fetched during a shutdown.
         let has_work = match self.shutdown {
             Some(_) => false,
             None => self.poll(),

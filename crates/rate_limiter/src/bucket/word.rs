@@ -87,6 +87,7 @@ impl WordRequest<'_> {
     /// The word after taking the cost, if it was available.
     #[inline]
     pub(crate) fn take(&self, word: u64) -> Option<u64> {
+        // A word in the past stands for a full bucket, which collects no further tokens.
         let next = word.max(self.now_units) + self.cost_units;
         (next <= self.empty_word).then_some(next)
     }
@@ -108,6 +109,7 @@ impl WordRequest<'_> {
     /// The decision for a request that left or found the bucket with `word`.
     #[inline]
     pub(crate) fn decision(&self, word: u64, is_taken: bool) -> Decision {
+        // The units that the bucket lacks to be full.
         let missing = word.saturating_sub(self.now_units);
         let view = BucketView {
             bucket: self.bucket,
@@ -120,6 +122,7 @@ impl WordRequest<'_> {
         if is_taken {
             Decision::allowed(view.tokens(), view.until_full())
         } else {
+            // The request fits once the bucket lacks at most this many units.
             let max_missing = self.bucket.capacity - self.cost_units;
             Decision::Denied {
                 retry_after: view.until_missing_at_most(max_missing),

@@ -42,7 +42,7 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
 
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(fetch.run(limit.clone(), cost))),
-            // Without a runtime, the next request tries again.
+            // Without a runtime, dropping the fetch fails its waiters. The next request tries again.
             Err(_) => drop(fetch),
         }
     }
@@ -51,6 +51,7 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
         let shared = Arc::clone(&self.shared);
         let max_batch = shared.batch_limit(&limit);
         let now = || shared.clock.now().as_micros();
+        // `unused` has the permits that are left from an expired lease. They go back to the source first.
         let (unused, requested) =
             shared
                 .leases
@@ -77,7 +78,7 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
             && let Ok(response) = result
             && response.taken > 0
         {
-            // The lease was closed meanwhile.
+            // The store was closed meanwhile, so nobody would use the new permits.
             shared
                 .give_back(&self.key, &limit, response.taken, response.at)
                 .await;
@@ -91,6 +92,7 @@ impl<S: PermitSource, C: Clock> Drop for Fetch<S, C> {
             self.shared.leases.abandon_fetch(&self.lease_key);
             notifier.notify(Outcome::Failed(backends::ErrorKind::Unavailable));
         }
+        // Every fetch ends here, also one that has completed.
         self.shared.leases.end_fetch();
     }
 }

@@ -87,7 +87,7 @@ pub(super) struct Refund<'a, R, C> {
     pub(super) cost: u32,
 }
 
-/// A change that also records its time.
+/// A change that also writes the time of its last application to `at`, for the caller to read.
 pub(super) struct Timed<'a, T> {
     pub(super) change: T,
     pub(super) at: &'a Cell<u64>,

@@ -43,6 +43,7 @@ pub(super) struct Shard<S> {
     used_slots: usize,
     /// The time of the last attempt to add a key, in microseconds.
     last_insert_at: u64,
+    /// The number of new keys that were refused because all slots held keys in use.
     crowded_out: u64,
     evicted: u64,
 }
@@ -130,9 +131,12 @@ impl<S: State> Shard<S> {
     ) -> Result<T::Result, ShardFull> {
         let ring = context.ring();
         if let Some(slot) = ring.find(hash) {
+            // Other threads change this slot without the lock, so the clock is read after the state is
+            // loaded.
             if let Some(changed) = slot.change(hash, change, ClockReading::AfterLoad) {
                 if changed.expires_sooner {
-                    // The new expiry is not known here, so use the earliest possible one.
+                    // The new expiry is not known here. Zero makes the next eviction rebuild the shard, which
+                    // finds it.
                     context.lower_next_expiry(0);
                 }
                 return Ok(changed.result);
@@ -148,7 +152,8 @@ impl<S: State> Shard<S> {
             return Ok(result);
         }
 
-        // From here on, all changes need the lock, so none can come first with a later reading.
+        // The key is not in the ring, so every change to it needs the lock that this thread holds. No other
+        // change can therefore come first with a later reading of the clock.
         let now = change.read_clock();
         if let Some((_, state)) = self.unpacked.find_mut(hash.get(), |(other, _)| *other == hash) {
             let result = change.apply(state, now);
@@ -171,6 +176,7 @@ impl<S: State> Shard<S> {
         let mut state = S::default();
         let result = change.apply(&mut state, now);
 
+        // A key with its full quota is the same as an unknown key, and needs no slot.
         if state.fresh_at() <= now {
             return Ok(result);
         }
@@ -222,6 +228,7 @@ impl<S: State> Shard<S> {
     fn try_put_in_ring(&mut self, context: &Context<'_>, now: u64, hash: KeyHash, word: u64) -> bool {
         let ring = context.ring();
         let has_capacity = self.key_count() < context.shard_capacity;
+        // Only a full shard lets the search take the slot of a key that has expired by now.
         let evict_at = if has_capacity { None } else { Some(now) };
 
         let slot = match ring.find_free::<S>(hash, evict_at) {
@@ -285,7 +292,8 @@ impl<S: State> Shard<S> {
             .insert_unique(hash.get(), (hash, state), |(hash, _)| hash.get());
     }
 
-    /// Evicts keys whose quota is full again.
+    /// Evicts keys whose quota is full again. The rebuild is skipped before `next_expiry`, when it would free
+    /// nothing, unless the clock was set back: the states must then be corrected.
     fn evict_expired<R: Rule<State = S>>(&mut self, context: &Context<'_>, request: &RuleAt<'_, R>) {
         if request.now >= context.next_expiry.load(Ordering::Relaxed) || self.was_set_back(request.now) {
             self.rebuild(context, &Keep::InUse(request));
@@ -326,6 +334,8 @@ impl<S: State> Shard<S> {
         let mut rebuild_buffer = context.rebuild_buffer.lock();
         rebuild_buffer.clear();
 
+        // Empties the ring into the buffer, without the keys for which the closure returns `None`. `fill`
+        // puts the others back.
         context.slots.drain(context.shard, &mut rebuild_buffer, |word| {
             let mut state = S::unpack(word);
             // A corrected state needs no more bits than before.

@@ -2,6 +2,7 @@
 //!
 //! A tier is a class of requests with a limiter of its own. A plan is a limit chosen at run time, which
 //! replaces that of the tier. "Fields" are the headers `RateLimit` and `RateLimit-Policy`.
+//! The *policies* are the parts of a limit, prepared as values for those headers.
 
 use std::{
     fmt, mem,
@@ -83,6 +84,7 @@ where
         let policies = shared.policies(tier, plan.as_ref());
 
         let cost = shared.key_fn.cost(&request);
+        // A request that costs nothing passes without a decision.
         if cost == 0 {
             let fields = shared.policy_field(policies);
             return self.call_now(request, fields);
@@ -94,7 +96,7 @@ where
             Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
         };
 
-        // The store is not in memory, so the decision has to be awaited.
+        // `decide_now` returns `None` if the store is not in memory. The decision then has to be awaited.
         let Some(decision) = decision else {
             let shared = Arc::clone(&self.shared);
             return self.call_later(request, async move {
@@ -112,6 +114,7 @@ where
                 delay: Duration::ZERO,
                 fields,
             } => self.call_now(request, fields),
+            // The limit queues requests, so this one has to wait for its turn.
             Verdict::Pass { delay, fields } => {
                 self.call_later(request, async move { Verdict::Pass { delay, fields } })
             }
@@ -144,7 +147,8 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
         S::Future: Send,
         ReqBody: Send + 'static,
     {
-        // Call the instance that reported readiness. The clone has to be polled again.
+        // The future needs an inner service of its own. It takes the instance that `poll_ready` has found
+        // ready, and leaves a clone, which is polled before the next call.
         let clone = self.inner.clone();
         let mut inner = mem::replace(&mut self.inner, clone);
         ResponseFuture::later(Box::pin(async move {
@@ -218,6 +222,7 @@ impl<L, F, R> Inner<L, F, R> {
             Ok(Decision::Denied { retry_after }) => {
                 Verdict::Refuse(self.too_many_requests(policies, cost, retry_after))
             }
+            // The cost exceeds the burst, so waiting would not help.
             Ok(Decision::NeverFits { burst }) => {
                 let denial = Denial::NeverFits {
                     policy: policies.name_by_burst(burst),
@@ -290,6 +295,7 @@ impl<L, F, R> Inner<L, F, R> {
             return self.refuse(&Denial::NoKey, Fields::default());
         };
 
+        // Only the first such refusal is logged, since a mistake in the setup affects every request.
         let earlier_refusals = self.counts.count_refusal(&Denial::NoKey);
         #[cfg(feature = "tracing")]
         if earlier_refusals == 0 {

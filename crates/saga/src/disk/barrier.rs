@@ -75,7 +75,9 @@ impl DiskBarrier {
 
             match (admission, stored) {
                 (Admission::Repeat, Some(StepState::Acted(response))) => return Ok(Ok(response)),
+                // The compensation has arrived first.
                 (Admission::Late, _) => return Ok(Err(StepError::refused(LATE_STEP))),
+                // The step arrives for the first time, so its effect is applied.
                 _ => {}
             }
 
@@ -92,6 +94,7 @@ impl DiskBarrier {
             })
         });
 
+        // A first call and a repetition both decode the stored JSON, so they return the same response.
         let step_result = written.await?;
         Ok(serde_json::from_str(&step_result?)?)
     }
@@ -116,6 +119,7 @@ impl DiskBarrier {
             let admission = admit(stored.as_ref().map(StepState::mark), is_undo);
 
             match (admission, stored) {
+                // The step was undone before.
                 (Admission::Repeat, _) => Ok(Ok(())),
                 (Admission::Run, Some(StepState::Acted(response))) => {
                     in_savepoint(connection, |connection| {

@@ -60,7 +60,7 @@ pub(super) struct SagaRun<'e, T, S, L> {
     value: T,
     /// The value in the log, as JSON.
     stored_json: Vec<u8>,
-    /// The next value as JSON.
+    /// A buffer for the value after a step, as JSON, which is compared with `stored_json`.
     next_json: Vec<u8>,
     /// A buffer for the next record.
     record: Vec<u8>,
@@ -148,6 +148,8 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let error = |kind, why: String| Error::new(kind, backend, "execute", why);
     saga.check(backend)?;
 
+    // While the guard lives, the saga counts as running, and `close` waits for it. The guard's number goes
+    // into the first record, so that two calls with the same id write different records.
     let Some(running_guard) = engine.running.enter() else {
         return Err(error(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
@@ -206,7 +208,8 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     run.finish().await
 }
 
-/// Fails if too many sagas are running, or if parallel steps would change the same part of `value`.
+/// Fails if too many sagas are running, or if parallel steps would change the same part of `value`. The value
+/// is not changed; it is mutable only because the parts are reached by mutable references.
 fn check_can_begin<T, S, L: SagaLog>(engine: &Inner<T, S, L>, value: &mut T) -> Result<()> {
     let error = |kind, why: String| Error::new(kind, engine.log.capability().backend, "execute", why);
 
@@ -326,6 +329,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             match self.state.next(self.plan(), in_progress.steps) {
                 // `kind_of` tells steps from compensations by the state.
                 Next::Do(steps) | Next::Undo(steps) => self.call_steps(steps, &mut in_progress).await?,
+                // No step can start until one of the parallel steps has ended.
                 Next::Wait => {
                     let finished =
                         run_with_lease(self.owned.keep_lease(self.engine), in_progress.next_finished())
@@ -336,7 +340,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             }
         };
 
-        // The last record usually sets the phase. After a cancel request, it leaves the saga running.
+        // The last record usually sets the final phase. After a cancel request, the log keeps the saga
+        // running instead, since it might have to turn back. An append without a record then ends it.
         if self.phase != final_phase {
             let now = self.engine.now();
             self.owned.append(self.engine, None, final_phase, now).await?;
@@ -385,7 +390,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
                 deadline: self.deadline,
             };
 
-            // A step of a branch may change only its part of the value, so it always gets a copy.
+            // A step with a `merger` belongs to a parallel branch, and may change only its part of the value.
+            // So it gets a copy even if it runs alone.
             if !is_alone || step_call.step.merger.is_some() {
                 self.start_on_copy(step, step_call, in_progress)?;
                 continue;
@@ -486,6 +492,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             // The step had its effect, but counts as failed if its value cannot be stored.
             if let Err(why) = encode_value(&self.value, &mut self.next_json) {
                 self.value = decode_value(&self.stored_json, self.engine.log.capability().backend)?;
+                // Only a step that can be undone may be given up. Any other call parks the saga.
                 outcome = if kind == Kind::Step {
                     StepOutcome::Unknown(why)
                 } else {
@@ -494,6 +501,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             }
         }
 
+        // The event borrows this buffer while `append_event` borrows `self`, so the buffer is moved out until
+        // then.
         let next_json = mem::take(&mut self.next_json);
         // `None` if the value is unchanged.
         let value = (next_json != self.stored_json).then_some(&*next_json);
@@ -534,7 +543,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         Ok(())
     }
 
-    /// Takes over the changes that `step` has made to its copy of the value.
+    /// Takes over the changes that `step` has made to its copy of the value: only its own part if it has a
+    /// `merger`, and otherwise the whole copy.
     fn merge_copy(&mut self, step: usize, mut copy: T) {
         match &self.definition(step).merger {
             Some(merger) => merger.merge(&mut self.value, &mut copy),

@@ -121,20 +121,25 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 
         let mut after: Option<SagaId> = None;
         loop {
+            // Every lease has ended by `FAR_FUTURE`, so that filter lists all running sagas.
             let filter = ListFilter::Due(if ignore_leases { FAR_FUTURE } else { engine.now() });
             let heads = with_retries(|| engine.log.list(filter, after.as_ref(), PAGE_SIZE)).await?;
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
 
             for head in heads {
+                // A take-over also lists the sagas that this engine owns itself.
                 if ignore_leases && head.lease.owner == engine.owner {
                     continue;
                 }
 
-                // The semaphore is never closed.
+                // Waits while `MAX_RECOVERIES` tasks hold a permit. This cannot fail, since the semaphore is
+                // never closed.
                 let permit = Arc::clone(&permits).acquire_owned().await.ok();
                 tasks.spawn(recover_one(Arc::clone(engine), head, permit));
 
+                // Collects the tasks that have ended, so that they do not pile up. One that has panicked is
+                // not counted.
                 while let Some(joined) = tasks.running.try_join_next() {
                     total += joined.unwrap_or_default();
                 }
@@ -188,7 +193,8 @@ async fn recover_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 /// Later than any lease ends, and an exact integer on every backend.
 pub(super) const FAR_FUTURE: u64 = 1 << 53;
 
-/// Recovered sagas, which continue when this is dropped.
+/// The tasks that recover sagas. They continue when this is dropped, whereas a plain `JoinSet` would abort
+/// them.
 #[derive(Default)]
 struct RecoveryTasks {
     running: JoinSet<Recovered>,
@@ -239,6 +245,7 @@ async fn claim_and_finish<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Option<SagaOutcome<()>>> {
     let backend = engine.log.capability().backend;
+    // While the guard lives, the saga counts as running, and `close` waits for it.
     let Some(_running_guard) = engine.running.enter() else {
         return Err(Error::new(
             ErrorKind::Closed,
@@ -275,7 +282,8 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     head: &Head,
     lease: &Lease,
 ) -> Result<Option<(Head, UnfinishedSaga<T, S>)>> {
-    // A saga that this release cannot finish is not claimed, so that another release can claim it.
+    // The saga is read before it is claimed. If this release cannot finish it, `read` fails, and the saga is
+    // left for another release to claim.
     let Some(before_claim) = with_retries(|| engine.log.load(&head.saga)).await? else {
         return Ok(None);
     };

@@ -54,7 +54,8 @@ impl SkewedLeases {
 
         let mut abandoned = Vec::new();
         for suspect in mem::take(&mut self.suspects) {
-            // A live owner has renewed its lease by now, which changed the head.
+            // A live owner has renewed its lease by now, which changed the head. An unchanged head means that
+            // the owner is gone.
             if let Some(stored) = engine.log.load(&suspect.saga).await?
                 && stored.head == suspect
             {

@@ -46,7 +46,7 @@ pub(super) enum Command<'a> {
     Claim {
         saga: SagaId,
         epoch: u64,
-        /// With `epoch`, the state in which the claimant has seen the saga: this is the end of the old lease.
+        /// The end of the old lease. The claim succeeds only if the saga still has this and `epoch`.
         until: u64,
         lease: Lease,
     },
@@ -150,7 +150,8 @@ impl<'a> Command<'a> {
     pub(super) fn read(record: &'a [u8]) -> Result<(Ticket, Self), Unreadable> {
         match record.split_first() {
             Some((&VERSION, body)) => Self::parse(body).ok_or(Unreadable::Damaged),
-            // A record that begins with a printable character is not from this crate.
+            // A higher version comes from a later release. A printable first character is no version, but
+            // text that another program has written.
             Some((&version, _)) if version > VERSION && version < b' ' => Err(Unreadable::Newer(version)),
             _ => Err(Unreadable::Damaged),
         }
@@ -217,6 +218,7 @@ impl<'a> Command<'a> {
             _ => return None,
         };
 
+        // Bytes that are left over mean that the record is damaged.
         reader.is_empty().then_some((ticket, command))
     }
 }

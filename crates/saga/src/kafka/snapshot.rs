@@ -67,6 +67,7 @@ impl Iterator for SnapshotParts<'_> {
         let mut part = Vec::new();
 
         while let Some((stored, first_index)) = self.next_saga() {
+            // If not even the next record of this saga fits, the saga is left to the next part.
             let mut records = stored.records().skip(first_index).peekable();
             let has_space = records.peek().is_some_and(|record| self.fits(&part, record));
             if !part.is_empty() && !has_space {
@@ -96,6 +97,8 @@ impl Iterator for SnapshotParts<'_> {
     }
 }
 
+/// Writes the fields of a saga that precede its records. `first_index` is the number of its records in
+/// earlier parts.
 fn put_head(out: &mut Vec<u8>, head: &Head, first_index: usize) {
     put_bytes(out, head.saga.as_str().as_bytes());
     out.push(head.phase.number());
@@ -115,12 +118,14 @@ pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Opt
             saga: read_id(reader)?,
             phase: read_phase(reader)?,
             epoch: reader.number()?,
+            // `restore` counts the records as they are added below.
             length: 0,
             lease: read_lease(reader)?,
             is_cancelled: reader.byte()? != 0,
             changed: reader.number()?,
         };
 
+        // The index of the first record that this part has of the saga.
         let mut index = reader.number()?;
         let stored = sagas
             .entry(head.saga.clone())

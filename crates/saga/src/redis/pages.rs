@@ -60,6 +60,8 @@ pub(super) async fn list(
             // If few leases have ended, the script returns all of them, even those before the cursor.
             heads.extend(page.heads.into_iter().filter(|head| cursor.is_before(&head.saga)));
 
+            // `last` is the last id that the script has examined. It is `None` once the partition has no
+            // more.
             if let Some(last) = page.last {
                 // A cursor that does not advance would never end.
                 if !cursor.is_before(&last) {
@@ -73,6 +75,7 @@ pub(super) async fn list(
             }
         }
 
+        // Keeps the lowest ids so far. A later round may still replace some of them.
         heads.sort_unstable_by(|a, b| a.saga.cmp(&b.saga));
         heads.truncate(limit);
 

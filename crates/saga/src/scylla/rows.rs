@@ -137,7 +137,7 @@ impl Inner {
         Ok(Some(Stored { head, records }))
     }
 
-    /// The first record of a saga, and its entry.
+    /// The first record of a saga, and the saga's entry in the index.
     pub(super) async fn read_first_record(
         &self,
         context: &CallContext<'_>,

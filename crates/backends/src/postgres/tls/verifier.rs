@@ -50,6 +50,8 @@ impl Verifier {
             None => Vec::new(),
         };
         let mut trusted_roots = RootCertStore::empty();
+        // A certificate that cannot be an authority is skipped. It can still match the server's own in
+        // `trusted`.
         trusted_roots.add_parsable_certificates(trusted.iter().cloned());
 
         Ok(Self {
@@ -76,6 +78,7 @@ impl Verifier {
             return verify_validity(certificate, now);
         }
 
+        // rustls can check the chain of a later version. It does so here without checking the name.
         if !certificate.is_version_1 {
             let parsed = ParsedCertificate::try_from(der)?;
             let algorithms = self.algorithms.all;
@@ -157,6 +160,8 @@ impl ServerCertVerifier for Verifier {
         };
 
         let verified = webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        // Without `sslrootcert`, the rules of the web have the last word. With it, those of libpq are tried
+        // next.
         if verified.is_ok() || self.trusted.is_empty() {
             return verified;
         }
@@ -198,6 +203,7 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // rustls cannot take the key from a certificate of version 1, so it gets the key itself.
         match Certificate::parse(cert).filter(|certificate| certificate.is_version_1) {
             Some(Certificate { key_info, .. }) => crypto::verify_tls13_signature_with_raw_key(
                 message,

@@ -144,6 +144,7 @@ impl Builder {
             recent: RecentEvents::default(),
         });
 
+        // The workers end when `running` is dropped, which happens with the last clone of the center.
         let (workers, running) = worker::start(&dispatcher, configs, gates);
         Ok(Center(Arc::new(Running {
             dispatcher,
@@ -179,8 +180,9 @@ fn worker_configs(
     Ok(configs)
 }
 
-/// Gives a channel without providers one. It records messages only if no channel sends any: otherwise a
-/// recording would count as a success, and keep a route from falling back to a channel that sends.
+/// Returns `providers`, or a default one if there are none. The default records messages only if no channel
+/// really sends any. Otherwise a recording would count as a success, and a route would not fall back to a
+/// channel that sends.
 fn or_default_provider(providers: Vec<GuardedProvider>, any_provider_sends: bool) -> Box<[GuardedProvider]> {
     if !providers.is_empty() {
         return providers.into();

@@ -79,6 +79,7 @@ impl RedisStorage {
         let mut cursor = "0".to_owned();
         loop {
             let (next_cursor, pairs) = self.scan(hash, &cursor).await?;
+            // `HSCAN` returns fields and values in turn.
             for pair in pairs.chunks_exact(2) {
                 let [Value::BulkString(field), Value::BulkString(value)] = pair else {
                     return Err(Error::unexpected_reply(self.backend(), "open"));
@@ -97,7 +98,7 @@ impl RedisStorage {
         }
     }
 
-    /// Returns a part of a hash, and the cursor of the next part.
+    /// Returns the cursor of the next part of a hash, and this part. The cursor `0` begins and ends a scan.
     async fn scan(&self, hash: &str, cursor: &str) -> Result<(String, Vec<Value>)> {
         /// The server serves no other client while it reads a page.
         const PAGE_SIZE: usize = 500;

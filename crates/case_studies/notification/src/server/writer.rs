@@ -160,7 +160,7 @@ impl LeasedWriter {
         }
     }
 
-    /// Whether no other process can own the queue.
+    /// Whether the lease is certain to be valid now, so that no other process can own the queue.
     pub(super) fn has_valid_lease(&self) -> bool {
         nanos(self.0.claimed_at.elapsed()) < self.0.lease_end_nanos.load(Ordering::Acquire)
     }
@@ -206,6 +206,7 @@ impl Inner {
                 }
                 None if Instant::now() >= renew_at => WriteBatch::default(),
                 None => {
+                    // Waits for a change or for the time to renew. The next pass finds out which it was.
                     let _ = timeout_at(renew_at, self.notify.notified()).await;
                     continue;
                 }
@@ -217,6 +218,7 @@ impl Inner {
             }
         };
 
+        // From now on, `has_valid_lease` is false.
         self.lease_end_nanos.store(0, Ordering::Release);
         self.status.send_modify(|status| status.end = Some(end));
     }
@@ -229,7 +231,8 @@ impl Inner {
         (batch, backlog.last_number - backlog.batches.len() as u64)
     }
 
-    /// Writes a batch, and tries again until that succeeds. Returns when the last attempt began.
+    /// Writes a batch, and tries again until that succeeds. Returns the time at which the successful attempt
+    /// began, or why this process no longer owns the queue.
     async fn write_with_retries(
         &self,
         mut batch: WriteBatch,
@@ -240,6 +243,8 @@ impl Inner {
             let started = Instant::now();
             match self.storage.write(&batch, self.lease).await {
                 Ok(Ownership::Kept) => {
+                    // The server has renewed the lease at some time after `started`, so this end is never too
+                    // late.
                     let lease_end = started + self.lease;
                     self.lease_end_nanos
                         .store(nanos(lease_end - self.claimed_at), Ordering::Release);

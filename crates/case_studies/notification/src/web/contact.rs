@@ -117,7 +117,9 @@ impl ContactDetails {
             None => Quiet::default(),
         };
 
-        // The stored quiet hours may have a zone of their own, which responses do not show.
+        // The stored quiet hours may have a zone of their own, which responses do not show. They are kept if
+        // the request changes neither the hours nor the zone, so that posting a response back changes
+        // nothing.
         if stored.zone == zone && stored.quiet.hours() == quiet.hours() {
             quiet = stored.quiet;
         }
@@ -133,6 +135,8 @@ impl ContactDetails {
 
     /// Applies the members of a `PATCH` to a profile; `null` removes a member.
     pub(super) fn patch(stored: &Profile, changes: &Map<String, Value>) -> Result<Profile> {
+        // The changes overwrite members of the current details. The result is then checked like a whole new
+        // profile.
         let mut members = json!(Self::of(stored)).as_object().cloned().unwrap_or_default();
         members.extend(changes.clone());
         parse_members::<Self>(&members)?.into_profile(stored)

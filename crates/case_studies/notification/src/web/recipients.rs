@@ -97,6 +97,7 @@ pub(super) async fn put(
         (json::parse_members::<ContactDetails>(&members)?, Vec::new())
     };
 
+    // The whole request is checked before the recipient is added or changed.
     let profile = details.into_profile(&current_profile(recipients, &name))?;
     if !changes.is_empty() && !app.may(&headers, Role::Operate) {
         let text = "changing opt-outs needs a token with the role operate";
@@ -128,12 +129,15 @@ pub(super) async fn patch(
     // A trial run, so that a request that is refused adds no recipient.
     let expected = ContactDetails::patch(&current_profile(app.recipients(), &name), &changes)?;
 
+    // Only an address that the request names is used again after a provider has reported it as gone.
     let named_addresses = ADDRESS_MEMBERS
         .into_iter()
         .filter_map(|(member, channel)| changes.contains_key(member).then_some(channel))
         .collect();
 
     let id = app.find_or_add(&name).await?;
+    // The patch is applied again to the stored profile, which another request may have changed since the
+    // trial.
     let change = |stored: &Profile| ContactDetails::patch(stored, &changes);
     let profile = save_profile(&app, id, expected.zone, named_addresses, change).await?;
 
@@ -194,8 +198,10 @@ async fn save_profile(
         return recipients.modify(id, revalidated, change).await;
     }
 
-    // The notifications move first. If the process dies in between, the request that is sent again still
-    // finds the old zone in the profile, and completes the move.
+    // The lock keeps new notifications from being scheduled in the old zone meanwhile.
+    //
+    // The notifications move before the profile changes. If the process dies in between, the request that is
+    // sent again still finds the old zone in the profile, and completes the move.
     let _moving = app.zone_lock.write().await;
     app.center
         .queue()

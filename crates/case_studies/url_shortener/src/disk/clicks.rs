@@ -68,6 +68,7 @@ fn add_row(connection: &Connection, click: &Click, count: u64) -> rusqlite::Resu
         .prepare_cached(sql)?
         .query_row(key, |row| Ok((unsigned(row, 0)?, row.get(1)?)))?;
 
+    // Bots and imported clicks are not limited, and always have their own row.
     let is_over_limit = click.referrer.is_limited() && referrers >= Referrer::MAX_PER_HOUR as u64;
     let gets_own_row = has_row || !is_over_limit;
     let referrer = if gets_own_row {
@@ -105,6 +106,7 @@ pub(super) fn delete(connection: &Connection, code: &Code) -> rusqlite::Result<(
     delete.execute([code.as_str()]).map(drop)
 }
 
+/// The totals of all clicks. A writer is open until it has sent its last batch.
 pub(super) fn totals(connection: &Connection) -> rusqlite::Result<ClickTotals> {
     let sql = "SELECT offered, counted, dropped,
         (SELECT count(DISTINCT writer) FROM short_click_batches WHERE NOT is_last) FROM short_click_totals";
@@ -114,6 +116,7 @@ pub(super) fn totals(connection: &Connection) -> rusqlite::Result<ClickTotals> {
             offered: unsigned(row, 0)?,
             counted: unsigned(row, 1)?,
             dropped: unsigned(row, 2)?,
+            // Clicks wait in the queue of the `Shortener`, which adds their number.
             waiting: 0,
             open_writers: unsigned(row, 3)?,
         })

@@ -43,7 +43,8 @@ impl Aliases {
         }
     }
 
-    /// Whether `code` is an alias. To check the code of a number, take the number first.
+    /// Whether `code` is an alias. A caller that checks the code of a new number must take that number first;
+    /// `claim` explains why.
     #[inline]
     pub(super) fn contains(&self, code: &Code) -> bool {
         self.number_of(code).is_some()
@@ -61,6 +62,7 @@ impl Aliases {
             return false;
         }
 
+        // The entry in `alias_by_number` stays, so the removed link still has its former name.
         maps.number_by_alias.remove(alias);
         true
     }
@@ -76,6 +78,8 @@ impl Aliases {
         number: u32,
         is_assigned_code: impl Fn() -> bool,
     ) -> Result<(), ClaimError> {
+        // The claim is counted before the numbers are checked. From here on, look-ups take the lock, and so
+        // cannot miss this alias.
         self.claims.fetch_add(1, SeqCst);
         let mut maps = self.maps.write();
 

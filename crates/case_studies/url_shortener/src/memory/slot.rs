@@ -59,7 +59,8 @@ impl Slot {
         };
         self.expires.store(stored_expiry, Relaxed);
 
-        // Set the URL last: a reader that sees it sees the other fields too.
+        // Set the URL last: a reader that sees it sees the other fields too. This cannot fail, since the slot
+        // is empty.
         let _ = self.url.set(url.into());
     }
 
@@ -94,6 +95,7 @@ impl Slot {
     /// Whether the link has this owner and URL, and neither an alias nor a changed URL.
     #[inline]
     pub(super) fn is_plain_link_to(&self, owner: u32, url: &str) -> bool {
+        // The whole word equals `owner` only if no flag is set.
         self.first_url() == Some(url) && self.owner_and_flags.load(Relaxed) == owner
     }
 

@@ -57,6 +57,8 @@ impl Client {
 
         let settings = client.keys.settings();
         let new_key = Key::random().to_bytes();
+        // `HSETNX` stores the new key only if there is none. `HGET` then returns the one that all processes
+        // use.
         let commands = [
             cmd("HSETNX").arg(&settings).arg("key").arg(&new_key[..]).take(),
             cmd("HGET").arg(&settings).arg("key").take(),

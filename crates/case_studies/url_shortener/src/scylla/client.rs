@@ -28,6 +28,7 @@ pub(super) struct Client {
     pub(super) name: Box<str>,
     pub(super) numbering: Numbering,
     pub(super) statements: Statements,
+    /// The numbers for links that this process has reserved.
     numbers: Mutex<NumberRange>,
     /// Locks by the hash of owner and URL, so that requests of one process for the same link do not compete
     /// in the database.
@@ -49,9 +50,11 @@ impl Client {
             hasher: RandomState::new(),
         };
 
+        // The first process that opens the store creates its key.
         let mut key = client.read_key().await?;
         if key.is_none() {
-            // Another process may be faster, so read the key again.
+            // Another process may insert its key first. So the result of the transaction is ignored, and the
+            // stored key is read again.
             let new_key = Key::random().to_bytes().to_vec();
             client
                 .transact("open", &client.statements.insert_store, (name, new_key))
@@ -85,7 +88,8 @@ impl Client {
         loop {
             match self.cql.transact(op, statement, &values).await {
                 Err(error) if error.retry() == Retry::Ambiguous && attempts < MAX_ATTEMPTS => attempts += 1,
-                // An earlier attempt may have been applied.
+                // An earlier attempt may have been applied, so the outcome is unknown whatever this error
+                // says.
                 Err(error) if attempts > 1 => return Err(error.with_retry(Retry::Ambiguous)),
                 done => return done,
             }
@@ -97,6 +101,8 @@ impl Client {
         let second = seconds(now);
         let mut range = self.numbers.lock().await;
 
+        // A range is replaced when it is used up or its second has passed, so that numbers grow with time
+        // across processes. The next free number is its end, unless another process has reserved some since.
         if let Some(size) = range.replacement_size(second) {
             let start = self.reserve_numbers(range.end(), size).await?;
             *range = NumberRange::new(start, size, second);
@@ -107,6 +113,7 @@ impl Client {
     /// Reserves `size` numbers by compare-and-set, and returns the first. `start` is a guess at it.
     async fn reserve_numbers(&self, mut start: u64, size: u64) -> Result<u64> {
         loop {
+            // Sets the next free number of the store to `start + size`, if it still is `start`.
             let values = ((start + size).cast_signed(), &*self.name, start.cast_signed());
             let is_applied = self
                 .transact("create", &self.statements.take_numbers, values)
@@ -115,7 +122,7 @@ impl Client {
                 return Ok(start);
             }
 
-            // Another process has taken numbers meanwhile.
+            // The guess was wrong, so the next attempt starts at the stored number.
             let row = self
                 .cql
                 .row::<(i64,)>("create", &self.statements.select_next_number, (&*self.name,));

@@ -39,6 +39,7 @@ impl Client {
             return self.replay(new.owner, earlier).await;
         }
 
+        // Steps 1 and 2. An outcome without a code, such as a taken alias, is final.
         let (mut created, number) = if new.is_shared() {
             self.put_shared(new, now).await?
         } else {
@@ -48,6 +49,7 @@ impl Client {
             return Ok(created);
         };
 
+        // Step 3. The stored response may be that of a concurrent request with the same key.
         if let Some(request) = &new.request {
             let response = self
                 .store_response(new.owner, request, now, created, &code)
@@ -55,13 +57,15 @@ impl Client {
 
             let made_separate_link = matches!(created, Created::New(_)) && !new.is_shared();
             if made_separate_link && response.code() != Some(code) {
-                // Another process has completed the same request first.
+                // Another process has completed the same request first, so the link of this call is not
+                // needed. A shared link is not deleted here, since other requests may have received it.
                 self.delete_unused(&code, number).await;
                 return self.replay(new.owner, response).await;
             }
             created = response;
         }
 
+        // Step 4.
         self.add_to_list(new.owner, &code, number).await?;
         Ok(created)
     }
@@ -99,6 +103,7 @@ impl Client {
             match self.find(&code).await? {
                 // This call's own row: an attempt whose reply was lost has inserted it.
                 Some(stored) if stored.number == number => return Ok((Created::New(code), number)),
+                // The alias exists. That is a success if its link is the one that this request describes.
                 Some(other) if new.alias.is_some() => {
                     let is_same = new.is_satisfied_by(&other.link, now);
                     let outcome = if is_same {
@@ -120,6 +125,7 @@ impl Client {
             return Ok(existing);
         }
 
+        // Requests of this process for the same link take turns, so that they do not compete in the database.
         let hash = self.hasher.hash_one((new.owner, new.target.as_str()));
         let lock = &self.url_locks[hash as usize % self.url_locks.len()];
         let _guard = match lock.try_lock() {
@@ -185,6 +191,8 @@ impl Client {
         Ok(Some((Created::Same(code), number)))
     }
 
+    /// Reads the stored response for an idempotency key. If the key was used with other parameters, the
+    /// response is `RequestDiffers`.
     async fn read_response(
         &self,
         owner: &str,
@@ -270,7 +278,8 @@ impl Client {
         Ok(response)
     }
 
-    /// Writes the entry of a link in the list of an owner, and registers the partition of that entry.
+    /// Writes the entry of a link in the list of an owner. A list is split into partitions, its *parts*, by
+    /// ranges of numbers. The part is registered too, so that a reader of the list finds it.
     pub(super) async fn add_to_list(&self, owner: &str, code: &Code, number: u64) -> Result<()> {
         let part = part_of(number);
         let entry = (&*self.name, owner, part, number.cast_signed(), code.as_str());

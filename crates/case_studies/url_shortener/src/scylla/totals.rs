@@ -68,6 +68,7 @@ impl Add for Sums {
 }
 
 impl StoredWriter {
+    /// Whether `batch` was stored before. A writer sends its batches in order.
     pub(super) fn includes(&self, batch: &Batch) -> bool {
         self.last_batch
             .is_some_and(|last| last >= batch.number.cast_signed())
@@ -144,6 +145,7 @@ impl Client {
                 counted,
                 dropped,
             } = folded + ended.sums;
+            // Sets the new count and sums, if `fold_count` is still the one that was read.
             let update = (
                 fold_count.unwrap_or(0) + 1,
                 offered,
@@ -172,12 +174,14 @@ impl Client {
             offered: sums.offered.cast_unsigned(),
             counted: sums.counted.cast_unsigned(),
             dropped: sums.dropped.cast_unsigned(),
+            // Clicks wait in the queue of the `Shortener`, which adds their number.
             waiting: 0,
             open_writers: rows.iter().filter(|row| !row.has_ended).count() as u64,
         })
     }
 
     async fn read_all_writers(&self) -> Result<AllWriters> {
+        // A row has the five columns of a writer, and then the four static ones. The loop below names them.
         type Cell = Option<i64>;
         type Row = (Cell, Option<bool>, Cell, Cell, Cell, Cell, Cell, Cell, Cell);
 

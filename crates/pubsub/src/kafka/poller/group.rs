@@ -149,6 +149,7 @@ impl Poller {
             return;
         };
 
+        // The driver's callback has left a pending rebalance in the context of the consumer.
         let rebalance = self.consumer.context().take();
         let is_drained = group.revoked.as_ref().is_some_and(RevokedPartitions::is_drained);
         let is_commit_due = group.committed_at.elapsed() >= COMMIT_INTERVAL;
@@ -194,7 +195,8 @@ impl Poller {
         }
 
         if initial.count() > 0 {
-            // From now on, the group is not new for members that join later, even if this one leaves at once.
+            // Commits the starts of a new group. Members that join later then begin there, even if this one
+            // leaves before its first regular commit.
             let _ = commit_offsets(&self.consumer, &initial, CommitMode::Sync);
         }
 
@@ -214,6 +216,8 @@ impl Poller {
             partition: id,
             offset: UNKNOWN_OFFSET,
         };
+        // The number stands for the name of the partition, and is the same each time the partition is
+        // assigned.
         let number = self
             .state
             .partition_numbers
@@ -255,6 +259,8 @@ impl Poller {
             let topic_id = self.topic_id(topic);
 
             if is_of_deleted_topic(element, topic_id) {
+                // The topic was deleted and created again. The member reads the new one from its start, and
+                // subscribers get a gap for the messages of the old one.
                 let _ = partitions.set_partition_offset(topic, partition, Offset::Offset(0));
                 self.report_expired(topic);
             } else if matches!(element.offset(), Offset::Offset(_)) {
@@ -271,6 +277,7 @@ impl Poller {
                     partitions.set_partition_offset(topic, partition, Offset::Offset(start))?;
                 }
 
+                // `on_assigned` commits this start for the group.
                 let mut initial = starts.initial.add_partition(topic, partition);
                 initial.set_offset(Offset::Offset(start.unwrap_or(0)))?;
                 set_topic_id(&mut initial, topic_id);
@@ -306,6 +313,8 @@ impl Poller {
             }
         }
 
+        // Subscribers can take no more messages from a closed log, but can still acknowledge those that they
+        // hold.
         for log in &logs {
             log.offsets.lock().close();
         }
@@ -370,7 +379,8 @@ impl Poller {
         }
     }
 
-    /// Stops handing out messages.
+    /// Lets the subscribers of a group take no more messages. They can still acknowledge those that they
+    /// hold.
     pub(super) fn close_ack_logs(&self) {
         if self.is_member() {
             for log in self.state.ack_logs.lock().iter() {
@@ -413,6 +423,7 @@ fn commit_logs(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
 
     for log in logs {
         let mut offsets = log.offsets.lock();
+        // This is called in both modes, since it also marks the offset as committed.
         let uncommitted = offsets.take_uncommitted();
         let offset = match mode {
             CommitMode::Sync => Some(offsets.commit_offset()),
@@ -432,7 +443,7 @@ fn commit_logs(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
 
     if list.count() > 0 {
         set_leader_epochs(&mut list, &epochs);
-        // Messages whose commit fails are delivered again.
+        // A failure is ignored. It loses nothing: at worst, the messages are delivered again.
         let _ = commit_offsets(consumer, &list, mode);
     }
 }

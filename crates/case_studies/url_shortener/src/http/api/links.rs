@@ -116,6 +116,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
         unique: body.unique,
         request: key.as_deref().map(|key| IdempotencyKey {
             key,
+            // By the digest, the store detects a key that is used again with another body.
             digest: xxh3_64(&bytes),
         }),
     };
@@ -166,6 +167,7 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerRes
     };
 
     let links = app.search(&scope, &text, after.as_ref(), limit).await?;
+    // Only a full page may be followed by another.
     let last_of_full_page = if links.len() == limit { links.last() } else { None };
 
     let page = ListResponse {
@@ -226,6 +228,7 @@ pub(super) async fn remove(
     request: Request,
 ) -> HandlerResult {
     let scope = app.authorize(&request)?;
+    // With `free`, the alias of the link becomes available again.
     let frees_name = flag(request.uri(), "free")?;
 
     app.remove(&code, &scope.owner, frees_name).await?;

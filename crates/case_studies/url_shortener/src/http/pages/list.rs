@@ -1,6 +1,7 @@
 //! The list of links on the home page, with its search form and the clicks on each link.
 //!
-//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML.
+//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML. Writing to a
+//! `String` cannot fail, so those results are ignored.
 
 use std::fmt::Write;
 
@@ -25,7 +26,7 @@ const TWO_LINES: &str =
     "display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:2;overflow:hidden";
 
 impl Service {
-    /// A page of the links in `scope` that contain `text`, behind the link `after`.
+    /// A page of the links in `scope` that contain `text`, beginning after the link `after`.
     pub(super) async fn list_html(
         &self,
         scope: &Scope,
@@ -70,6 +71,8 @@ impl Service {
         Ok(html + "</section>\n")
     }
 
+    /// A row of the table. The short URL links to `CODE+`, which shows where the link leads without
+    /// redirecting.
     fn row_html(&self, scope: &Scope, DetailedLink { link, details }: &DetailedLink, clicks: u64) -> String {
         let code = link.code;
         let mut notes = String::new();
@@ -78,6 +81,7 @@ impl Service {
         if !link.is_live(self.shortener.now()) {
             notes += " <span class=\"bad\">expired</span>";
         }
+        // A scope has a query parameter only if it is not the viewer's own links.
         let shows_other_owners = scope.parameter().is_some();
         if shows_other_owners {
             let owner = if link.owner.is_empty() {
