@@ -189,9 +189,9 @@ pub(crate) async fn not_acknowledged(program: &str) -> Outcome {
     let plain = doomed.plain().await?;
     let waiting = doomed.waiting().await?;
 
-    let told = async |patience| {
+    let told = async |timeout| {
         let told = waiting
-            .decide_acknowledged(b"{key}first", &limit, Request::Take(1), 1, patience)
+            .decide_acknowledged(b"{key}first", &limit, Request::Take(1), 1, timeout)
             .await?;
         Ok::<_, backends::Error>(told.replicas)
     };
