@@ -27,7 +27,7 @@ use crate::{
     workload::{CacheWorkload, RunState, record_hit},
 };
 
-/// The timing interval of a database on a server.
+/// One in this many calls of a database on a server is timed: all of them.
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 const TIME_EVERY_CALL: u64 = 1;
 
@@ -116,6 +116,8 @@ fn drive_with(
     let server_store = runtime.block_on(servers::connect(args, &private_servers))?;
     ceilings.extend(server_store.ceiling(args, config.concurrency));
 
+    // For the next ceiling, one entry is stored and then read in a loop. Its value is a row in its initial
+    // state.
     let sequence = 0;
     let version = 1;
     let value = |key| Value::new(key, sequence, args.workload.size.payload, version);
@@ -204,6 +206,8 @@ fn measure<T: Store<u64, Value> + Clone>(
     } = setup;
 
     let faults = Faults::start(args, runtime.handle(), &private_servers, &store, keys);
+    // The wrapper times the calls of the store, and reports each hit to the workload by `record_hit`. As a
+    // fault, it can lose a share of the invalidations.
     let loss_share = args.faults.lose_invalidations.unwrap_or_default();
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit)
         .map_err(anyhow::Error::from_boxed)?

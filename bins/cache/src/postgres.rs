@@ -78,12 +78,14 @@ impl PostgresRows {
             bytes: to_hex(&value.bytes),
         });
         let floor = self.source.store(&key, columns.as_ref()).await?;
-        // The floor (the version up to which loads are outdated) is just below the version of the write.
+        // The source returns only the floor, the highest version that the write has made stale. The version
+        // of the write is one above it.
         Ok((floor.version().get() + 1, floor))
     }
 
     /// The current row of each key, in the order of `keys`.
     pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
+        // The ordinality keeps the order of `keys`, and the left join gives a row for a missing key too.
         let sql = format!(
             "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, position)
              LEFT JOIN {} t ON t.key = u.key ORDER BY u.position",

@@ -27,7 +27,8 @@ type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
 /// A short timeout: operations query the database instead of waiting for a server that was killed or frozen.
 const FAULT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The timeout with acknowledgements: under `appendfsync everysec`, a disk takes up to two seconds.
+/// How long an invalidation waits for replicas or the disk (`--ack`). Under `appendfsync everysec`, the disk
+/// takes up to two seconds.
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a replica may take to copy the data of its master.
@@ -57,6 +58,7 @@ pub(crate) struct ServerStore {
 pub(crate) struct ValueCodec;
 
 impl Codec<Value> for ValueCodec {
+    /// Identifies this encoding. The text is only its name and version.
     fn fingerprint(&self) -> u64 {
         xxh3_64(b"row 1")
     }
@@ -80,6 +82,7 @@ pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
     }
 
     let program = find_program(args.faults.redis_server.as_deref()).map_err(Usage)?;
+    // An invalidation can wait for the disk only if the server writes an append-only file.
     let persistence_args: &[&str] = match args.cache.ack {
         Ack::Fsync { .. } => &["--appendonly", "yes", "--appendfsync", "always"],
         _ => &["--appendonly", "no"],
@@ -171,6 +174,7 @@ pub(crate) async fn connect(args: &Args, private: &PrivateServers) -> anyhow::Re
         config = config.request_timeout(FAULT_TIMEOUT);
     }
 
+    // A prefix of this run keeps its entries apart from those of other runs on the same server.
     let prefix = servers::run_name("cache-bench");
     let redis_store = open_store(args, &config, &url, &prefix).await?;
     if args.backend != Backend::Tiered {
@@ -182,6 +186,7 @@ pub(crate) async fn connect(args: &Args, private: &PrivateServers) -> anyhow::Re
         });
     }
 
+    // A tiered store keeps copies of the entries in the memory of this process, in front of Redis.
     let capacity = usize::try_from(args.capacity())?;
     let tiered = Arc::new(Tiered::new(redis_store, capacity, args.cache.entries.ttl)?);
     let shared_store: AnyStore = Arc::new(open_store(args, &config, &url, &prefix).await?);
@@ -213,6 +218,7 @@ async fn open_store(
         .ack_timeout(ack_timeout);
 
     match args.cache.ack {
+        // `--trust-fsync` skips the verification of the server that `build_with_fsync` makes.
         Ack::Fsync { .. } if args.cache.trust_fsync => Ok(builder.trust_fsync().build(redis)),
         Ack::Fsync { .. } => {
             let built = builder.build_with_fsync(redis).await;

@@ -39,6 +39,7 @@ pub(crate) fn ceiling(runtime: &Runtime, directory: &Path, config: &Config) -> a
         Ok::<_, backends::Error>(disk)
     })?;
 
+    // An error of the measurement is returned only after the directory is removed.
     let ceiling = binkit::alone(config, "bare rows in the same folder", Rows(disk.clone()));
     runtime.block_on(disk.close());
     fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;

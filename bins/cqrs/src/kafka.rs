@@ -22,6 +22,7 @@ impl RelayedFeed {
     pub(crate) async fn begin(url: &str, store: &(impl Feed + Clone + 'static)) -> anyhow::Result<Self> {
         let config = servers::config("--feed", url)?.request_timeout(REQUEST_TIMEOUT);
         let kafka = Kafka::connect(&config).await?;
+        // The name of a Kafka topic cannot have a colon.
         let topic = servers::run_name("cqrs").replace(':', "-");
         let relay = KafkaRelay::open(kafka.clone(), &topic, store).await?;
         let feed = KafkaFeed::open(kafka.clone(), &topic).await?;
@@ -34,9 +35,10 @@ impl RelayedFeed {
         })
     }
 
-    /// Removes the topic.
+    /// Stops the relay, and removes the topic.
     pub(crate) async fn end(self) -> anyhow::Result<()> {
         self.relaying.abort();
+        // Waits until the task has ended, before its topic is removed. An aborted task returns an error.
         let _ = self.relaying.await;
         Ok(KafkaRelay::remove(&self.kafka, &self.topic).await?)
     }

@@ -47,6 +47,7 @@ impl RunSettings<'_> {
     ) -> anyhow::Result<ExitStatus> {
         #[cfg(feature = "kafka")]
         if let Some(url) = &self.args.shop.feed {
+            // A relay copies the events to a new topic, which is removed even if the run fails.
             let relayed = self
                 .runtime
                 .block_on(crate::kafka::RelayedFeed::begin(url, store))?;
@@ -69,6 +70,7 @@ impl RunSettings<'_> {
         let shop = Arc::new(self.runtime.block_on(self.open(store, feed))?);
         let rebuilds = Arc::new(Rebuilds::default());
 
+        // With `--rebuild-every`, a task rebuilds both read models again and again during the run.
         let rebuilding = self.args.shop.rebuild_every.map(|every| {
             let shop = Arc::clone(&shop);
             let rebuilds = Arc::clone(&rebuilds);
@@ -101,6 +103,7 @@ impl RunSettings<'_> {
         status
     }
 
+    /// Creates the aggregates and the oracle, and starts the read models.
     async fn open<S: EventStore + Clone + 'static>(
         &self,
         store: &S,
@@ -114,6 +117,7 @@ impl RunSettings<'_> {
             store: store.clone(),
             accounts: Aggregates::new(store),
             orders: Aggregates::new(store),
+            // `skip_event` is an injected fault, which the final check must find.
             balances: View::follow(feed, Balances::skipping(shop.skip_event)),
             sales: View::follow(feed, Sales::default()),
             keys: self.keys.clone(),

@@ -37,12 +37,14 @@ pub(crate) struct RunState<S> {
     pub(crate) orders: Aggregates<Order, S>,
     pub(crate) balances: View<Balances>,
     pub(crate) sales: View<Sales>,
+    /// Draws the account of a command.
     pub(crate) keys: Keys,
     /// The number of the first order of this run.
     pub(crate) first_order: u64,
     pub(crate) oracle: Oracle,
     /// A client reads back every Nth of its commands on accounts.
     pub(crate) read_back_every: u64,
+    /// Times these reads.
     pub(crate) reads: Stage,
     /// The number of reads that did not show the write that they waited for.
     pub(crate) stale: AtomicU64,
@@ -127,7 +129,8 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let acknowledged_tally = self.oracle.tally();
         let stored = &logs.tally;
 
-        // An interrupted command may have been executed without a response.
+        // An interrupted command may have been executed without a response. The store may then have more
+        // events than the oracle, and the read models are compared with the store instead.
         let may_have_unacknowledged = run.interrupted && stored.events != acknowledged_tally.events;
         let (matches_store, expected) = if may_have_unacknowledged {
             (stored.events > acknowledged_tally.events, stored)
@@ -172,6 +175,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let (products, open_orders) = self
             .sales
             .read(|sales| (sales.products.clone(), sales.open_orders()));
+        // The read models do not count events, so that field is copied. It is not compared.
         let found = Tally::new(balances, products, expected.events);
 
         // A read model parks a stream whose event it cannot apply.
@@ -239,6 +243,8 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         // Commands 6 to 9 of each ten are steps 0 to 3. One order in eight is cancelled instead of shipped.
         if let Some(step) = (index % 10).checked_sub(6) {
             let order = self.0.first_order + index / 10;
+            // The price is a pseudo-random function of the order, so it also decides which orders are
+            // cancelled.
             let is_cancelled = Item::of_order(order).cents.is_multiple_of(8);
             let step = if step == 3 && is_cancelled {
                 Step::Cancel
@@ -286,6 +292,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 if client.account_commands.is_multiple_of(shop.read_back_every)
                     && let Err(error) = shop.read_back(account, &result).await
                 {
+                    // A read that fails, for example by a timeout, has not shown the write either.
                     shop.stale.fetch_add(1, Ordering::Relaxed);
                     return Output::Failed(error);
                 }
@@ -311,6 +318,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         }
     }
 
+    /// Adds each command that stored an event to the oracle.
     fn settle(&self, _: &mut Client, input: Input, output: Output) -> Outcome {
         match output {
             Output::Done => {

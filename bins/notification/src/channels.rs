@@ -173,7 +173,7 @@ impl ChannelArgs {
     /// Adds a provider that records messages instead of sending them. `guards` are its rate limiters.
     fn add_recording(&self, mut builder: Builder, channel: Channel, guards: Vec<Arc<dyn Guard>>) -> Builder {
         // A worker that waits for a rate limit must not hold up a large batch, so the batch size (`lot`) is
-        // small.
+        // small. `general` workers take any message, and `reserved` ones only critical messages.
         if !guards.is_empty() {
             builder = builder.workers(
                 channel,

@@ -120,6 +120,7 @@ fn prefix_examples(help: &str, binary: &str) -> String {
             continue;
         }
 
+        // A line either begins with a command, or only continues an explanation.
         let mut explanation = line.trim();
         if line.starts_with(&command_start) {
             let (command, rest) = explanation.split_once("   ").unwrap_or((explanation, ""));

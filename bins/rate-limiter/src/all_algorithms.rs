@@ -59,6 +59,8 @@ pub(crate) fn print_comparison(
 }
 
 fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
+    // `admitted` is the share of the decisions that were grants. `worst_burst` is the most grants of the
+    // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
     let worst_burst = report.measure("worst_burst").unwrap_or_default();
     let verdict = if report.verdict.exit_code == 0 {

@@ -53,6 +53,7 @@ impl<C: Clock> MemoryWorkload<C> {
             observer.after_request(min_grants, decision.is_allowed(), || self.clock.now());
         }
         if let Decision::Allowed { delay, .. } = decision {
+            // A queue admits a request for later, so the grant counts at the end of its delay.
             self.worst_burst.grant(self.clock.now() + delay);
         }
     }
@@ -84,6 +85,8 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
     }
 
     async fn op(&self, worker: &mut Worker, key: &u64) -> Result<Decision> {
+        // `MinGrants` needs the time and the grants from before the decision; `observe` adds the time after
+        // it.
         if *key == BUSIEST_KEY {
             worker
                 .observer

@@ -123,6 +123,7 @@ impl MinGrants {
 
         // Up to one of the gained tokens may still be in the bucket.
         let granted = u64::try_from(gained).unwrap_or(u64::MAX).saturating_sub(1);
+        // The bound is the grants before the series plus those during it.
         if granted > 0 {
             self.bound
                 .fetch_max(series.granted.saturating_add(granted), Ordering::Relaxed);

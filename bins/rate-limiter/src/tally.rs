@@ -73,6 +73,7 @@ impl Tally {
     pub(crate) fn worker(&self) -> WorkerTally {
         let mut workers = self.workers.lock();
         if workers.len() == MAX_WORKER_TALLIES {
+            // An empty tally has no counters, so `count_in_worker` uses the shared ones for every key.
             return WorkerTally::default();
         }
 

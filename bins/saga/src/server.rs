@@ -68,7 +68,9 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let name = server.new_log_name();
     let orders = runtime.block_on(server.open(&name))?;
     let ceiling = runtime.block_on(server.open(&format!("{name}.floor")))?;
+    // The accounts and the stock of the shop stay in memory; only the saga log is on the server.
     let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
+    // With these flags, an operator can open the log after the run.
     let operator_flags = format!(
         "--backend {}{} --log {name}",
         args.backend,
@@ -98,6 +100,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         }
     });
 
+    // An error of the run is returned only after the clean-up, and takes precedence over an error of that.
     let status = status?;
     cleaned_up?;
     Ok(status)
@@ -163,13 +166,15 @@ impl Server {
     fn new_log_name(&self) -> String {
         let name = servers::run_name("saga");
         match self {
+            // The name of a Kafka topic cannot have a colon.
             #[cfg(feature = "kafka")]
             Self::Kafka(_) => name.replace(':', "."),
             _ => name,
         }
     }
 
-    /// Whether there can be a log of this name. An operator only reads, but opening a log may create it.
+    /// Returns `false` if the log certainly does not exist. An operator checks this first, because opening a
+    /// log may create it, and an operator's command must not.
     #[cfg_attr(not(feature = "kafka"), allow(unused_variables, reason = "for topics"))]
     async fn may_have_log(&self, name: &str) -> anyhow::Result<bool> {
         match self {
@@ -177,7 +182,8 @@ impl Server {
             Self::Kafka(kafka) => kafka::has_log(kafka, name).await,
             #[cfg(feature = "postgres")]
             Self::Postgres(postgres) => {
-                // The error of a missing table is permanent.
+                // The query reads nothing, and only shows whether the table of sagas exists. A missing table
+                // gives an error that is not worth a retry.
                 let found = postgres
                     .query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[])
                     .await;

@@ -85,6 +85,7 @@ impl Workload for CreateWorkload {
             .create(&self.owners[request.owner], url, self.now)
             .await
         {
+            // The store returns `None` for a URL that is not valid.
             Ok(created) => created.ok_or_else(|| "the URL was refused".into()),
             Err(error) => Err(error.to_string().into()),
         }

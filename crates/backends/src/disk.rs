@@ -149,6 +149,7 @@ impl Disk {
     pub async fn close(&self) {
         let writer = self.inner.lock_writer().take();
         if let Some(writer) = writer {
+            // Only the end of the thread matters here: each write has its own reply.
             let _ = writer.stop().await;
         }
         self.inner.lock_idle_readers().clear();
@@ -185,6 +186,7 @@ impl Disk {
                 return Err(closed(op));
             }
 
+            // The outer result is that of the channel. The inner one says whether the job panicked.
             match response.await {
                 Ok(Ok(result)) => result,
                 Ok(Err(panic)) => resume_unwind(panic),
@@ -217,7 +219,7 @@ impl Disk {
 
     fn run_read(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
-            // Fails if the directory was closed.
+            // The queue is requested only because that fails after `close`.
             drop(self.write_queue(op)?);
             let inner = Arc::clone(&self.inner);
 
@@ -312,6 +314,7 @@ impl Writer {
 
     /// Ends the thread after the writes that wait.
     fn stop(self) -> task::JoinHandle<()> {
+        // The thread ends once the queue has no senders and is empty.
         drop(self.jobs);
         spawn_blocking(move || drop(self.thread.join()))
     }
@@ -352,6 +355,7 @@ fn apply_migrations(connection: &Connection, pattern: &str, steps: &[&str]) -> r
         )
         .optional()?;
 
+    // A negative count cannot be right, and is treated like that of a newer release.
     let applied = usize::try_from(applied.unwrap_or(0)).unwrap_or(usize::MAX);
     if applied < steps.len() {
         for step in &steps[applied..] {
@@ -389,6 +393,7 @@ fn connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
 }
 
 fn try_connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
+    // Readers open the file for writing too. `query_only` at the end is what keeps them from changing it.
     let flags =
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(directory.join(FILE), flags)?;

@@ -33,9 +33,11 @@ fn spawn_listener() {
 
     let (installed_sender, installed_receiver) = mpsc::sync_channel(1);
     thread::spawn(move || runtime.block_on(handle_signals(installed_sender)));
+    // An error means that the thread has ended, so there is nothing to wait for.
     let _ = installed_receiver.recv();
 }
 
+/// Reports on `installed` that it listens. Then sets the flag at the first Ctrl-C, and exits at the second.
 async fn handle_signals(installed: mpsc::SyncSender<()>) {
     let mut first_ctrl_c = std::pin::pin!(tokio::signal::ctrl_c());
 
@@ -47,6 +49,7 @@ async fn handle_signals(installed: mpsc::SyncSender<()>) {
     }
     let _ = installed.send(());
 
+    // If the flag is set, the poll above has completed the future, which must not be polled again.
     if !is_set() {
         let Ok(()) = first_ctrl_c.await else {
             return;

@@ -295,6 +295,7 @@ impl<S, T> Builder<S, T> {
 
         // Refuse a cache that would share its keys with a cache of other rows. The registry identifies a
         // source by its address, which is final only now that the source is in the `Arc`.
+        // `registration` holds the reservation for as long as the cache exists.
         let source_id = SourceId::of(&inner.source, self.table);
         let namespace = inner.store.place();
         let default_server = inner.store.unnamed();

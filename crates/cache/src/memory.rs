@@ -196,6 +196,7 @@ where
         match shard.get(lookup, key, idle_ms) {
             Ok(entry) => Some(entry),
             Err(Miss { node_index }) => {
+                // The key may have an expired entry, which this removes.
                 let evicted = shard.record_miss(lookup, node_index);
                 drop(shard);
                 drop(evicted);
@@ -235,6 +236,8 @@ where
 
     /// Stores a loaded row if the lease of `token` is still valid. See [`Store::fill`].
     pub fn fill_now(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> FillResponse {
+        // A value that can never fit is not stored. The lease is released, so that others need not wait for
+        // it.
         if self.weight_if_too_heavy(key, &fill).is_some() {
             self.release_now(key, token);
             return FillResponse::Refused(Refusal::Revoked);
@@ -275,6 +278,7 @@ where
     /// Stores a row without a lease, regardless of the floor. See [`Store::put`].
     pub fn put_now(&self, key: &K, fill: Fill<V>) {
         if self.weight_if_too_heavy(key, &fill).is_some() {
+            // The new value can never fit, and the old one must not stay.
             return self.remove_now(key);
         }
 
@@ -314,6 +318,8 @@ where
         }
     }
 
+    /// Fails for a value that is too heavy. The methods of `Store` report that, whereas the `_now` ones
+    /// cannot.
     fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
         let Some(weight) = self.weight_if_too_heavy(key, fill) else {
             return Ok(());

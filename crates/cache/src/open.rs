@@ -81,7 +81,8 @@ where
             // Values in memory are not encoded.
             drop(codec);
 
-            // The backend keeps one store for each name, and creates it on first use.
+            // The backend keeps one store for each name, and creates it on first use. It calls `check_health`
+            // to replace a store that was closed.
             let check_health = async |store: Arc<dyn DynStore<K, V>>| store.as_ref().health().await;
             let create =
                 || Ok(Arc::new(Memory::builder().build::<K, V>()?.named()) as Arc<dyn DynStore<K, V>>);

@@ -16,6 +16,9 @@ use crate::{
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+// `contract!` declares the trait as it is written, and a macro of the same name. `DynStore` below uses that
+// macro to repeat the methods: `declared` with boxed futures, `boxed` to implement these, and `forwarded` to
+// call them through an `Arc`.
 backends::contract! {
     /// Stores the entries of a cache, and grants and revokes the leases to fill them.
     ///

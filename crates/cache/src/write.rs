@@ -18,6 +18,10 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
+    /// Writes the row, or deletes it if `value` is `None`, and invalidates its entry.
+    ///
+    /// The protocol decides how. `Lease` invalidates with a floor after the write. `DeleteAfter` and
+    /// `DeleteFirst` only delete the entry, after or before the write; they exist for comparison.
     pub(crate) async fn write(self: &Arc<Self>, key: &K, value: Option<&V>) -> Result<Acks, WriteError> {
         // After `close`, no task would deliver a queued invalidation.
         self.check_open("write").map_err(WriteError::Closed)?;
@@ -67,7 +71,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         let floor = match &stored {
             Ok(floor) => *floor,
-            // The write may have taken effect.
+            // The write may have taken effect despite the error, so the entry is invalidated anyway.
             Err(failed) => failed.floor,
         };
 
@@ -106,6 +110,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Ok(got)
             }
             Ok(got) => {
+                // The entry is invalidated, but on fewer replicas or disks than requested.
                 self.counters.invalidations_under.increment();
                 Err(WriteError::Under { got, want })
             }
@@ -126,6 +131,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
+    /// Queues the invalidation for a retry, and returns the error for the caller. If the store is closed,
+    /// this closes the cache too, and nothing is queued.
     fn handle_failed_invalidation(self: &Arc<Self>, key: &K, floor: Floor, error: Error) -> WriteError {
         if !self.close_if_store_closed(&error) {
             self.counters.store_errors.increment();
@@ -153,6 +160,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         self.record_queued(reason);
 
+        // No task delivers the queue yet.
         if pushed == PushResult::StartDelivery {
             match Handle::try_current() {
                 Ok(runtime) => spawn_boxed(&runtime, deliver_queued(Arc::clone(self))),
@@ -213,6 +221,8 @@ where
             .await
         {
             Ok(_) => {
+                // Once the key leaves the queue, reads must not join a load that began before this
+                // invalidation.
                 inner.flights.detach(&key);
                 inner.retry_queue.remove_delivered(&key, queued);
                 inner.counters.invalidations.increment();

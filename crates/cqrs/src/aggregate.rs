@@ -125,6 +125,8 @@ impl<E> From<Error> for CommandError<E> {
 impl<E: fmt::Display> fmt::Display for CommandError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // A saga recognises a refusal by its `description`. `anyhow` hides that method but passes the
+            // formatter on, so a flag of the formatter requests the same text.
             Self::Refused(_) if Error::wants_description(f) => f.write_str(Error::REFUSAL),
             Self::Refused(error) => error.fmt(f),
             Self::Failed(error) => error.fmt(f),

@@ -92,7 +92,7 @@ pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<
     };
 
     let mut payload = (upcast.change)(payload)?;
-    // The limit also ends upcasts that form a cycle.
+    // A chain uses each upcast at most once, and one was applied above. This limit also ends a cycle.
     for _ in 1..E::UPCASTS.len() {
         let Some(next) = upcast_from(upcast.to) else { break };
         payload = (next.change)(&payload)?;

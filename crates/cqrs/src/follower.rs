@@ -5,6 +5,9 @@
 //! [`EventSink`]: a view, a reactor or SQL tables. The sink keeps the [`Progress`]. If it cannot apply
 //! an event, it *parks* the stream of that event, and continues with the others. Parked streams are
 //! retried in *rounds*: once after the start, and at each [`Follower::replay`].
+//!
+//! Callers wait by `progress_changed.until`, which calls one of the `poll_` methods after each notification.
+//! `Pass` tells the sink whether a batch has new events, or is offered again in a round.
 
 use std::{
     future::{pending, ready},
@@ -87,7 +90,7 @@ struct Inner {
     pause_lock: AsyncMutex<()>,
     /// Notifies callers of the progress of the sink.
     progress_changed: Notifier,
-    /// Notified when a caller waits.
+    /// Notified when a caller waits, which ends the pause of `linger`.
     caller_waits: Notify,
     /// Why the last pass failed, if it did.
     last_error: Mutex<Option<Arc<str>>>,
@@ -228,6 +231,7 @@ impl Follower {
     pub fn status(&self) -> Status {
         let last_error = self.shared.last_error();
         self.shared.with_progress(|progress| {
+            // The progress also lists streams that a reactor still retries by itself. Those count as waiting.
             let parked = progress
                 .parked()
                 .values()
@@ -412,6 +416,8 @@ impl Inner {
                 progress.seen().clone(),
             )
         });
+        // Read each shard again from its first parked event up to the checkpoint. The sink picks the events
+        // of the parked streams.
         for Position { shard, number } in first_parked {
             let mut after = number - 1;
             while after < seen.at(shard) {
@@ -467,6 +473,7 @@ impl Inner {
         let Capability {
             shards, immediate, ..
         } = self.feed.capability();
+        // The reads of an `immediate` feed never wait, so running them together gains nothing.
         let concurrency = if immediate { 1 } else { CONCURRENCY };
 
         let mut applied = 0;
@@ -478,6 +485,7 @@ impl Inner {
             let history = Arc::clone(&self.history.lock());
             let seen = self.with_progress(|progress| progress.seen().clone());
 
+            // The reads go through the history, which detects a store that has lost events.
             let reads = group.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH_SIZE));
             for batch in join_all(reads).await {
                 let batch = batch?;
@@ -515,6 +523,7 @@ impl Inner {
         let mut output = None;
         self.sink
             .read_progress(&mut |progress| output = Some(inspect(progress)));
+        // The fallback applies only if a sink does not call the closure.
         output.unwrap_or_else(|| inspect(&Progress::default()))
     }
 

@@ -110,8 +110,8 @@ impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Metadata {
     }
 }
 
-/// The stored metadata of consecutive events, each after its length: 4 bytes, little-endian. Events without
-/// any have no list.
+/// The stored metadata of consecutive events, each after its length: 4 bytes, little-endian. If none of the
+/// events has metadata, there is no list.
 #[cfg(any(feature = "scylla", feature = "kafka"))]
 pub(crate) mod list {
     use crate::parts::take;
@@ -121,7 +121,8 @@ pub(crate) mod list {
         list.extend(metadata);
     }
 
-    /// Takes the metadata of the next event. Returns `None` if the list ends too early.
+    /// Takes the metadata of the next event, which is empty if there is no list. Returns `None` if the list
+    /// ends too early.
     pub(crate) fn next<'a>(list: &mut Option<&'a [u8]>) -> Option<&'a [u8]> {
         let Some(rest) = list else { return Some(&[]) };
         let length = u32::from_le_bytes(take(rest)?);

@@ -56,7 +56,8 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let storage = backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])?;
     let name = match (Name::new(name), storage) {
-        // Earlier releases accepted any name in a directory.
+        // Earlier releases accepted any name in a directory. A store that exists under an invalid name still
+        // opens.
         #[cfg(feature = "disk")]
         (Err(_), Storage::Disk(disk)) if has_store(disk, name).await => {
             return Ok(Arc::new(DiskStore::open(disk, name).await?));
@@ -66,6 +67,8 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
 
     Ok(match storage {
         Storage::Memory => {
+            // The backend keeps one store for each name. It calls `health` to replace a store that was
+            // closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
@@ -85,7 +88,8 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
     })
 }
 
-/// Whether the directory has a store of this name. One without any store lacks the table.
+/// Whether the directory has a store of this name. Every error counts as no: the query fails if there is no
+/// such row, and a directory without any store lacks the table.
 #[cfg(feature = "disk")]
 async fn has_store(disk: &backends::Disk, name: &str) -> bool {
     let name = name.to_owned();

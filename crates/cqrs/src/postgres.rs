@@ -76,6 +76,7 @@ struct Inner {
     /// The values of [`SERVER_RUN_ID`] when the store was opened, and when the ends were last read.
     first_server: u64,
     last_server: AtomicU64,
+    /// Wakes the callers of `news`.
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -118,6 +119,8 @@ impl PostgresStore {
         let row = rows
             .first()
             .ok_or_else(|| Error::unexpected_reply(BACKEND, "open"))?;
+        // The columns are the number of the store, its shards and the run of the server. An existing store
+        // keeps its own number of shards.
         let shards = column::<i32>("open", row, 1)?.cast_unsigned();
 
         let server = column::<i64>("open", row, 2)?.cast_unsigned();
@@ -329,7 +332,8 @@ impl Feed for PostgresStore {
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
         let inner = &*self.0;
-        // Another server may have other events at the positions that were seen.
+        // After a restart or a failover, the server may have other events at the positions that were seen. So
+        // a change of the server also ends the wait.
         let server = inner.last_server.load(Ordering::Relaxed);
 
         let is_ready = || {
@@ -370,6 +374,7 @@ impl EventStore for PostgresStore {
 
         let shard = inner.shard_of(stream);
         let queue = &inner.queues[shard as usize];
+        // The closure is called only if no task executes the appends of this shard yet.
         append_queue::append(BACKEND, shard, queue, stream, expected, events, |worker| {
             tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
         })

@@ -48,6 +48,8 @@ impl Throttle {
                 return Err(error);
             }
 
+            // The notifier wakes all callers when this process learns of new events. After a timeout, the
+            // loop polls again.
             if let Ok(result) = timeout(POLL_INTERVAL, notifier.until_true(&is_ready)).await {
                 return result;
             }

@@ -80,7 +80,8 @@ impl RedisClusterBuilder {
     }
 
     fn start_node(&self) -> io::Result<RedisServer> {
-        // A replica counts as linked once it has received anything, even a ping, so ping often.
+        // `check_ready` waits until each replica is linked to its master. A replica counts as linked once it
+        // has received anything, even a ping, so the masters ping every second.
         let node = RedisServer::builder(&self.program)
             .cluster_node(NODE_TIMEOUT_WHILE_FORMING)
             .arg("--repl-ping-replica-period")
@@ -288,7 +289,7 @@ impl RedisCluster {
 
     fn attach_replicas(&self) -> io::Result<()> {
         for n in self.masters..self.nodes.len() {
-            // A node must know its master first.
+            // The command fails until the node has learned of its master, so it is repeated.
             let replicate = ["CLUSTER", "REPLICATE", &self.ids[n % self.masters]];
             poll(TIMEOUT, || self.nodes[n].command(&replicate))?;
         }

@@ -87,6 +87,7 @@ const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 #[derive(Debug)]
 pub struct KafkaBus {
     shared: Arc<Inner>,
+    /// Stamps each message with the id of this handle and a sequence number. A clone gets a new id.
     publisher: Publisher,
 }
 
@@ -156,6 +157,7 @@ impl KafkaBus {
         let target = match self.shared.topics.cached_target(token) {
             Some(target) => target,
             None => {
+                // The call returns one result for each message, so here exactly one.
                 let mut targets = self
                     .shared
                     .find_or_create_targets(slice::from_ref(&message))
@@ -189,6 +191,7 @@ impl KafkaBus {
         let mut sendable = Vec::new();
         let mut targets = Vec::new();
 
+        // The results that are still `Ok` are those of `valid`, in the same order.
         let valid_results = results.iter_mut().filter(|result| result.is_ok());
         for ((result, message), target) in valid_results.zip(valid).zip(found_targets) {
             match target {
@@ -236,6 +239,8 @@ impl Inner {
     /// Returns the Kafka topic to which each message is sent, or the error for that message. Creates the
     /// topics that do not exist.
     async fn find_or_create_targets(&self, messages: &[Message]) -> Vec<Result<Arc<PublishTarget>>> {
+        // First take the targets from the cache, then create the missing ones in one call, then merge the
+        // two.
         let mut cached_targets: Vec<Option<Arc<PublishTarget>>> = Vec::with_capacity(messages.len());
         let mut missing_tokens = Vec::new();
         let mut previous_token = "";
@@ -263,6 +268,7 @@ impl Inner {
                 Some(target) => Ok(target),
                 None => match new_targets.get_mut(message.topic().first_token()) {
                     Some(Ok(target)) => Ok(Arc::clone(target)),
+                    // Several messages may need this error, which cannot be cloned.
                     Some(Err(error)) => Err(take_and_copy(error)),
                     // Not reached: each missing token has a result.
                     None => Err(closed("publish")),
@@ -294,7 +300,8 @@ impl Inner {
         tokens.into_iter().zip(targets).collect()
     }
 
-    /// Forgets a Kafka topic that no longer exists, so that the next message finds or creates it.
+    /// Forgets the cached Kafka topic after an `Unavailable` error, because it may have been deleted. The
+    /// next message then finds or creates it.
     fn forget_if_unavailable(&self, sent: &Result<()>, token: &str) {
         if let Err(error) = sent
             && error.kind() == ErrorKind::Unavailable
@@ -339,6 +346,7 @@ impl Bus for KafkaBus {
         shared.is_closed.store(true, Ordering::Release);
 
         let drain_deadline = Instant::now() + shared.drain_timeout;
+        // This does not wait. Members of groups may still acknowledge messages until the deadline.
         let readers = shared.readers.stop(drain_deadline);
 
         // Pending messages are sent while the groups acknowledge theirs.
@@ -357,12 +365,14 @@ impl Bus for KafkaBus {
             }
         }
 
+        // The connection is closed even after an error. The first error is returned.
         flushed.and(committed).and(shared.kafka.close().await)
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        // The deadline is now, so the readers wait for no acknowledgements. Nothing waits for their threads.
         self.readers.stop(Instant::now());
     }
 }

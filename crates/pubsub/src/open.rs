@@ -54,7 +54,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
 
     let bus: SharedBus = match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
         Storage::Memory => {
-            // The backend keeps one bus for each name, so that all who open it share it.
+            // The backend keeps one bus for each name, so that all who open it share it. It calls `health` to
+            // replace a bus that was closed.
             let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
@@ -63,6 +64,7 @@ pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
             crate::redis::check_database(redis)?;
+            // A brace could form a hash tag, which would put all channels of a cluster into one slot.
             let name = name.or_substitute(|name| !name.contains('{'));
             Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)
         }

@@ -180,6 +180,7 @@ impl<T: Clone + PartialEq> StandbyTrie<T> {
         if !self.is_in_use() {
             return None;
         }
+        // The current copy has all changes, so nothing is pending for its clone.
         let trie = Arc::new(Trie::clone(&current.load()));
         Some(mem::replace(self, Self { trie, pending: None }))
     }

@@ -49,8 +49,9 @@ pub struct Subscription {
     reader: ChannelReader,
     /// Events that were taken from the hub but not returned yet, in reverse order.
     events: Vec<Event>,
-    /// The receipt of the last message, which the next call acknowledges.
+    /// The receipt (the position in the backend) of the last message, which the next call acknowledges.
     last_receipt: Option<Receipt>,
+    /// Whether the next call acknowledges a message (`OnNext`), or the subscriber does so itself.
     acks: Acks,
     /// The counters, including the events in `events`.
     totals: Stats,
@@ -120,6 +121,7 @@ impl Subscription {
     /// Returns the counters of the events received so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
+        // `totals` includes the events that the subscriber has not received yet.
         let buffered = Stats::of(&self.events);
         Stats {
             delivered: self.totals.delivered - buffered.delivered,
@@ -143,6 +145,7 @@ impl Subscription {
         Poll::Ready(event)
     }
 
+    /// Returns the next event. If there is none, `waker` is woken when one arrives.
     #[inline]
     fn poll(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
         // Only a subscription with a hook of its backend can get messages with receipts.
@@ -159,8 +162,8 @@ impl Subscription {
         Poll::Ready(self.events.pop())
     }
 
-    /// Polls a subscription whose messages may need acknowledgement. It is kept out of [`poll`](Self::poll),
-    /// which most calls leave with an event that is there already.
+    /// Polls a subscription whose messages may need acknowledgement. It is not inlined, so that
+    /// [`poll`](Self::poll) stays small for its usual case: returning a buffered event.
     #[inline(never)]
     fn poll_with_acks(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
         if let Some(last_receipt) = self.last_receipt.take() {

@@ -46,8 +46,8 @@ impl Entry {
     /// The maximum number of tokens in one entry. Larger costs take several entries.
     const MAX_COST: u32 = 1 << Self::COST_BITS;
 
-    /// `cost` is from 1 to `MAX_COST`. Microseconds from a clock with 64 bits of nanoseconds leave nine bits
-    /// unused.
+    /// `cost` is from 1 to `MAX_COST`. `at` is at most `MAX_TIME`, which has 55 bits and so leaves nine for
+    /// the cost.
     const fn new(at: u64, cost: u32) -> Self {
         Self(at << Self::COST_BITS | (cost - 1) as u64)
     }
@@ -124,6 +124,7 @@ impl SlidingWindowLog {
 
     /// A denial that lasts until enough of the `in_window` tokens have left the window for `cost` to fit.
     fn deny(&self, state: &LogState, in_window: u64, now: u64, cost: u64) -> Decision {
+        // Oldest first, find the entry with which enough tokens have left the window.
         let mut excess = (in_window + cost).saturating_sub(self.tokens);
         let mut fits_at = now;
         for entry in state.entries.iter().filter(|entry| self.covers(entry.at(), now)) {
@@ -234,6 +235,7 @@ impl Rule for SlidingWindowLog {
         }
 
         if self.is_set_back(state, now) {
+            // The state needs a repair, which a peek must not store. So it decides on a copy.
             return self.take(&mut state.clone(), now, cost);
         }
 
@@ -260,7 +262,8 @@ impl Rule for SlidingWindowLog {
             return;
         }
 
-        // The tokens are in an entry of that time, or in later ones that they were counted with.
+        // The tokens are in the entry of `taken_at`, or in a later one (see `next_entry_time`). `index` need
+        // not advance: removing a used-up entry moves the next one there.
         let mut to_refund = cost;
         let index = state.entries.partition_point(|entry| entry.at() < taken_at);
         while to_refund > 0

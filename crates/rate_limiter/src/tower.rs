@@ -190,6 +190,7 @@ pub(crate) struct Inner<L, F, R> {
 struct Tier<L> {
     name: Box<str>,
     limiter: Arc<L>,
+    /// The quotas of the limiter, as `RateLimit-Policy` announces them.
     policies: Policies,
 }
 

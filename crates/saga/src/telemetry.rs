@@ -1,9 +1,9 @@
 //! Metrics and traces of an engine, behind the features `metrics` and `tracing`. Without them, this compiles
 //! to nothing. The `let _ = ..` at the end of a function keeps its arguments used in that case.
 //!
-//! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, or the
-//! kind of the error that left them to recovery. The span `patterns.saga.execute` covers a call of that name.
-//! All carry the labels of [`backends::telemetry`].
+//! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, `taken`
+//! (another engine recovered it first), or the kind of the error that left them to recovery. The span
+//! `patterns.saga.execute` covers a call of that name. All carry the labels of [`backends::telemetry`].
 //!
 //! Failures are events: `warn` for each failed attempt, `error` for a step that is given up or parked. They
 //! contain the saga, the step and the reason that the step gave, and nothing of the value.
@@ -88,6 +88,7 @@ pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
 }
 
 /// Reports a saga whose lease has ended, and that this process cannot take over.
+/// A conflict is not reported: it means that another process has the saga.
 #[cold]
 pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]

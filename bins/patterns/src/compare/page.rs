@@ -51,6 +51,7 @@ pub(super) fn render(results: &Results) -> String {
     )
 }
 
+/// The part of the page for the comparison of one pattern.
 fn article(comparison: &Comparison) -> String {
     let columns = Column::all_of(comparison);
     let mut html = format!(
@@ -69,6 +70,7 @@ fn article(comparison: &Comparison) -> String {
 
     html += "<div class=\"plots\">\n";
     for column in &columns {
+        // The spread between rounds and the batch size describe the measurement, and get no plot.
         if !matches!(column.figure, Figure::Noise | Figure::Batch) {
             html += &plot(comparison, column);
         }
@@ -185,6 +187,7 @@ enum Axis {
 }
 
 impl Axis {
+    /// An axis that has room for all values. A logarithmic one needs positive values.
     fn spanning(values: &[f64]) -> Self {
         let min = values.iter().copied().fold(f64::INFINITY, f64::min);
         let max = values.iter().copied().fold(0.0, f64::max);

@@ -23,7 +23,8 @@ use crate::programs;
 
 /// The time that all runs of a pattern measure by default. Starting and checking them takes about as long.
 const MEASURING_TIME: Duration = Duration::from_secs(30);
-/// A default run is longer than the period of the rate limiter's quota, so that it has a boundary.
+/// A default run is longer than the period of the rate limiter's quota, so that it includes the start of a
+/// new window.
 const MIN_RUN_DURATION: Duration = Duration::from_millis(1200);
 const MAX_RUN_DURATION: Duration = Duration::from_secs(3);
 /// With more cases, the default is two rounds.
@@ -297,7 +298,8 @@ fn select_backends(pattern: &Pattern, requested: Option<&BackendList>, is_overvi
     }
 }
 
-/// The cases of `variants` on one backend, or the reason why there are none.
+/// The cases of `variants` on one backend, or the reason why there are none. `masters` is the size of a Redis
+/// Cluster that has to be started.
 fn cases_on(
     backend: &Backend,
     pattern: &Pattern,
@@ -313,7 +315,7 @@ fn cases_on(
     let source = Source::find(backend, masters)?;
     let mut cache = None;
     if matches!(pattern.backend_flags, BackendFlags::CacheAndDatabase) && kind.is_database() {
-        // A clustered database gets a clustered cache.
+        // A clustered database gets a clustered cache. `single_server` is `Some` only for a cluster.
         let cache_kind = match kind.single_server() {
             Some(_) => Kind::RedisCluster,
             None => Kind::Redis,
@@ -340,7 +342,7 @@ fn cases_on(
 
 /// Names the backends that `variant` needs, if none of them is among the `chosen` ones.
 fn missing_backend(pattern: &Pattern, variant: &Variant, chosen: &[Backend]) -> Option<LeftOut> {
-    // For a variant that runs on all of them, `cases_on` has named the backends of the pattern.
+    // A variant that runs on every backend needs no note: `cases_on` already reports unsupported backends.
     let is_restricted = variant.backends != Kind::ALL;
     let can_run = chosen
         .iter()

@@ -238,6 +238,7 @@ fn is_redis(scheme: Scheme) -> bool {
 
 /// Parses what precedes `://`.
 fn parse_scheme(text: &str) -> Option<UrlScheme> {
+    // Each Redis scheme may be spelled with `valkey` instead.
     let name = text.to_ascii_lowercase().replacen("valkey", "redis", 1);
 
     let (scheme, addressing) = match &*name {

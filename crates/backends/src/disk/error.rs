@@ -36,6 +36,7 @@ pub fn disk_error(op: &'static str, error: SqliteError) -> Error {
         .with_source(error)
 }
 
+/// The kind of a failure, whether the call may be repeated, and a summary for the message.
 fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
     match failure.code {
         ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => (

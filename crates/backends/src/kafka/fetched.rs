@@ -80,7 +80,7 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
         })
     }
 
-    /// Takes the available records, at most `max`.
+    /// Takes the available records, at most `max`, without waiting.
     ///
     /// The driver counts an error among them as a record that was read, and skips that record when it resumes
     /// the partition after a pause or a rebalance. Seek back to the record after an error.

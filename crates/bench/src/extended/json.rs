@@ -173,6 +173,7 @@ impl<'de> Deserialize<'de> for ExtendedReport {
             extensions.invariants,
         ];
         for EntryNames { name, id, label } in lists.into_iter().flatten() {
+            // An entry without a text of its own was written with its name as the label.
             if let Some(text) = label.filter(|text| *text != name) {
                 extended.display_texts.insert(name.clone(), text);
             }

@@ -1,4 +1,6 @@
 //! The sections of the page that are tables: checks, ceilings, facts, the configuration and the machine.
+//!
+//! Each function returns HTML. Texts of the report pass through `shortened`, which also escapes them.
 
 use super::{
     markup::{BAR_HEADER, bar, header_cells, section, table},
@@ -83,7 +85,8 @@ fn threshold_row(threshold: &ThresholdResult) -> String {
     )
 }
 
-/// Formats a figure in the unit of its threshold, which begins with the name of the metric.
+/// Formats a figure in the unit of its threshold. `text` is that threshold: the name of a metric, then `<` or
+/// `>`, then the bound.
 fn format_measured(text: &str, found: f64) -> String {
     let metric = text.split(['<', '>']).next().unwrap_or_default().trim();
     match metric {
@@ -100,6 +103,8 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
         return String::new();
     }
 
+    // The rates are in units of work, such as decisions. A ceiling counts operations, each of which may be a
+    // batch of such units, so `in_units` converts it. The highest rate gets a bar of the full width.
     let this_run = report.work().per_s;
     let highest = report
         .ceilings
@@ -108,6 +113,7 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
         .filter(|rate| rate.is_finite())
         .fold(this_run, f64::max);
 
+    // `reached` is the text of the last column, and `css` the class that colours the bar.
     let row = |name: &str, rate: f64, reached: &str, css: &str| {
         let width = if rate.is_finite() && highest > 0.0 {
             100.0 * (rate / highest).clamp(0.0, 1.0)
@@ -142,6 +148,7 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
     )
 }
 
+/// The throughput of the run as a share of a ceiling; a dash if the ceiling is zero or implausibly small.
 fn share_reached(this_run: f64, ceiling: f64) -> String {
     let ratio = this_run / ceiling;
     if ratio.is_finite() && ratio < 1e6 {
@@ -250,6 +257,7 @@ fn origin(report: &Report) -> String {
     section_of_pairs("Made by", &command, &pairs(build))
 }
 
+/// A section around `list`, which is a result of `pairs`; empty if the list is.
 fn section_of_pairs(title: &str, introduction: &str, list: &str) -> String {
     if list.is_empty() {
         return String::new();
@@ -261,6 +269,7 @@ fn section_of_pairs(title: &str, introduction: &str, list: &str) -> String {
     )
 }
 
+/// Names and values as the entries of a definition list.
 fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {
     pairs
         .into_iter()

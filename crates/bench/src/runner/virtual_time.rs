@@ -24,6 +24,7 @@ pub(super) fn spawn(
         let simulated_start = simulated_clock.now();
         let mut buffer = Buffer::new(phase.clock.now());
 
+        // Each offset is the due time of an operation, counted from the start.
         for offset in plan.schedule(phase.seed).map(Duration::from_nanos) {
             let Some(index) = phase.claim(1).next() else {
                 break;

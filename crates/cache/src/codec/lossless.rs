@@ -122,6 +122,7 @@ impl Serializer for Lossless {
         _: &'static str,
         value: &T,
     ) -> Result<(), fmt::Error> {
+        // JSON writes a newtype as its content, so `in_some` still applies.
         value.serialize(self)
     }
 
@@ -132,6 +133,8 @@ impl Serializer for Lossless {
         _: &'static str,
         value: &T,
     ) -> Result<(), fmt::Error> {
+        // JSON wraps the content in an object with the name of the variant, so it is not directly in a
+        // `Some`.
         value.serialize(Self::default())
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! The fixture `f` wraps the store. `f.lease(key, token)` and `f.fill(key, token, row)` are single calls, and
 //! `f.load` makes both. `row(value, version)` is fresh for 30 seconds and expires after 60.
+//! A *refresh* is a load of a key that has an entry already.
 
 use std::time::Duration;
 
@@ -30,7 +31,9 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// The fill has no valid lease.
 const REVOKED: FillResponse = FillResponse::Refused(Refusal::Revoked);
+/// The version of the fill is too old.
 const OLDER: FillResponse = FillResponse::Refused(Refusal::Older);
 
 async fn a_fill_without_a_lease_is_refused(f: Fixture) {
@@ -96,6 +99,7 @@ async fn of_many_loads_at_once_one_is_stored(f: Fixture) {
     });
 
     let mut stored = Vec::new();
+    // Collecting spawns all tasks before the first is awaited.
     for load in loads.collect::<Vec<_>>() {
         stored.extend(load.await.unwrap_or_else(|error| panic!("{error}")));
     }
@@ -134,6 +138,8 @@ async fn a_refresh_without_a_row_does_not_replace_a_cached_row(f: Fixture) {
 async fn a_refresh_that_is_refused_ends_the_lease(f: Fixture) {
     f.load("k", row("new", 8)).await;
     assert_eq!(f.load("k", row("old", 7)).await, OLDER);
+    // `seen` names the entry to replace. The lease is granted only if the refused fill has ended the earlier
+    // one.
     let seen = f.entry("k").await.fresh_until;
     assert_eq!(
         f.request_lease("k", 2, MINUTE, Some(seen)).await,

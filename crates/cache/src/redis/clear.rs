@@ -29,8 +29,9 @@ impl<K, V, C> RedisStore<K, V, C> {
             cleared += keys.len() as u64;
 
             self.run_each(Script::Invalidate, &keys, |command| {
-                // The arguments are the floor, its duration, the channel and the length of the prefix. These
-                // add no floor, and publish no message for each key.
+                // The arguments are the floor, its duration, the channel and the length of the prefix. The
+                // duration 0 adds no floor. The empty channel prevents a message for each key; one for all
+                // keys follows below.
                 command
                     .arg(Floor::UNKNOWN.version().get())
                     .arg(0)

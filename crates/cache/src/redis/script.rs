@@ -2,7 +2,8 @@
 
 use ::redis::{Cmd, RedisError};
 
-/// A Lua script.
+/// A Lua script. Each implements the method of `Store` with its name, except `Touch`, which postpones an
+/// expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Script {
     Lease,

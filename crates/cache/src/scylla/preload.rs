@@ -27,6 +27,8 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
         I: IntoIterator<Item = (K, V)>,
         I::IntoIter: Send + 'static,
     {
+        // All tasks take their rows from one iterator. It is fused, because each of them calls it after its
+        // end.
         let rows = Arc::new(Mutex::new(rows.into_iter().fuse()));
         let mut writers = JoinSet::new();
         for _ in 0..in_flight.max(1) {

@@ -49,6 +49,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
         // The portable form of a name has no slash, so these keys are apart from those of all other names and
         // patterns.
         let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
+        // Each `put` is published, so that other processes drop their copies of the replaced value.
         let store = builder.codec(codec).build::<K, V>(redis).publishing_puts();
 
         let Some(CopyLimits { capacity, max_age }) = settings.copies else {
@@ -59,7 +60,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
             });
         };
 
-        // The server does not notice reads of a copy, so a copy must end long before its entry is idle.
+        // An entry expires if it is not read for `time_to_idle`, and the server does not notice reads of a
+        // copy. So a copy must end much sooner, which sends the next read to the server.
         let max_age = match settings.expiry.time_to_idle {
             Some(idle) => max_age.min(idle / 10),
             None => max_age,
@@ -83,6 +85,7 @@ impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
         K: Borrow<Q>,
     {
         let copies = self.copies.as_ref()?;
+        // An invalidation waits for a retry, perhaps that of this key. `Server::read` checks the key itself.
         if self.server.has_queued_invalidations() {
             return None;
         }
@@ -155,6 +158,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
             && needs_touch(&entry, idle)
         {
             let touched = self.redis().touch(key, idle).await;
+            // The value is valid anyway, so the failure is only counted.
             if touched.is_err() {
                 self.cache.counters.store_errors.increment();
             }
@@ -238,13 +242,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
         let fill = self.expiry.to_fill(value);
 
         Box::pin(self.run_change("insert", async move {
+            // A flight is a load in progress. Later reads must not join one that began before this change.
             cache.flights.detach(&key);
             let stored = cache.store.put(&key, fill).await;
 
             if let Err(error) = &stored {
                 cache.record_fill_error(error);
 
-                // The old value must not stay. If this fails as well, it is queued.
+                // The old value must not stay. If this invalidation fails as well, it is queued for a retry,
+                // and the caller gets the error of the `put`.
                 drop(cache.invalidate(&key, Floor::UNKNOWN).await);
             }
 
@@ -289,6 +295,7 @@ struct ServerLease<'a, K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>>
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> Lease<V> for ServerLease<'_, K, V, T> {
     fn renew_until(&self, deadline: Instant) -> BoxFuture<'_, Infallible> {
+        // `renew_during` renews while a load runs. This load never ends; the caller drops the future instead.
         Box::pin(self.lease.renew_during(pending(), deadline))
     }
 

@@ -143,7 +143,8 @@ impl Email {
             mut html,
         } = self.templates.render_outgoing(message)?;
 
-        // Otherwise `lettre` parses the header `To` for it, and fails for addresses like `"a b"@example.com`.
+        // The envelope is set explicitly. Otherwise `lettre` derives it by parsing the header `To`, which
+        // fails for addresses like `"a b"@example.com`.
         let envelope = Envelope::new(Some(self.from.email.clone()), vec![address.clone()])
             .map_err(|error| refusal(&error))?;
 
@@ -155,6 +156,7 @@ impl Email {
             .raw_header(subject_header(subject))
             .message_id(Some(message_id));
 
+        // An earlier attempt with an unknown outcome may have arrived.
         if message.repeat {
             mail = mail.raw_header(unfolded_header("X-Possible-Repeat", "yes"));
         }
@@ -240,7 +242,8 @@ fn unfolded_header(name: &'static str, value: &str) -> HeaderValue {
     HeaderValue::dangerous_new_pre_encoded(HeaderName::new_from_ascii_str(name), value.clone(), value)
 }
 
-/// The outcome for a mail that could not be sent.
+/// The outcome for a mail that could not be sent: `Later` if another attempt may succeed, `Refused` if none
+/// can, `Gone` if the address does not exist, and `Unknown` if the server may have the mail.
 fn outcome_of(failure: Failure) -> Outcome {
     let Failure {
         stage,
@@ -249,7 +252,8 @@ fn outcome_of(failure: Failure) -> Outcome {
         description: why,
     } = failure;
 
-    // The whole mail was sent, and no reply came.
+    // `Stage::Mail` is the text of the mail, after `DATA`. Without a reply to that, the server may have all
+    // of it.
     if stage == Stage::Mail && code.is_none() {
         return Outcome::Unknown { why };
     }

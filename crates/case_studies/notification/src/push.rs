@@ -70,7 +70,7 @@ impl VapidKey {
     }
 
     /// Signs a token that identifies the sender to the push service at `origin`, and is valid until
-    /// `expires`.
+    /// `expires`. Returns the value of the header `Authorization`.
     fn sign(&self, origin: &str, contact: &str, expires: i64) -> Result<String, Unspecified> {
         let encode = |json: String| BASE64_URL_SAFE_NO_PAD.encode(json);
         let header = encode(json!({ "typ": "JWT", "alg": "ES256" }).to_string());
@@ -175,7 +175,9 @@ impl Push {
             .header(CONTENT_ENCODING, "aes128gcm")
             .header("ttl", message.expires.since(now).min(MAX_TTL).as_secs())
             .header("urgency", urgency(message.priority))
-            // Replaces an earlier attempt that the browser has not fetched yet.
+            // A push service keeps one message for each topic, so this replaces an earlier attempt that the
+            // browser has not fetched yet. `round` counts how often the message was sent again from the dead
+            // letters.
             .header("topic", format!("{:x}-{}", message.id, message.round))
             .header(AUTHORIZATION, token);
 
@@ -281,6 +283,7 @@ fn decode_key(key: &str) -> Result<Vec<u8>, Unspecified> {
         .map_err(|_| Unspecified)
 }
 
+/// The length of a derived key, in the form that `ring` requires.
 struct KeyLength(usize);
 
 impl KeyType for KeyLength {

@@ -130,7 +130,7 @@ impl SharedQueue {
         let mut yields = 0;
         loop {
             if self.is_closed() {
-                // Each worker wakes the next one.
+                // `close` wakes only one worker of each kind, so each wakes the next one.
                 workers.notify_one();
                 return Err(closed(self.backend, "take"));
             }
@@ -146,6 +146,7 @@ impl SharedQueue {
             });
 
             if let Some(stored) = stored {
+                // Another worker can take the rest.
                 if has_more {
                     workers.notify_one();
                 }
@@ -188,6 +189,7 @@ impl SharedQueue {
                 // More timers have expired than one turn of the lock handles.
                 Some(expiry) if expiry <= now => yield_now().await,
                 Some(expiry) => {
+                    // The timeout and a wakeup for an earlier timer both lead to the next turn.
                     let _ = timeout(expiry.since(now).min(MAX_SLEEP), self.timer_task.notified()).await;
                 }
                 None => self.timer_task.notified().await,

@@ -211,7 +211,8 @@ impl Shortener {
             return Ok(created);
         }
 
-        // A request with an idempotency key may be a repetition, which must not undo later changes.
+        // A request with an idempotency key may be a repetition, which must not undo later changes. So it
+        // sets the details only if the link has none.
         if request.request.is_some() {
             let stored = self.find_detailed(&code).await.map_err(CreateError::Store)?;
             let lacks_details = stored.is_some_and(|stored| stored.details == Details::default());
@@ -449,6 +450,7 @@ impl Shortener {
     ///
     /// Fails if the store is not available, or was closed.
     pub async fn click_totals(&self) -> Result<ClickTotals> {
+        // The lock keeps a batch from moving to the store between the two readings, which would miscount it.
         let _flushing = self.0.clicks.flush_lock.lock().await;
         let queued = self.0.clicks.waiting();
         let stored = self.0.store.totals().await?;
@@ -504,8 +506,8 @@ impl Shortener {
     ///
     /// Fails if the store is not available, or was closed.
     pub async fn close(&self) -> Result<()> {
-        // The first call repeats unconfirmed batches, if there are any, so the second can make the last
-        // batch.
+        // While there are unconfirmed batches, a call only repeats those. So the first call clears them, and
+        // the second can make the last batch.
         self.send_clicks(BatchKind::Regular).await?;
         self.send_clicks(BatchKind::Last).await?;
         self.0.store.close().await
@@ -514,6 +516,8 @@ impl Shortener {
     /// Sends the waiting clicks to the store.
     async fn send_clicks(&self, kind: BatchKind) -> Result<()> {
         let _flushing = self.0.clicks.flush_lock.lock().await;
+        // These are the unconfirmed batches of an earlier call, or else one batch of the new clicks. A batch
+        // that is not confirmed below is sent again by the next call.
         let mut in_flight = self.0.clicks.take(kind == BatchKind::Last);
         while let Some(batch) = in_flight.first() {
             self.0.store.add(batch).await?;

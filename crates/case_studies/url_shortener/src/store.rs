@@ -29,7 +29,7 @@ pub struct Link {
     pub created: Time,
     /// When the link stops working, in whole seconds.
     pub expires: Option<Time>,
-    /// Whether the link was removed. Its code is never reused.
+    /// Whether the link was removed. Its code is never reused, unless it is an alias that the owner frees.
     pub is_removed: bool,
 }
 
@@ -66,9 +66,10 @@ impl NewLink<'_> {
         self.alias.is_none() && self.expires.is_none() && !self.unique
     }
 
-    /// Whether `link`, which has the alias, is what this request describes. An earlier attempt may have
-    /// created it without storing its response. A link with an expiry therefore matches too, if it has the
-    /// same lifetime.
+    /// Whether `link`, which has the requested alias, is what this request describes.
+    ///
+    /// An earlier attempt at the request may have created it without storing its response. Its expiry is then
+    /// earlier than the requested one. So for a request with an idempotency key, the lifetimes are compared.
     #[cfg(any(feature = "redis", feature = "scylla"))]
     pub(super) fn is_satisfied_by(&self, link: &Link, now: Time) -> bool {
         let has_same_lifetime = match (link.expires, self.expires) {
@@ -123,7 +124,8 @@ impl Created {
         }
     }
 
-    /// The response to a request whose idempotency key was used before, for the link `code`.
+    /// The response to a request whose idempotency key was used before, for the link `code`. `was_new` says
+    /// whether the first request created that link.
     #[cfg(any(feature = "disk", feature = "redis", feature = "scylla"))]
     pub(super) const fn replayed(code: Code, has_same_digest: bool, was_new: bool) -> Self {
         if !has_same_digest {
@@ -272,6 +274,7 @@ backends::contract! {
                     let Some(end) = page.last() else { break };
                     last = Some(end.code);
 
+                    // The empty text is the title, which links do not have by default.
                     let matching = page
                         .into_iter()
                         .filter(|link| pattern.is_in(&link.url, "") || pattern.is_in_code(&link.code));

@@ -1,8 +1,8 @@
 //! Stores states, so that long streams need not be read from the beginning.
 //!
-//! A snapshot is the register `snapshot/STREAM` of a `CheckpointStore`. Its value is [`FORMAT`], the
-//! schema of the aggregate (4 bytes), the version (8), shard (4) and number (8) of the last event, and
-//! the state. Numbers are little-endian.
+//! A snapshot is the *register* `snapshot/STREAM` of a `CheckpointStore`: a named value, whose write must
+//! name its current revision. The value is [`FORMAT`], the schema of the aggregate (4 bytes), the version
+//! (8), shard (4) and number (8) of the last event, and the state. Numbers are little-endian.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ pub(super) struct Snapshots<A> {
     /// The number of events between two snapshots.
     interval: u64,
     schema: u32,
+    /// The methods of `Snapshot`, as pointers, so that users of this type need only `A: Aggregate`.
     encode: fn(&A, &mut Vec<u8>) -> Result<(), EventError>,
     decode: fn(&[u8]) -> Result<A, EventError>,
 }
@@ -46,7 +47,8 @@ impl<A: Aggregate> Snapshots<A> {
         version_before / self.interval != version_after / self.interval
     }
 
-    /// Loads the snapshot of a stream, if there is a valid one.
+    /// Replaces `loaded` by the snapshot of a stream, if there is a valid one. Errors are ignored, because
+    /// the state can also be loaded from the events.
     pub(super) async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) {
         let Ok(Some(register)) = self.checkpoints.load(&register_name(stream)).await else {
             return;
@@ -84,7 +86,8 @@ impl<A: Aggregate> Snapshots<A> {
             .await
         {
             Ok(revision) => loaded.snapshot_revision = revision,
-            // Another handle has written the register. The next snapshot replaces its value.
+            // Another handle has written the register. This snapshot is skipped, and the next one needs the
+            // new revision to overwrite it.
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 if let Ok(Some(register)) = self.checkpoints.load(&name).await {
                     loaded.snapshot_revision = register.revision;
@@ -94,6 +97,7 @@ impl<A: Aggregate> Snapshots<A> {
         }
     }
 
+    /// The state and its last event; `None` for another format or schema, and for damaged bytes.
     fn parse(&self, value: &[u8]) -> Option<(A, Appended)> {
         let value = value
             .strip_prefix(&[FORMAT])?

@@ -2,6 +2,10 @@
 //!
 //! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
 //! processes would have them.
+//!
+//! The number after the stream in an `append` is the version at which the stream must be. `expect_conflict`
+//! returns the version that the store reports instead. `read` takes the version after which to read, and a
+//! limit.
 
 use super::{Case, Fixture, Text, expect_conflict, expect_ok, new_events, stream_id, texts};
 use crate::NewEvents;
@@ -181,6 +185,7 @@ async fn a_long_stream_is_read_in_parts(fixture: Fixture) {
     for (at, part) in (0..).step_by(500).zip(all.chunks(500)) {
         let part: Vec<&str> = part.iter().map(String::as_str).collect();
         fixture.append("a", at, &part).await;
+        // Events of another stream lie between the parts.
         fixture.append("b", at / 500, &["between"]).await;
     }
 
@@ -188,6 +193,7 @@ async fn a_long_stream_is_read_in_parts(fixture: Fixture) {
         // Versions around those at which a backend may keep marks.
         for after in [0, 1, 1_023, 1_024, 1_025, 2_047, 2_048, EVENTS - 1] {
             let batch = expect_ok(fixture.store.read(&stream_id("a"), after, limit).await);
+            // A store may return fewer events than the limit, but at least one.
             let count = EVENTS.min(after + limit as u64) - after;
 
             assert!(

@@ -168,13 +168,15 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
     let reader = tokio::spawn(follow(Arc::clone(&fixture.store), Arc::clone(&writers_finished)));
     let (started_tx, started_rx) = oneshot::channel();
 
-    // With several shards, writers to the others do not wait.
+    // With several shards, some of the 40 writers below use another shard than the held append. At least one
+    // must finish while it is held, and reports that on this channel.
     let has_other_shards = fixture.store.capability().shards > 1;
     let (finished_tx, finished_rx) = sync_channel(40);
 
+    // `fixture.hold` calls this in the middle of an append, and completes the append only when it returns.
     let wait = move || {
         let _ = started_tx.send(());
-        // Never receives anything, so this waits for the whole time.
+        // Nothing is ever sent on this channel, so this blocks for the whole delay.
         let (_never, released) = sync_channel::<()>(1);
         let _ = released.recv_timeout(APPEND_DELAY);
         assert!(
@@ -200,6 +202,7 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
                     .append(&stream_id(&other.to_string()), 0, &new_events(&["x"], None))
                     .await,
             );
+            // The receiver is gone once the held append continues.
             let _ = finished_tx.try_send(());
         });
     }
@@ -211,6 +214,7 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
     assert_eq!(expect_ok(with_timeout("the reader", reader).await).total(), 43);
 }
 
+/// `news` waits until the store has events behind the given checkpoint.
 async fn news_come_at_once_when_there_are_any(fixture: Fixture) {
     let first = fixture.append("a", 0, &["1"]).await.position;
     expect_ok(with_timeout("news", fixture.store.news(&Checkpoint::default())).await);

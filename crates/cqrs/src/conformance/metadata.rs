@@ -16,6 +16,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// The requirement of these cases. The error names what a store lacks.
 fn metadata(capability: &Capability) -> Result<(), &'static str> {
     if capability.metadata {
         Ok(())
@@ -109,6 +110,7 @@ async fn concurrent_commands_keep_their_own_metadata(fixture: Fixture) {
 
     join_all(commands).await;
 
+    // Repeating a command with other metadata must store nothing.
     let repeated = echoes
         .with_metadata(&metadata_for("other"))
         .execute_once(CommandId(1), "a", "1".to_owned())
@@ -116,6 +118,7 @@ async fn concurrent_commands_keep_their_own_metadata(fixture: Fixture) {
     assert!(expect_ok(repeated).repeated);
 
     let events = read_stream(&fixture, 0).await;
+    // Two events for each of the eight commands.
     assert_eq!(events.len(), 16);
 
     for (Text(user), metadata) in events {

@@ -4,6 +4,8 @@
 //! log, and a *version* in its stream. `cqrs_streams` has the last event of each stream, and
 //! `cqrs_commands` that of each command with an id; the columns `last` and `place` are its number.
 //! `cqrs_registers` has named values for checkpoints and snapshots.
+//!
+//! A log is the only shard of its store, so every position and every batch here has the shard 0.
 
 use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _, Row, params};
 
@@ -121,7 +123,8 @@ fn unsigned_column(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     row.get::<_, i64>(column).map(|number| number as u64)
 }
 
-/// Appends events within the transaction of the caller, so readers never see a part of the append.
+/// Appends events within the transaction of the caller, so readers never see a part of the append. The inner
+/// error is a repeated command or a conflict; nothing was written then.
 pub(super) fn append(
     connection: &Connection,
     log: i64,
@@ -258,6 +261,7 @@ pub(super) fn read_log(
     let sql = "SELECT event, name, cqrs_events.version, kind, kind_version, payload, metadata
         FROM cqrs_events JOIN cqrs_streams USING (stream)
         WHERE event > ?1 AND event < ?2 ORDER BY event LIMIT ?3";
+    // The cap keeps the key within the range of this log.
     let after = i64::try_from(after).unwrap_or(LOG_STRIDE).min(LOG_STRIDE - 1);
     let bounds = [event_key(log, after), event_key(log + 1, 0)];
     query_batch(connection, sql, bounds, limit)
@@ -327,6 +331,7 @@ fn query_batch(
     Ok(batch.build_to_end())
 }
 
+/// Reads the register `name`.
 pub(super) fn load(connection: &Connection, name: &str) -> rusqlite::Result<Option<Register>> {
     let register = |row: &Row<'_>| {
         Ok(Register {
@@ -342,7 +347,8 @@ pub(super) fn load(connection: &Connection, name: &str) -> rusqlite::Result<Opti
         .optional()
 }
 
-/// Returns the new revision, or the one that was found instead of `revision`.
+/// Writes the register `name` if it is at `revision`, which is 0 for a new one. Returns the new revision, or
+/// the one that was found instead.
 pub(super) fn save(
     connection: &Connection,
     name: &str,

@@ -25,6 +25,7 @@ pub(super) struct Shard {
     marks: HashMap<u32, Vec<u64>>,
     /// Finds the index of a stream by its name.
     names: HashTable<StreamName>,
+    /// The commands with an id, by which a repeated command is recognised.
     commands: HashTable<ExecutedCommand>,
     is_closed: bool,
 }
@@ -65,6 +66,7 @@ impl Shard {
         }
     }
 
+    /// Appends `events` if the stream is at the version `expected`, and has none of their commands yet.
     pub(super) fn append(
         &mut self,
         tag: u32,
@@ -77,6 +79,7 @@ impl Shard {
         }
 
         let found = self.stream_index(tag, id);
+        // This precedes the check of the version, so that a repeated command is not reported as a conflict.
         if let Some(stream) = found {
             for (command, _) in events.commands() {
                 if let Some(first) = self.find_command(stream, command) {
@@ -100,6 +103,7 @@ impl Shard {
 
         let stream = match found {
             Some(stream) => stream,
+            // An empty append does not create the stream.
             None if events.is_empty() => return Ok(self.appended(0, 0)),
             None => self.add_stream(tag, id),
         };
@@ -115,6 +119,7 @@ impl Shard {
         let Stream { id, version, last } = &mut self.streams[stream as usize];
         for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
             let number = self.log.last_number() + 1;
+            // The link to the previous event of the stream is its distance in the log; 0 for the first event.
             let previous_distance = if *last == 0 { 0 } else { (number - *last) as u32 };
             *version += 1;
             self.log.push(
@@ -141,6 +146,7 @@ impl Shard {
     #[inline]
     fn index_commands(&mut self, stream: u32, events: &NewEvents, appended: Appended) {
         for (command, count) in events.commands() {
+            // `count` is the number of events of this append up to the last one of the command.
             let Appended { version, position } = command_end(appended, events.len(), count);
             let hash = hash_of(&(stream, command));
 
@@ -156,6 +162,7 @@ impl Shard {
         }
     }
 
+    /// Returns the last event of a command, if the stream contains it.
     pub(super) fn find(&self, tag: u32, id: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.ensure_open("find")?;
         Ok(self
@@ -163,6 +170,7 @@ impl Shard {
             .and_then(|stream| self.find_command(stream, command)))
     }
 
+    /// Reads up to `limit` events of a stream after the version `after`.
     pub(super) fn read(&self, tag: u32, id: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         self.ensure_open("read")?;
         let Some(index) = self.stream_index(tag, id) else {
@@ -200,6 +208,7 @@ impl Shard {
         let mut batch = Batch::builder(self.number);
         let mut last_read = after;
 
+        // Copy the events oldest first, until the batch is full.
         for number in numbers.into_iter().rev() {
             let (chunk, index) = self.log.find(number);
             if !batch.push_copy(&chunk.recorded(self.number, index)) {

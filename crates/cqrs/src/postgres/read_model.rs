@@ -75,6 +75,7 @@ impl PostgresStore {
                 return Ok((batches, checkpoint));
             }
 
+            // The checkpoint is saved before the caller gets the events, so only one process gets them.
             let value = [&[FORMAT], checkpoint.to_string().as_bytes()].concat();
             match self.save_in(tx, &register, revision, &value).await {
                 Ok(_) => return Ok((batches, checkpoint)),

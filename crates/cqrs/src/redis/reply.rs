@@ -36,6 +36,7 @@ struct Event<'a> {
     metadata: &'a [u8],
 }
 
+/// Parses a reply of `append.lua`.
 pub(super) fn append(reply: &Value, shard: u32) -> Option<Append> {
     let appended = |version, number| Appended {
         version,
@@ -84,7 +85,8 @@ pub(super) fn pair(reply: Value) -> Option<[Value; 2]> {
     parts.try_into().ok()
 }
 
-/// Parses events whose `ordinal`, the number or the version, counts up from `after`.
+/// Parses events whose `ordinal`, the number or the version, counts up from `after`. `end` is the ordinal of
+/// the last event that exists, and is returned with the batch.
 fn events(
     end: &Value,
     entries: &Value,
@@ -102,6 +104,7 @@ fn events(
     let mut last_number = 0;
     for entry in entries {
         let event = event(entry)?;
+        // The ordinals must have no gap. The numbers must grow, also in a stream, where they may skip some.
         if ordinal(&event) != last_ordinal + 1 || event.number <= last_number {
             return None;
         }
@@ -114,6 +117,7 @@ fn events(
             event.payload,
             event.metadata,
         ) {
+            // The batch is full.
             break;
         }
 
@@ -155,6 +159,7 @@ fn event(entry: &Value) -> Option<Event<'_>> {
         return None;
     };
 
+    // Only an event with metadata has the field `m`.
     let metadata = match optional_fields {
         [name, Value::BulkString(metadata), ..] if text(name) == Some("m") => &metadata[..],
         _ => &[],
@@ -170,6 +175,7 @@ fn event(entry: &Value) -> Option<Event<'_>> {
     })
 }
 
+/// Parses a register, a named value for a checkpoint or a snapshot: its revision, then its value.
 pub(super) fn register(reply: &Value) -> Option<Register> {
     let Value::Array(fields) = reply else { return None };
     let [revision, Value::BulkString(value)] = &fields[..] else {

@@ -104,6 +104,7 @@ impl Writer {
         };
 
         for (job, response) in jobs.into_iter().zip(responses) {
+            // The caller may no longer wait.
             let _ = job.response.send(response);
         }
     }
@@ -151,6 +152,7 @@ impl Writer {
                 Err(_) => self.is_current = false,
             }
 
+            // Wakes the readers of this process.
             inner.observe(self.shard, plan.end);
             return Ok(plan.responses);
         }
@@ -159,6 +161,8 @@ impl Writer {
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
+    /// Adds heads to the cache, which is emptied first if they would not fit. The index still has all of
+    /// them.
     fn cache_heads(&mut self, heads: HashMap<StreamId, StreamHead>) {
         if self.heads.len() + heads.len() > MAX_CACHED_HEADS {
             self.heads.clear();
@@ -191,9 +195,11 @@ impl Writer {
                 .await
             {
                 Ok(true) => return Ok(true),
-                // An earlier attempt may have succeeded although it returned an error.
+                // The number is taken, perhaps by an earlier attempt that succeeded although it returned an
+                // error.
                 Ok(false) => {}
                 Err(error) if error.retry() == Retry::Ambiguous => last_error = Some(error),
+                // An earlier ambiguous error takes precedence, because that attempt may have succeeded.
                 Err(error) => return Err(last_error.unwrap_or(error)),
             }
 
@@ -262,6 +268,7 @@ impl Writer {
         let mut number = first - 1;
         for append in stored_append::read(batch).ok_or_else(damaged)? {
             number += append.count;
+            // The name of a stream is `category-key`.
             let (category, key) = append.stream.split_once('-').ok_or_else(damaged)?;
             if let Entry::Occupied(mut head) = self.heads.entry(StreamId::new(category, key)?) {
                 head.insert(StreamHead {
@@ -366,6 +373,8 @@ impl Writer {
                 match self.heads.get(stream) {
                     Some(known) => _ = head.insert(*known),
                     None => {
+                        // A placeholder, so that the stream is looked up only once. The result replaces it
+                        // below.
                         head.insert(StreamHead::default());
                         uncached.push(stream);
                     }
@@ -394,6 +403,7 @@ impl Writer {
 /// A pause that lets other writers finish. Its limit grows by 1 ms with each conflict.
 fn random_pause(conflicts: u32) -> Duration {
     let max_micros = MAX_PAUSE.min(Duration::from_millis(1) * conflicts).as_micros() as u64;
+    // The hash of a new unique id serves as a random number.
     let random = hash_of(&CommandId::unique());
     Duration::from_micros(random % max_micros)
 }

@@ -45,7 +45,8 @@ impl Ring {
 
     /// Adds a message, and moves the wakers of the waiting readers to `wakers`.
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
-        // Such a message may replace one whose acknowledgement must not be delayed.
+        // A message that needs an acknowledgement is collected at once. It may replace an unread one, which
+        // the backlog then acknowledges, and that must not wait for the next read.
         let needs_ack = message.needs_ack();
 
         let mut inbox = self.inbox().lock();
@@ -67,7 +68,8 @@ impl Ring {
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut backlog = self.backlog.lock();
 
-        // Leave the inbox to the publishers if it cannot change the result.
+        // Leave the inbox to the publishers if it cannot change the result: the reader gets a full batch
+        // anyway, and the messages in the inbox would replace none in the backlog.
         let could_overflow = backlog.free_capacity() < MAX_INBOX_LEN;
         if !could_overflow && backlog.has_full_batch(reader) {
             return Read::Events(backlog.read(reader, events));
@@ -85,6 +87,7 @@ impl Ring {
             return Read::Nothing;
         }
 
+        // Collecting has two steps, so that the inbox is locked only for the swap.
         backlog.swap_in(&mut inbox.messages);
         drop(inbox);
         let replaced = backlog.append_swapped();
@@ -120,6 +123,7 @@ impl Ring {
 
             let mut inbox = self.inbox().lock();
             inbox.unregister(reader, backlog.registration(reader));
+            // Without readers, `push` discards further messages.
             inbox.is_closed |= remaining == 0;
             remaining
         })

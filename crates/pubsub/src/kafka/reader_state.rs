@@ -37,6 +37,7 @@ pub(super) struct ReaderState {
     pub(super) wanted_topics: Mutex<TopicSelection>,
     /// The faults that keep records from arriving.
     pub(super) faults: Mutex<Vec<Fault>>,
+    /// The reader's thread, which is unparked for each command.
     thread: Thread,
     /// Signals that the consumer has joined its group. It never has a permit; closing it is the signal.
     joined: Semaphore,
@@ -105,7 +106,8 @@ impl ReaderState {
         commands.as_ref().is_some_and(|commands| !commands.is_empty())
     }
 
-    /// Stops accepting commands, unless one is waiting. Returns whether commands are no longer accepted.
+    /// Stops accepting commands and releases the consumer, unless a command is waiting. Returns whether
+    /// commands are no longer accepted.
     pub(super) fn try_close_commands(&self) -> bool {
         let mut commands = self.commands.lock();
         if commands.as_ref().is_some_and(Vec::is_empty) {
@@ -135,6 +137,7 @@ impl ReaderState {
 
     /// Waits until the consumer has joined its group, or the thread has ended.
     pub(super) async fn wait_until_joined(&self) {
+        // This returns an error once the semaphore is closed, which is the signal.
         let _ = self.joined.acquire().await;
     }
 

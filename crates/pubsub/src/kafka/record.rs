@@ -42,7 +42,8 @@ pub(super) fn headers(message: &Message) -> OwnedHeaders {
         .insert(header(TYPE, message.topic().as_str().as_bytes()));
 
     // A decoder takes the first header of each name for that of the bus. So where a user's header could be
-    // mistaken for one, the bus writes its own before it.
+    // mistaken for one, the bus writes its own before it. That is the case for a `ce_source` with the default
+    // value, and below for any `ce_pubsuborigin`.
     let user_source = user_headers.get(SOURCE);
     if user_source.is_none_or(|source| source == DEFAULT_SOURCE.as_bytes()) {
         headers = headers.insert(header(SOURCE, DEFAULT_SOURCE.as_bytes()));
@@ -76,6 +77,7 @@ fn header<'a>(key: &'a str, value: &'a [u8]) -> Header<'a, &'a [u8]> {
 /// Writes the same text as the `Display` of [`Origin`].
 fn write_origin(origin: Origin, buffer: &mut [u8; MAX_ORIGIN_LEN]) -> &[u8] {
     let mut unwritten = &mut buffer[..];
+    // This cannot fail: 16 digits, a dash and at most 20 digits fit into the buffer.
     let _ = write!(unwritten, "{origin}");
     let len = MAX_ORIGIN_LEN - unwritten.len();
     &buffer[..len]

@@ -123,6 +123,7 @@ impl Topics {
     /// Returns the existing topics that a pattern may match.
     pub(super) async fn find(&self, pattern: &Pattern) -> Result<Vec<KafkaTopic>> {
         let wanted = self.names.select_topics(pattern)?;
+        // A pattern may match Kafka topics whose names do not follow from it. Only a listing finds those.
         let list_all = wanted.listing != Listing::None;
         self.query_selection(wanted, list_all).await
     }
@@ -137,6 +138,7 @@ impl Topics {
         let mut names = mem::take(&mut wanted.names);
         if list_all {
             for name in self.kafka.topic_names("subscribe").await? {
+                // The stem is the tokens with which all messages of a Kafka topic begin.
                 if let Some(stem) = self.names.stem(&name)
                     && wanted.may_match_stem(&stem)
                 {
@@ -202,6 +204,7 @@ impl Topics {
         let cached_targets: Vec<_> = tokens.iter().map(|token| self.cached_target(token)).collect();
         let mut names = BTreeSet::new();
         for (token, cached) in tokens.iter().zip(&cached_targets) {
+            // A token without a valid name is skipped here. `cache_target` returns its error.
             if cached.is_none()
                 && let Ok(name) = self.names.kafka_topic(token)
             {
@@ -349,6 +352,7 @@ impl Topics {
         let mut created = BTreeSet::new();
         for response in responses {
             match response {
+                // Another process may have created the topic in the meantime.
                 Ok(name) | Err((name, Code::TopicAlreadyExists)) => {
                     created.insert(name);
                 }
@@ -449,6 +453,7 @@ impl Topics {
                     };
                     results.insert(name, Ok(topic));
                 }
+                // A topic that has no partitions yet counts as missing.
                 Ok(_) => {
                     missing.insert(name);
                 }

@@ -145,6 +145,7 @@ async fn reset_after_is_when_the_quota_is_whole(f: Fixture) {
             panic!("expected a grant")
         };
 
+        // At most two periods: the sliding window counter counts a request during the next window too.
         assert!(reset_after <= Duration::from_secs(4), "{reset_after:?}");
         f.advance(reset_after).await;
         assert!(f.allows("k", &limit, 8).await, "after cost {cost}");
@@ -276,6 +277,7 @@ async fn the_bound_holds_in_every_trailing_window(f: Fixture) {
         .map(|(at, _)| in_window_until(*at))
         .max()
         .unwrap_or(0);
+    // Only the log is exact for trailing windows. The other algorithms may admit up to twice the tokens.
     let bound = if f.algorithm == Algorithm::SlidingWindowLog {
         TOKENS
     } else {
@@ -302,8 +304,8 @@ async fn greedy_demand_gets_its_due(f: Fixture) {
         f.advance(Duration::from_secs(1) / steps).await;
     }
 
-    // For one second. The sliding counter treats requests from the start of a window as if they were spread
-    // over it.
+    // One second has ten periods of 10 tokens, and the first burst may add 10. The sliding counter admits
+    // fewer, because it treats requests from the start of a window as if they were spread over it.
     let minimum = if f.algorithm == Algorithm::SlidingWindowCounter {
         80
     } else {
@@ -332,6 +334,7 @@ async fn concurrent_callers_share_one_quota_exactly(f: Fixture) {
     });
 
     let mut granted = 0;
+    // Collecting spawns all tasks before the first is awaited.
     for caller in callers.collect::<Vec<_>>() {
         granted += done(caller.await);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{Case, Fixture, done, kind_of, retry_after};
 use crate::{Algorithm, Decision, ErrorKind, Limit, Request};
 
-/// Makes a case of each function.
+/// Makes a case of each function. `f.limit` then builds limits with the algorithm before its name.
 macro_rules! cases {
     ($($algorithm:ident: $name:ident),+ $(,)?) => {
         vec![$(Case::new(stringify!($name), |f| Box::pin($name(f.with_algorithm(Algorithm::$algorithm))))),+]
@@ -122,6 +122,7 @@ async fn a_queue_spaces_a_burst_evenly(f: Fixture) {
     let Decision::Allowed { delay, .. } = f.take("k", &limit, 2).await else {
         panic!("expected a grant")
     };
+    // The ten earlier requests occupy the queue for a second, of which 250 ms have passed.
     assert_eq!(delay, Duration::from_millis(750));
 }
 
@@ -143,7 +144,8 @@ async fn the_earlier_window_counts_by_the_part_still_covered(f: Fixture) {
     let limit = f.limit("100/s");
     f.drain("k", &limit).await;
 
-    // The window after the next, so that a new window has just begun.
+    // The whole quota fits again when the window after the next begins. Waiting for that aligns the clock
+    // with the start of a window.
     let Decision::Denied { retry_after } = f.take("k", &limit, 100).await else {
         panic!("expected a denial")
     };
@@ -153,6 +155,8 @@ async fn the_earlier_window_counts_by_the_part_still_covered(f: Fixture) {
     f.advance(Duration::from_secs(1)).await;
     assert_eq!(f.drain("k", &limit).await, 0);
     f.advance(Duration::from_millis(250)).await;
+    // A quarter into the next window, 75 of the 100 still count. At three quarters, 25 of them and the new 25
+    // do.
     assert_eq!(f.drain("k", &limit).await, 25);
     f.advance(Duration::from_millis(500)).await;
     assert_eq!(f.drain("k", &limit).await, 50);
@@ -165,6 +169,7 @@ async fn each_entry_leaves_a_period_after_it_came(f: Fixture) {
         f.advance(Duration::from_millis(200)).await;
     }
 
+    // The entries came at 0, 200 and 400 ms, and it is now 600 ms. This is 1 us before the first one leaves.
     f.advance(Duration::from_micros(399_999)).await;
     assert_eq!(f.drain("k", &limit).await, 0);
     f.advance(Duration::from_micros(1)).await;
@@ -212,6 +217,7 @@ async fn several_quotas_refund_to_all(f: Fixture) {
     let response = f.decide("k", &limit, Request::Take(3)).await;
     f.refund("k", &limit, 3, response.at).await;
 
+    // Both quotas are full again: three tokens in each second, until the seven of the hour are used up.
     for expected in [3, 3, 1, 0] {
         assert_eq!(f.drain("k", &limit).await, expected);
         f.advance(Duration::from_secs(1)).await;
@@ -223,6 +229,7 @@ async fn what_has_flowed_back_is_not_given_back(f: Fixture) {
     let early = f.decide("k", &limit, Request::Take(6)).await;
     f.advance(Duration::from_secs(4)).await;
     assert!(f.allows("k", &limit, 8).await, "four of the six have flowed back");
+    // Only the two tokens that have not flowed back are refunded.
     f.refund("k", &limit, 6, early.at).await;
     assert_eq!(f.drain("k", &limit).await, 2);
 }
@@ -254,7 +261,7 @@ async fn keys_may_be_any_bytes(f: Fixture) {
 }
 
 async fn long_keys_have_quotas_of_their_own(f: Fixture) {
-    // Like a bearer token, it does not compress.
+    // Like a bearer token, the key does not compress.
     let token: String = (1..=400_u64)
         .map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string())
         .collect();

@@ -9,6 +9,9 @@
 //!
 //! Version 0.1.0 of this crate had no slots. It stored one state, or a list of states in the order of the
 //! parts.
+//!
+//! `AnyState` has all these forms: `Slots`, `All` for that list, a variant for each kind of single state, and
+//! `Fresh` for a key with its full quota.
 
 #![cfg_attr(
     not(all(feature = "postgres", feature = "redis")),
@@ -45,8 +48,9 @@ impl PartId {
         }
     }
 
-    /// Whether a part with this id could have written `state`: it does not reach further into the future than
-    /// its own would.
+    /// Whether a part with this id could have written `state`: the state reaches no further into the future
+    /// than one of that part can. A rule would take a later one for a clock that was set back, and shorten
+    /// it.
     fn could_have_written(self, state: &AnyState, now: u64) -> bool {
         // The periods in which a burst refills, and one more.
         let max_periods = (self.variant >> INDEX_BITS) + 1;
@@ -58,7 +62,8 @@ impl PartId {
 }
 
 impl Limit {
-    /// Whether a server keeps slots for this limit. That is not needed if its name is derived from its parts.
+    /// Whether a server keeps slots for this limit: only if the user has given it a name that is not empty
+    /// (the hash 0). Limits with a name that is derived from their parts are all equal, and need no slots.
     pub(crate) const fn has_slots(&self) -> bool {
         matches!(
             self.name,
@@ -138,6 +143,7 @@ impl Limit {
     /// The state of each part. A part without a slot inherits from the states that no part owns: of those
     /// that it could have written itself, it copies the most restrictive one.
     fn states_in(&self, stored: &AnyState, now: u64) -> Vec<AnyState> {
+        // A list of version 0.1.0 that fits the parts is used as it is.
         if let AnyState::All(states) = stored
             && self.has_layout_of(states, now)
         {

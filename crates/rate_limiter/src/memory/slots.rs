@@ -30,7 +30,8 @@ const TOMBSTONE: u64 = 1;
 /// This bit of the word flips each time the slot gets another key, so that a compare-and-swap with the old
 /// key's word fails even if the words are otherwise equal.
 const GENERATION: u64 = 1 << 63;
-/// The word of a slot whose key is being changed, without the generation bit.
+/// The word of a slot whose key is being changed. It has all bits set but the generation, so `| BUSY` marks
+/// any word and keeps its generation.
 const BUSY: u64 = !GENERATION;
 
 /// The hash that identifies a key. It is never `EMPTY` or `TOMBSTONE`.
@@ -116,6 +117,7 @@ impl Slot {
                 ClockReading::AfterLoad => change.apply_unpacked(word, change.read_clock())?,
             };
 
+            // Nothing changed, so no write is needed.
             if next == word {
                 return Some(Changed {
                     result,
@@ -129,6 +131,7 @@ impl Slot {
                 .compare_exchange_weak(current, next, Ordering::AcqRel, Ordering::Acquire)
             {
                 Ok(_) => {
+                    // The time at which the quota of the key is full again.
                     let fresh_at = |word| R::State::packed_fresh_at(word & !GENERATION);
                     return Some(Changed {
                         result,
@@ -303,7 +306,7 @@ impl<'a> Ring<'a> {
         self.mask + 1
     }
 
-    /// Whether another slot may be filled.
+    /// Whether another slot may be filled, if `filled` slots are in use.
     pub(super) const fn has_capacity(self, filled: usize) -> bool {
         is_within_load_factor(filled + 1, self.len())
     }

@@ -5,7 +5,7 @@
 //!
 //! | `ARGV` | |
 //! |---|---|
-//! | 1 | the operation: 1 take, 2 take up to, 3 peek, 4 refund. If the key contains the name of a limit, 10 times (the length of the prefix + 1) is added |
+//! | 1 | the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, the digits before the last are the length of the key's prefix plus 1. With that, the script finds the key that the limit had without a name |
 //! | 2 | the cost, in tokens |
 //! | 3 | the time in microseconds, for tests; 0 for the server's |
 //! | 4 | when the tokens were taken, for a refund; otherwise 0 |
@@ -83,14 +83,18 @@ pub enum Script {
 }
 
 /// Concatenates files of the directory `lua`.
+///
+/// A script typically reads the state (`get`), runs an algorithm, writes the state (`set`) and replies. In a
+/// script for many keys, `each_key` and `next_key` enclose these steps in a loop.
 macro_rules! lua {
     ($($file:literal)+) => {
         concat!($(include_str!(concat!("lua/", $file, ".lua"))),+)
     };
 }
 
-/// Builds a script for limits of one part, from the files behind the prelude. `$head` is the first two bytes
-/// of its state as a big-endian number: 12642 is `1b`, 12646 is `1f`, and 12643 is `1c`.
+/// Builds a script for limits of one part: the prelude, followed by these files. `$head` is the first two
+/// bytes of its state as a big-endian number. They are the version of the format and a letter for the
+/// algorithm: 12642 is `1b` (bucket), 12646 is `1f` (fixed window), and 12643 is `1c` (counter).
 macro_rules! single_part_script {
     ($head:literal $($file:literal)+) => {
         concat!(lua!("prelude"), "local head = ", $head, "\n", lua!($($file)+))
@@ -332,6 +336,7 @@ pub(super) fn arguments_with_ids(
 
 /// Appends the code of the algorithm of `part`, and its numbers.
 fn push_part(arguments: &mut Vec<u64>, part: &Part) -> Result<()> {
+    // The algorithm uses only the first `count` of the five numbers.
     let (numbers, count) = part.numbers();
     let code = match part.algorithm() {
         Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => BUCKET,

@@ -42,8 +42,11 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientIp {
+    /// The address blocks of the listed proxies.
     trusted: Box<[Cidr]>,
+    /// The header in which they name the client.
     field: Field,
+    /// Returns the address of the connection.
     peer: fn(&Extensions) -> Option<IpAddr>,
     ipv6_prefix: u8,
 }
@@ -149,7 +152,7 @@ impl ClientIp {
         match ipv6.segments() {
             // RFC 6052: the last 32 bits are the address of an IPv4 client.
             [0x64, 0xff9b, 0, 0, 0, 0, ..] => Ipv4Addr::from_bits(ipv6.to_bits() as u32).into(),
-            // RFC 8215: each network chooses where that address is.
+            // RFC 8215: each network chooses where the IPv4 address is, so no bits can be left out.
             [0x64, 0xff9b, 1, ..] => address,
             _ => masked(address, self.ipv6_prefix),
         }
@@ -161,6 +164,7 @@ impl ClientIp {
     /// operator which proxy to list. [`RateLimitLayer`](super::RateLimitLayer) does so once, with the feature
     /// `tracing`.
     pub fn unlisted<B>(&self, request: &Request<B>) -> Option<IpAddr> {
+        // Returns `None` if the request has no such header.
         hops(request.headers(), self.field).next()?;
         let peer = (self.peer)(request.extensions())?.to_canonical();
         (!self.trusts(peer)).then_some(peer)

@@ -36,7 +36,7 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// Counts a refusal, and returns how many there were before.
+    /// Counts a refusal, and returns how many of its kind there were before.
     pub(super) fn count_refusal(&self, denial: &Denial<'_>) -> u64 {
         let counter = match denial {
             Denial::Denied { .. } => &self.denied,
@@ -48,6 +48,7 @@ impl Counters {
         counter.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Counts a request that goes ahead although the store failed. `count_refusal` counts a refused one.
     pub(super) fn count_store_failure(&self) {
         self.store_failed.fetch_add(1, Ordering::Relaxed);
     }
@@ -73,6 +74,7 @@ impl Counters {
     /// Returns whether it is time for another warning. Of concurrent callers, only one gets `true`.
     fn try_claim_warning(&self) -> bool {
         let now = WallClock.now().as_micros();
+        // With `abs_diff`, warnings continue after the wall clock was set back.
         let advance_if_due = |warned_at: u64| (now.abs_diff(warned_at) >= WARNING_INTERVAL).then_some(now);
         self.warned_at
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due)

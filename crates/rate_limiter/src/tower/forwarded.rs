@@ -33,6 +33,7 @@ pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Op
     let elements = lines.flat_map(|line| ElementsFromRight {
         unread: Some(line.as_bytes()),
     });
+    // The `?` only ends the closure: an element with unbalanced quotes becomes an item of `None`.
     elements.map(move |element| parse_element(element?, field))
 }
 

@@ -50,6 +50,7 @@ async fn what_is_due_is_listed(fixture: Fixture) {
         ["late", "later", "now"]
     );
 
+    // An append without a record only renews the lease, so `late` is no longer due.
     let renewal = Append {
         record: None,
         until: Some(500),
@@ -85,6 +86,7 @@ async fn parked_sagas_are_listed_apart(fixture: Fixture) {
     );
     fixture
         .log
+        // `append_at` sets the phase `Running`, so the saga is no longer parked.
         .append(&"b".into(), append_at(2, b"retried"))
         .await
         .unwrap();
@@ -101,6 +103,7 @@ async fn parked_sagas_are_listed_apart(fixture: Fixture) {
 
 async fn pages_have_each_saga_once(fixture: Fixture) {
     let name = |n: u32| format!("saga-{n:03}");
+    // The sagas begin in reverse, so that a list in the order of creation would fail.
     for n in (0..150).rev() {
         fixture.begin(&name(n)).await;
     }
@@ -159,6 +162,7 @@ async fn old_sagas_are_forgotten_once_they_ended(fixture: Fixture) {
         fixture.log.append(&saga, append).await.unwrap();
     }
 
+    // Only `old` and `older` ended before the time 20. The limit of the first call leaves one for the second.
     assert_eq!(fixture.second_handle.forget(20, 1).await.unwrap(), 1);
     assert_eq!(fixture.second_handle.forget(20, 10).await.unwrap(), 1);
     assert_eq!(fixture.second_handle.forget(20, 10).await.unwrap(), 0);

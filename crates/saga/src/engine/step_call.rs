@@ -50,8 +50,8 @@ pub(super) struct StepCall<'e, T, S, L> {
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
-    /// Calls the step until it is done or given up. The value is restored from `stored_json` after each
-    /// failed attempt.
+    /// Calls the step until it is done or given up. A failed attempt may have changed `value`, so the value
+    /// is then restored from `stored_json`.
     pub(super) async fn run(self, call: &mut Call<S>, value: &mut T, stored_json: &[u8]) -> StepOutcome {
         let (action, backoff): (_, &Backoff) = match (&self.step.undo, self.kind) {
             (Some(undo), Kind::Undo) => (undo, &self.step.undo_backoff),
@@ -61,11 +61,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         loop {
-            // In a recovered saga, an attempt first waits for a permit. The time limit is computed after that
-            // wait.
+            // In a recovered saga, an attempt first waits for a permit. The `async` block defers `time_limit`
+            // until after that wait, which brings the deadline closer.
             let attempt = async { call_once(&**action, value, call, self.time_limit()).await };
             let why = match self.owned.with_attempt_permit(self.engine, attempt).await {
                 Ok(()) => return StepOutcome::Done,
+                // A refusal promises only that this call had no effect. What follows from it depends on the
+                // kind of the call, and on whether the step may have been called before.
                 Err(StepError::Refused(why)) => match self.kind.refusal(!call.is_first()) {
                     Refusal::Refused => return StepOutcome::Refused(why),
                     Refusal::Unknown => {
@@ -84,6 +86,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 *value = stored_value;
             }
 
+            // The backoff has no pause after the last attempt.
             let is_retried = match backoff.pause(call.attempt) {
                 Some(pause) => self.wait_for_retry(pause).await,
                 None => false,
@@ -120,6 +123,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         // Another saga may be recovered while this one waits.
         self.owned.release_recovery_permit(self.engine);
 
+        // Only an ordinary step can be cut short by the deadline or by a cancel.
         if self.kind != Kind::Step {
             sleep(pause).await;
             return true;
@@ -131,6 +135,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             return false;
         }
 
+        // Registered before the check below, so that a cancel in between is not missed.
         let mut cancelled = pin!(self.owned.cancel_signal(self.engine).notified());
         cancelled.as_mut().enable();
 
@@ -156,6 +161,7 @@ async fn call_once<T, S>(
     call: &Call<S>,
     time_limit: Option<Duration>,
 ) -> StepResult {
+    // The action may panic when it creates its future, and in each poll of that.
     let created = catch_unwind(AssertUnwindSafe(move || {
         // Moves the reference into the body, so that the returned future may borrow from it.
         let value = value;
@@ -175,7 +181,8 @@ async fn call_once<T, S>(
             Err(panic) => return Poll::Ready(Err(panic_error(&*panic))),
         }
 
-        // Most steps in memory are ready at once, and need no timer.
+        // The timer is created only now that the step is pending, since most steps in memory are ready at
+        // once.
         let Some(time_limit) = time_limit else {
             return Poll::Pending;
         };

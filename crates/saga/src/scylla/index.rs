@@ -118,6 +118,8 @@ impl Inner {
     /// Returns a part and an unused number in it. Creates a new part if the current one takes no more
     /// entries.
     async fn reserve_entry(&self, context: &CallContext<'_>, at: u64) -> Result<(Arc<Part>, i32)> {
+        // Read before the wait for the lock, to detect below whether the previous holder failed to create a
+        // part.
         let failures_before_lock = self.part_failures.load(Ordering::Relaxed);
         let mut parts = self.parts.lock().await;
         if let Some(reserved) = parts.reserve_number(at) {
@@ -182,6 +184,7 @@ impl Inner {
         let mut parts = self.parts.lock().await;
         parts.replace_current(None);
 
+        // Without prepared statements, no saga has begun, so there is no part.
         let Some(statements) = self.statements.get() else {
             return;
         };
@@ -197,7 +200,8 @@ impl Inner {
 
     /// Marks the entry of a saga that has ended. If that fails, the next list does it.
     pub(super) async fn mark_ended(&self, context: &CallContext<'_>, saga: &SagaId) {
-        // By now, the id may belong to a new saga.
+        // The head (the current state of the saga) is read again, because by now the id may belong to a new
+        // saga.
         if let Ok(Some(found)) = self.read_head(context, &context.statements.head, saga).await
             && found.head.phase == Phase::Ended
         {
@@ -300,6 +304,7 @@ where
         results.push(task_result(joined)?);
     }
 
+    // The tasks end in any order.
     results.sort_unstable_by_key(|(index, _)| *index);
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }

@@ -1,8 +1,8 @@
 //! Lists a page of sagas of a CQL log in the order of their ids.
 //!
-//! The index has an *entry* for each saga, in *parts* that are each sorted by id. A listing merges the
-//! parts, and reads the head of each candidate, because an entry is only a hint. On the way, it repairs
-//! what killed processes have left.
+//! The index has an *entry* for each saga, in *parts* that are each sorted by id. A listing merges the parts,
+//! and reads the *head* (the current state) of each candidate, because an entry is only a hint. On the way,
+//! it repairs what killed processes have left.
 //!
 //! The parts are named in two lists: `ALL_PARTS` has every part, and `OPEN_PARTS` those that may have
 //! unfinished sagas.
@@ -117,6 +117,8 @@ pub(super) async fn list(
 impl Merge<'_> {
     /// The indices of the cursors whose parts may have entries among the next `needed` ones.
     fn lagging_cursors(&self, needed: usize) -> Vec<usize> {
+        // The id of the last candidate that is needed; `None` if there are too few candidates, in which case
+        // every part with unread entries counts.
         let last_needed = self.candidates.keys().nth(needed - 1).map(|key| &key.id);
 
         let mut lagging = Vec::new();
@@ -171,6 +173,7 @@ impl Merge<'_> {
 
         let candidates_before = self.candidates.len();
         for entry in page {
+            // The other filters match only sagas that have not ended.
             if lists_all || entry.ended == NOT_ENDED {
                 let key = CandidateKey {
                     id: entry.name.clone(),
@@ -226,13 +229,15 @@ async fn check_entry(
 
     let found = inner.read_head(&context, &context.statements.head, &saga).await?;
     let Some(found) = found.filter(|found| found.entry == entry) else {
-        // The saga was forgotten, never began, or is about to begin.
+        // The entry has no saga: that was forgotten, never began, or is about to begin. The entry is removed
+        // only if it is so old that the call which wrote it must be over.
         if row.is_old {
             inner.remove_entry(&context, saga.as_str(), &entry).await?;
         }
         return Ok(None);
     };
 
+    // The saga has ended, but its entry does not say so yet.
     if found.head.phase == Phase::Ended && row.ended == NOT_ENDED {
         inner
             .write_end_time(&context, saga.as_str(), &entry, found.head.changed)

@@ -88,7 +88,8 @@ impl Redirects {
             Duration::ZERO
         };
 
-        // A command that is sent just before the deadline would time out with an unknown outcome.
+        // A command that is sent just before the deadline would time out with an unknown outcome, whereas a
+        // refusal is safe to repeat. So a quarter of the time spent so far must remain for the reply.
         let now = Instant::now();
         let reserved_for_reply = (now - self.started_at) / 4;
         let is_too_late = now + pause + reserved_for_reply >= deadline;

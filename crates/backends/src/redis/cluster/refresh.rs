@@ -90,6 +90,7 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
         };
         let nodes = select_nodes(&cluster);
         let deadline = Instant::now() + cluster.settings.request_timeout;
+        // The request must not keep the cluster alive.
         drop(cluster);
 
         if let Ok(ranges) = fetch_slot_ranges(nodes, deadline).await {

@@ -85,6 +85,7 @@ impl ChannelRouter {
         if self.is_home(address) {
             self.home = None;
         }
+        // A failover or a moved slot may be the cause.
         self.refresh_slot_map();
     }
 

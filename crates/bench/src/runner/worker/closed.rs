@@ -23,6 +23,7 @@ pub(super) struct ClosedLoop<W: Workload> {
     deadline: Option<Time>,
     inputs: Vec<W::Input>,
     outputs: Vec<(W::Output, Option<Timing>)>,
+    /// Collects the records of operations, to take the lock of the shared recorder less often.
     buffer: Buffer,
 }
 
@@ -40,6 +41,7 @@ impl<W: Workload> ClosedLoop<W> {
         }
     }
 
+    /// Runs batches until the phase has no more operations, is stopped, or reaches its deadline.
     pub(super) async fn run(mut self) -> Worker<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
         const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
@@ -107,6 +109,7 @@ impl<W: Workload> ClosedLoop<W> {
                 last_reading = now;
                 Some(Timing {
                     service,
+                    // A response time counts from a planned start, which a closed loop does not have.
                     response: None,
                 })
             } else {
@@ -119,6 +122,7 @@ impl<W: Workload> ClosedLoop<W> {
             }
         }
 
+        // With sampling, the last reading may be from before the last operation.
         if phase.sample_every == 1 {
             last_reading
         } else {

@@ -1,5 +1,8 @@
 //! Dead letters: messages that were given up. Their notification stays in its slot of the queue, so that an
 //! operator can send them again. Beyond a limit, the oldest are evicted.
+//!
+//! The letters are ordered by the ids of their notifications, so the *oldest* is the one that was accepted
+//! first. The *journal* collects the changes that a durable queue has to store.
 
 use std::mem;
 

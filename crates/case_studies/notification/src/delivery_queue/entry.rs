@@ -30,6 +30,7 @@ pub(crate) struct Entry {
     pub(crate) priority: Priority,
     /// No message is tried again, as the notification was cancelled or another channel succeeded.
     pub(crate) is_stopped: bool,
+    /// The channels to use, and their order.
     pub(crate) route: Route,
     /// When the notification starts, or when its next channel is tried; zero for neither.
     pub(crate) starts_at: Time,
@@ -76,7 +77,7 @@ pub(crate) struct Report {
     pub(crate) was_recorded: [Option<bool>; 3],
 }
 
-/// Leads from a message that a worker has back to its entry.
+/// Finds the entry of a message that a worker has taken. The generation shows whether the slot was reused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handle {
     pub(super) slot: u32,
@@ -223,6 +224,7 @@ impl Delivery {
         self.attempts == 0 && !self.may_have_arrived
     }
 
+    /// Whether the notification may still be replaced by another, as far as this channel is concerned.
     pub(super) const fn is_replaceable(&self) -> bool {
         self.is_untried() && matches!(self.state, State::Unasked | State::Held | State::Queued)
     }

@@ -68,7 +68,8 @@ impl Timers {
         self.pending.remove(&timer);
     }
 
-    /// The slots of the notifications that start exactly at `at`.
+    /// The slots of the notifications that start exactly at `at`. The queue looks among them for the items of
+    /// a digest.
     pub(super) fn starting_at(&self, at: Time) -> impl Iterator<Item = u32> {
         self.pending
             .range(Timer::start(at, 0)..)

@@ -32,7 +32,8 @@ use crate::{
 
 const NO_TEXT: u32 = u32::MAX;
 
-/// A notification as it was loaded. The plan is given back to the entry once its newest progress is known.
+/// A notification as it was loaded. Its plan is still text, and `entry.plan` is `None`: the caller sets that
+/// once it knows the newest progress.
 #[derive(Debug)]
 pub(super) struct StoredNotification {
     pub(super) entry: Entry,
@@ -74,6 +75,8 @@ pub(super) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotific
     let mut decoder = Decoder(bytes);
     let progress = decoder.progress()?;
 
+    // The fields are decoded in the order in which they are written here. `generation` and `is_stopped` are
+    // not stored.
     let mut entry = Entry {
         id,
         generation: 0,
@@ -133,6 +136,7 @@ pub(super) fn decode_key_claim(bytes: &[u8]) -> Option<(u64, Time)> {
 }
 
 pub(super) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
+    // `choices` are the opt-outs.
     let mut bytes = record.choices.to_le_bytes().to_vec();
     push_text(&mut bytes, Some(&record.name));
     for text in stored_profile::encode(&record.profile) {

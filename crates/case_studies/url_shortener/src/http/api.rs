@@ -50,6 +50,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn describe(State(app): State<App>) -> Response {
     // The characters of a URL need no escapes in JSON.
     let server = format!("{{\n  \"servers\": [{{\"url\": \"{}\"}}],", app.public_url());
+    // `server` replaces the opening brace of the document, and so becomes its first member.
     let description = DESCRIPTION.replacen('{', &server, 1);
     typed(StatusCode::OK, "application/json", description.into())
 }
@@ -65,7 +66,8 @@ async fn json_body<T: DeserializeOwned>(request: Request) -> Result<T, Problem> 
     request::json(&request::body(request, MAX_BODY_BYTES).await?)
 }
 
-/// Refuses other content types. A form on another site can send neither JSON nor CSV.
+/// Refuses other content types. This prevents cross-site request forgery, because a form on another site can
+/// send neither JSON nor CSV.
 fn require_content_type(request: &Request, content_type: &str) -> Result<(), Problem> {
     if has_type(request.headers(), content_type) {
         return Ok(());

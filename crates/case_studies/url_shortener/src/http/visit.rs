@@ -18,7 +18,8 @@ use url::Url;
 use super::{App, Service, bots::is_bot, pages};
 use crate::{Code, DetailedLink};
 
-/// Handles `/CODE` and `/CODE+`, with or without a trailing slash, and every path without a route.
+/// Handles `/CODE` (a redirect) and `/CODE+` (a preview), with or without a trailing slash, and every path
+/// without a route.
 pub(super) async fn visit(State(app): State<App>, request: Request) -> Response {
     if request.uri().path().starts_with("/api/") {
         return Problem::not_found("there is no such path; see /openapi.json").into_response();
@@ -28,7 +29,8 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     let is_preview = path.ends_with('+');
     let name = path.strip_suffix('+').unwrap_or(path);
     let Some(code) = Code::new(name) else {
-        // A name that cannot be a code is not a guess: browsers request icons.
+        // This does not count toward the client's limit of unknown codes below: browsers request icons, for
+        // example.
         return app.problem_page(&Problem::not_found("there is no such page"));
     };
 

@@ -4,6 +4,9 @@
 //! every request for its URL, a *claim* to that URL. They may be on different nodes, so they are changed one
 //! by one, in an order that is safe if the process dies in between. The claim always goes first: otherwise a
 //! request for the URL could get a code that leads elsewhere.
+//!
+//! A removed link keeps its hash, with a mark, so that its code is not given out again. A *generated* code is
+//! computed from the number of its link; an *alias* is a code that the owner chose.
 
 use ::redis::{Cmd, cmd};
 use backends::Result;
@@ -19,6 +22,7 @@ use crate::{Change, Code, Target};
 const REASSIGN_BATCH: usize = 500;
 
 impl Client {
+    /// Changes a link. Returns `false` if `owner` has no link with this code, or has removed it.
     pub(super) async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         let found = self.find_owned("change", code, owner).await?;
         let Some(stored) = found.filter(|stored| !stored.link.is_removed) else {
@@ -29,6 +33,7 @@ impl Client {
             .target
             .map(Target::as_str)
             .filter(|url| **url != *stored.link.url);
+        // The claim is to the old URL, to which the link will no longer lead.
         if new_url.is_some() {
             self.release_claim(&stored).await?;
         }
@@ -50,6 +55,8 @@ impl Client {
             .await
     }
 
+    /// Marks a link as removed, and deletes its clicks and its entry in the list. Returns whether this call
+    /// marked it.
     pub(super) async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         let Some(stored) = self.find_owned("remove", code, owner).await? else {
             return Ok(false);
@@ -75,12 +82,14 @@ impl Client {
         Ok(is_removed)
     }
 
+    /// Makes the alias of a removed link available again. Returns `false` for any other code.
     pub(super) async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let found = self.find_owned("free", alias, owner).await?;
         let Some(stored) = found.filter(|stored| stored.link.is_removed) else {
             return Ok(false);
         };
 
+        // Generated codes stay assigned for ever.
         let is_generated = self.numbering.code(stored.number) == Some(*alias);
         if is_generated {
             return Ok(false);
@@ -109,6 +118,8 @@ impl Client {
                 .filter(|stored| *stored.link.owner == *from && !stored.link.is_removed)
                 .collect();
 
+            // Three steps: add the links to the new list, change their owner, and remove them from the old
+            // list.
             let additions: Vec<Cmd> = moving
                 .iter()
                 .map(|stored| self.add_to_list_command(to, stored))
@@ -140,6 +151,7 @@ impl Client {
     /// Releases the claim of a link to its URL, if it has one.
     async fn release_claim(&self, StoredLink { link, number, .. }: &StoredLink) -> Result<()> {
         let key = self.keys.claim(&link.owner, &link.url);
+        // The value of the claim names its link, so the claim of another link to the same URL is left alone.
         let claim = format!("{} {number}", link.code);
         self.run_script("remove", &self.scripts.release, key, &[claim])
             .await

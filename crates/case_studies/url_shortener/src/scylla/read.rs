@@ -2,6 +2,10 @@
 //!
 //! Each link has a *number* that grows in the order of creation. The list of an owner has an entry for each
 //! link, by number. It is spread over *parts*, one partition for each range of numbers.
+//! The table `short1_parts` names the parts that exist.
+//!
+//! The *details* of a link are its title, and whether it passes a query on. They have a table of their own.
+//! `statements.details` is `None` if the user may not create that table; no link has details then.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -147,7 +151,8 @@ impl Client {
             .rows::<(i64,)>("list", &self.statements.select_parts_up_to, key)
             .await?;
 
-        // The parts come newest first. Entries may be skipped, so a part is read until it has no more.
+        // The parts come newest first. `resolve_entries` skips outdated entries, so one page may not fill the
+        // list. A part is therefore read until the list is full or a page is empty.
         let mut links = Vec::new();
         for (part,) in parts {
             while links.len() < limit {

@@ -95,6 +95,7 @@ impl Backlog {
         }
 
         let mut replaced = Vec::with_capacity(excess);
+        // The list is moved out so that the loop can borrow `self`, and is put back for its allocation.
         let mut new_messages = mem::take(&mut self.swapped);
         for message in new_messages.drain(..) {
             if self.free_capacity() == 0 {
@@ -243,7 +244,7 @@ impl Backlog {
         Some(gap.cause)
     }
 
-    /// Removes the oldest message, and acknowledges it if no reader has read it.
+    /// Removes the oldest message. If no reader has read it, none will acknowledge it, so that is done here.
     fn remove_oldest(&mut self) -> Option<Message> {
         let message = self.messages.pop_front()?;
         let number = self.first;

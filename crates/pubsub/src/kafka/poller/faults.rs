@@ -29,6 +29,8 @@ const FAULT_EXPIRY: Duration = Duration::from_secs(20);
 impl Poller {
     /// Handles an error that the driver has reported for a partition.
     pub(super) fn on_error(&mut self, topic: &str, partition: i32, code: Code) {
+        // Marks the partition for `rewind_failed`, because the driver may skip the record in place of the
+        // error.
         if let Some(partition) = self.sources.partition_mut(topic, partition) {
             partition.reader.fail();
         }
@@ -111,7 +113,8 @@ impl Poller {
         self.faults_checked_at = Instant::now();
 
         if self.is_paused {
-            // The driver fetches nothing during a pause, and so reports no errors.
+            // The partitions are paused while a subscription is full. The driver then fetches nothing and
+            // reports no errors, so the faults are renewed to keep them from expiring.
             for fault in self.state.faults.lock().iter_mut() {
                 fault.reported_at = self.faults_checked_at;
             }
@@ -119,6 +122,7 @@ impl Poller {
             return;
         }
 
+        // A rewind assigns partitions anew, but those of a member are assigned by its group.
         if self.is_member() {
             self.restart_idle_partitions();
         } else {
@@ -153,6 +157,7 @@ impl Poller {
         let mut failed = TopicPartitionList::new();
         for (topic, id, partition) in self.sources.partitions_mut() {
             if let Some(offset) = partition.reader.take_rewind() {
+                // This fails only for an invalid offset, which `take_rewind` does not return.
                 let _ = failed.add_partition_offset(topic, id, offset);
             }
         }

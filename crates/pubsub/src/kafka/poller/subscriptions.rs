@@ -32,10 +32,12 @@ impl Poller {
             reply,
         } = request;
 
+        // `patterns` counts the subscriptions of each pattern.
         *self.patterns.entry(pattern.clone()).or_default() += 1;
         self.share_wanted_topics();
 
-        // A member reads the partitions that its group assigns later. Any other reader catches up now.
+        // A member of a consumer group gets its partitions later, so it only notes where to start them. Any
+        // other reader catches up now.
         let started = match &mut self.role {
             Role::Member(group) => {
                 group.starts = mem::take(&mut start.offsets);
@@ -47,6 +49,7 @@ impl Poller {
         // Dropping the guard sends `Command::Leave`, which undoes the count above, also after an error.
         let guard = SubscriptionGuard::new(Arc::clone(&self.state), pattern.clone(), &start.offsets);
         let subscription = started.and_then(|()| {
+            // The hub queues messages for the subscriptions of this reader. The subscription owns the guard.
             let subscription = self.hub.subscribe(&pattern, &options, Some(Box::new(guard)));
             subscription.map_err(|_| closed("subscribe"))
         });
@@ -57,6 +60,8 @@ impl Poller {
             self.hub.gap(Cause::Expired);
         }
 
+        // A fault is a Kafka topic that cannot be read. The earlier subscriptions have already got a gap for
+        // it.
         if self.has_faults {
             self.report_faults(&pattern);
         }
@@ -81,6 +86,7 @@ impl Poller {
         self.patterns.remove(pattern);
         self.share_wanted_topics();
 
+        // Only a shared reader serves several subscriptions, and so goes on reading for others.
         if matches!(self.role, Role::Shared) {
             self.unassign_unwanted();
         }
@@ -132,7 +138,8 @@ impl Poller {
 
     /// Makes the records that were held back the next to be delivered, and holds back no more.
     fn release_deferred(&mut self, starts: &[PartitionOffset]) {
-        // `catch_up` has emptied `decoder`, so the swap leaves `deferred` empty.
+        // `decoder` holds the records that are delivered next. `catch_up` has emptied it by `flush`, so the
+        // swap leaves `deferred` empty.
         mem::swap(&mut self.decoder, &mut self.deferred);
 
         for start in starts {

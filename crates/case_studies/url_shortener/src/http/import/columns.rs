@@ -34,6 +34,7 @@ pub(super) const MAX_CLICKS: &str = "max_clicks";
 pub(super) const VALID_SINCE: &str = "valid_since";
 
 /// The names that YOURLS, shlink, kutt, Bitly, Rebrandly and others give these columns.
+/// Each entry is a role and its other names. With `repeated`, several columns of a file may have that role.
 #[rustfmt::skip]
 const COLUMNS: &[Column] = &[
     Column::new(TARGET, &[
@@ -141,6 +142,7 @@ fn assign_ambiguous_names(table: &mut Table<'_>) {
 
 /// Finds the column of URLs by its content, and the names and titles by their position beside it.
 fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
+    // The line that an error names.
     let mut first_line = 1;
     if !table.has_header() {
         let first_row = table.rows().next().transpose()?;
@@ -148,6 +150,8 @@ fn assign_by_content(table: &mut Table<'_>) -> Result<(), LineError> {
         let has_url = (0..first_row.width()).any(|position| first_row.cell(position).contains("://"));
         first_line = first_row.line();
 
+        // The table has no header if it knows none of the labels. A first row without a URL is a header
+        // anyway.
         if !has_url {
             table.use_first_row_as_header();
         }
@@ -171,6 +175,7 @@ fn assign_beside_target(table: &mut Table<'_>, target: usize) {
     };
 
     if table.has_header() {
+        // `used` lists the columns that have a role, and the target is one of them.
         let is_neighbour_unassigned = table.used().len() == 1;
         if table.width() == 2 && is_neighbour_unassigned {
             assign_code_or_title(table, neighbour);
@@ -205,6 +210,7 @@ fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
     candidates.dedup();
     candidates.truncate(MAX_CANDIDATES);
     candidates.retain(|position| {
+        // The column of short URLs has URLs too, but they are not the targets.
         table.position(SHORT_URL) != Some(*position) && is_mostly(table, *position, is_url)
     });
 
@@ -225,6 +231,7 @@ fn is_yourls_table(table: &Table<'_>, target: usize) -> bool {
     table.width() >= 6 && target == URL_COLUMN && is_mostly(table, ADDRESS_COLUMN, is_ip_address)
 }
 
+/// Gives a column the first role that most of its cells fit: code, short URL or title. It may get none.
 fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
     if is_mostly(table, position, is_code) {
         table.assign(position, CODE);
@@ -235,7 +242,8 @@ fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
     }
 }
 
-/// Whether more than half of the filled cells of a column pass a test. The others become wrong lines.
+/// Whether more than half of the first filled cells of a column pass a test. A few bad cells thus do not
+/// change the role of the column.
 fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
     let results: Vec<bool> = table
         .column(position)

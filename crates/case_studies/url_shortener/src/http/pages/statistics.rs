@@ -24,6 +24,7 @@ use crate::{
 const MAX_REFERRERS: usize = 20;
 
 pub(super) async fn show(State(app): State<App>, Path(code): Path<String>, request: Request) -> PageResult {
+    // The scope says whose links the request concerns. The links on the page pass it on as a query parameter.
     let scope = app.authorize(&request)?;
     let found = app.find_owned(&code, &scope.owner).await?;
     let code = found.link.code;
