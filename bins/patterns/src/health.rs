@@ -1,7 +1,7 @@
 //! `patterns health`: a minimal HTTP client for the health check of a container, whose image has no `curl`.
 
 use std::{
-    io::{Read, Write},
+    io::{self, Read, Write},
     net::{TcpStream, ToSocketAddrs},
     time::Duration,
 };
@@ -58,12 +58,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 
 /// Sends a GET request, and returns the response with its head.
 fn get(host: &str, path: &str) -> anyhow::Result<String> {
-    let address = with_port(host)
-        .to_socket_addrs()?
-        .next()
-        .context("the host has no address")?;
-
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    let mut stream = connect(host)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
 
@@ -74,6 +69,19 @@ fn get(host: &str, path: &str) -> anyhow::Result<String> {
     let mut response = Vec::new();
     stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
     Ok(String::from_utf8_lossy(&response).into_owned())
+}
+
+/// Tries the addresses of `host` in turn: `localhost` may resolve to `::1` first, while a service listens on
+/// `127.0.0.1`.
+fn connect(host: &str) -> io::Result<TcpStream> {
+    let mut last_error = io::Error::other("the host has no address");
+    for address in with_port(host).to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, TIMEOUT) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
 }
 
 /// Appends port 80 if `host` has no port.
