@@ -52,6 +52,9 @@ impl SkewedLeases {
             return Ok(Vec::new());
         }
 
+        // The next call searches again: the search may have stopped at `MAX_SUSPECTS`, and a load may fail.
+        self.last_check = None;
+
         let mut abandoned = Vec::new();
         for suspect in mem::take(&mut self.suspects) {
             // A live owner has renewed its lease by now, which changed the head. An unchanged head means that
@@ -62,9 +65,6 @@ impl SkewedLeases {
                 abandoned.push(suspect);
             }
         }
-
-        // The search may have stopped at `MAX_SUSPECTS`, so the next call searches again.
-        self.last_check = None;
         Ok(abandoned)
     }
 }

@@ -14,31 +14,48 @@ use saga::{
 
 /// The log of a process that ends after it has written this many records of a saga. Its first list times out.
 #[derive(Debug)]
-pub(crate) struct Leaves<L>(L, AtomicU64, AtomicBool);
+pub(crate) struct Leaves<L> {
+    log: L,
+    max_records: AtomicU64,
+    is_next_list_failing: AtomicBool,
+    is_next_load_failing: AtomicBool,
+}
 
 impl<L> Leaves<L> {
     pub(crate) fn new(log: L, records: u64) -> Self {
-        Self(log, AtomicU64::new(records), AtomicBool::new(true))
+        Self {
+            log,
+            max_records: AtomicU64::new(records),
+            is_next_list_failing: AtomicBool::new(true),
+            is_next_load_failing: AtomicBool::new(false),
+        }
+    }
+
+    /// Lets the first load time out, too.
+    #[allow(dead_code, reason = "the tests on servers include this file too")]
+    pub(crate) fn fail_first_load(self) -> Self {
+        self.is_next_load_failing.store(true, Ordering::Relaxed);
+        self
     }
 
     /// Accepts all records from now on.
     #[allow(dead_code, reason = "the tests on servers include this file too")]
     pub(crate) fn heal(&self) {
-        self.1.store(u64::MAX, Ordering::Relaxed);
+        self.max_records.store(u64::MAX, Ordering::Relaxed);
     }
 }
 
 impl<L: SagaLog> SagaLog for Leaves<L> {
     fn capability(&self) -> Capability {
-        self.0.capability()
+        self.log.capability()
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        self.0.begin(saga, lease, record, at).await
+        self.log.begin(saga, lease, record, at).await
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        if append.place >= self.1.load(Ordering::Relaxed) {
+        if append.place >= self.max_records.load(Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorKind::Closed,
                 "test",
@@ -47,45 +64,48 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
             ));
         }
 
-        self.0.append(saga, append).await
+        self.log.append(saga, append).await
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        self.0.claim(head, lease).await
+        self.log.claim(head, lease).await
     }
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        self.0.load(saga).await
+        if self.is_next_load_failing.swap(false, Ordering::Relaxed) {
+            return Err(timed_out("load"));
+        }
+
+        self.log.load(saga).await
     }
 
     async fn list(&self, which: ListFilter, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
-        if self.2.swap(false, Ordering::Relaxed) {
-            return Err(Error::new(
-                ErrorKind::Timeout,
-                "test",
-                "list",
-                "no answer came in time",
-            ));
+        if self.is_next_list_failing.swap(false, Ordering::Relaxed) {
+            return Err(timed_out("list"));
         }
 
-        self.0.list(which, after, most).await
+        self.log.list(which, after, most).await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.0.cancel(saga).await
+        self.log.cancel(saga).await
     }
 
     async fn forget(&self, before: u64, most: usize) -> Result<usize> {
-        self.0.forget(before, most).await
+        self.log.forget(before, most).await
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.health().await
+        self.log.health().await
     }
 
     async fn close(&self) -> Result<()> {
-        self.0.close().await
+        self.log.close().await
     }
+}
+
+fn timed_out(operation: &'static str) -> Error {
+    Error::new(ErrorKind::Timeout, "test", operation, "no answer came in time")
 }
 
 pub(crate) async fn act(_: &mut u64, _: &Call) -> StepResult {

@@ -359,6 +359,33 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
     watching.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lease_from_a_clock_that_was_ahead_ends_although_a_load_fails() {
+    let log = Memory::new();
+    let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
+    let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
+    let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
+        .clock(ahead)
+        .build()
+        .unwrap();
+    dying.execute("x", 1).await.unwrap_err();
+
+    let failing_log = Leaves::new(log.clone(), u64::MAX).fail_first_load();
+    let next = Engine::new(saga.clone(), (), failing_log).unwrap();
+    let watching = tokio::spawn({
+        let next = next.clone();
+        async move { next.watch(Duration::from_secs(5)).await }
+    });
+
+    // Another engine waits, so that the failure hits the recovery.
+    let observer = Engine::new(saga, (), log).unwrap();
+    let ended = observer.outcome("x", Duration::from_secs(180)).await.unwrap();
+
+    assert_eq!(ended, Some(SagaOutcome::Completed(1)));
+    next.close().await.unwrap();
+    watching.await.unwrap();
+}
+
 #[test]
 fn a_participant_has_each_effect_once_in_whatever_order_it_is_asked() {
     let key = |is_undo| Key {
