@@ -127,6 +127,10 @@ impl LogReader {
     fn add(&mut self, shard: u32, event: &Recorded<'_>) {
         // The key of a stream is the number of its account or order.
         let Ok(key) = decimal_key::read(event.key()) else {
+            self.logs
+                .fault
+                .get_or_insert_with(|| format!("{event:?} has a key that is no number"));
+            self.logs.end.advance(event.position());
             return;
         };
         let is_account = event.category() == "account";

@@ -12,6 +12,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc,
     },
     thread,
     time::Duration,
@@ -312,14 +313,14 @@ impl Phase {
 /// The thread that samples the recorder and shows progress.
 struct SamplerThread {
     thread: thread::JoinHandle<Sampler>,
-    finish_sender: std::sync::mpsc::SyncSender<()>,
+    finish_sender: mpsc::SyncSender<()>,
 }
 
 impl SamplerThread {
     fn start(phase: Arc<Phase>, progress: Progress) -> Self {
         const STEP: Duration = Duration::from_millis(10);
 
-        let (finish_sender, finish_receiver) = std::sync::mpsc::sync_channel(1);
+        let (finish_sender, finish_receiver) = mpsc::sync_channel(1);
         // This runs before the workers start, so no index is claimed yet.
         let operations = phase.end_index - phase.next_index.load(Ordering::Relaxed);
         let length = RunLength {
@@ -331,8 +332,9 @@ impl SamplerThread {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
             let mut display = ProgressDisplay::new(progress, length, phase.unit);
 
-            // Each timeout is one step. The message from `finish` ends the loop.
-            while finish_receiver.recv_timeout(STEP).is_err() {
+            // Each timeout is one step. The loop ends with the message from `finish`, or when a failed run
+            // drops the sender.
+            while finish_receiver.recv_timeout(STEP) == Err(mpsc::RecvTimeoutError::Timeout) {
                 sampler.step(&phase.recorder);
                 display.refresh(&mut sampler, phase.classes);
             }

@@ -132,7 +132,7 @@ impl Client {
         key: String,
         arguments: &[String],
     ) -> Result<T> {
-        self.check_open("write")?;
+        self.check_open(op)?;
         let reply = script.run(&self.redis, &[key], &arguments).await?;
         self.decode(op, reply)
     }
