@@ -126,7 +126,7 @@ impl crate::Args {
         }
 
         self.rows.size.check(MIN_PAYLOAD)?;
-        // Only to refuse a size that no filter can have.
+        // The plan is discarded. Making it fails for a size that no filter can have.
         self.plan(self.planned_keys())?;
 
         if self.filter.hash == HashName::Sip && self.is_filter_persistent() {

@@ -46,6 +46,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     let plan = args.plan(items).map_err(Usage)?;
     let present: Vec<u64> = (0..items).map(|key| hasher.hash_key(key)).collect();
     let absent_count = items.clamp(MIN_ABSENT_KEYS, MAX_ABSENT_KEYS);
+    // Absent keys are drawn from a range far above the present ones, so every positive for them is false.
     let absent_key = |index| FIRST_ABSENT_KEY + Rng::new(args.run.seed, index).below(ABSENT_KEY_COUNT);
     let absent: Vec<u64> = (0..absent_count)
         .map(|index| hasher.hash_key(absent_key(index)))
@@ -112,6 +113,7 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     let hit_ns = time_single_queries(&clock, &filter, present);
     let miss_ns = time_single_queries(&clock, &filter, absent);
     let (positives, batched_ns) = time_batched_queries(&clock, &filter, absent);
+    // This run is not for its time. It counts false negatives: present keys that the filter does not find.
     let (present_found, _) = time_batched_queries(&clock, &filter, present);
     let denied = present.len() as u64 - present_found;
 
@@ -126,6 +128,8 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
             positives,
             trials: absent.len() as u64,
         },
+        // `theoretical_rate` has no formula for kinds that are built from all keys at once. They report their
+        // own rate.
         theory: theory.unwrap_or_else(|| filter.expected_rate()),
         denied,
         build,

@@ -13,7 +13,7 @@ use crate::Args;
 
 impl Args {
     pub(crate) fn server(&self) -> Result<Config, Usage> {
-        // A hosted filter needs a server, too.
+        // With the entries in memory, the server is only for a hosted filter, and is a single Redis.
         let backend = if self.backend.is_memory() {
             Backend::Redis
         } else {

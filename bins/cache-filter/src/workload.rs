@@ -2,6 +2,8 @@
 //!
 //! Each read passes the filter first, which *denies* the key if it is certainly absent. `Trace` records for
 //! the current task what the filter answered and whether the store had an entry.
+//!
+//! `Existence` is what the workload knows about a key when it requests it. Answers are checked against that.
 
 use std::sync::Arc;
 
@@ -46,6 +48,7 @@ pub(crate) enum Output {
     Read {
         key: u64,
         existence: Existence,
+        /// Whether the store of the cache had an entry.
         hit: bool,
         answer: Option<Answer>,
         value: Result<Option<Bytes>>,
@@ -172,6 +175,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         };
 
         let (values, answers) = TRACE.scope(Trace::default(), read).await;
+        // All requests that are not reads are inserts. They run one by one.
         let mut inserts = Vec::with_capacity(requests.len() - keys.len());
         for _ in keys.len()..requests.len() {
             inserts.push(self.insert().await);
@@ -266,6 +270,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 values,
                 inserts,
             } => {
+                // A batch has one outcome: that of its last request that did not succeed, or else `BATCH`.
                 let mut outcome = Outcome::Class(BATCH);
                 for (((key, existence), answer), value) in keys.into_iter().zip(answers).zip(values) {
                     counts.count_read(key, existence, answer, &value);
@@ -301,6 +306,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
 
         invariants.extend(final_check.invariants(run.interrupted));
         snapshot.rows = final_check.scan.map(|counts| counts.scanned);
+        // `measures` and the report use this snapshot, so the reads of the check do not distort them.
         *state.snapshot.lock() = snapshot;
         invariants
     }
@@ -329,6 +335,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
             Measurement::count(
                 "false_negatives",
                 "false negatives",
+                // The counts overlap, because `not_found` includes denied rows. So they are not added.
                 total.false_negatives.max(total.not_found),
             ),
         ]);
@@ -363,7 +370,8 @@ fn choose_request<T: Store<u64, Bytes>>(state: &RunState<T>, rng: &mut Rng) -> R
     }
 }
 
-/// Counts an insert if the database has its row, and returns its class.
+/// Returns the class of an insert, and counts it unless it has failed. `QUEUED` means that the database has
+/// the row, but the invalidation of its cache entry is being retried, or is less durable than requested.
 fn record_insert(counts: &WorkerCounters, written: Result<Acks, WriteError>) -> Outcome {
     match written {
         Ok(_) => {

@@ -105,7 +105,10 @@ pub(crate) struct CallStats {
     pub(crate) circuit_time: Stage,
     pub(crate) probes: Probes,
 
+    /// The epochs in which a call went through. None of them may be one in which the circuit was open.
     epochs_with_calls: Mutex<BTreeSet<u64>>,
+    /// All changes of the circuit. They are copied during the run, because the circuit keeps only the latest
+    /// ones.
     events: Mutex<Vec<Event>>,
     pub(crate) rules: RuleArgs,
 }
@@ -219,6 +222,7 @@ impl CallStats {
     pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Invariant> {
         self.collect_events(breaker);
         let mut invariants = vec![self.check_no_call_while_open(), self.check_probe_limit()];
+        // The other checks need the whole script, and the end of every call.
         if run.interrupted {
             return invariants;
         }
@@ -281,6 +285,7 @@ impl CallStats {
         let stats = breaker.stats();
         // A late result is one that came after the circuit had changed its state.
         let ended = stats.successes + stats.failures + stats.late;
+        // A disabled circuit counts no calls.
         let expected_ended = if breaker.mode() == Mode::Disabled {
             0
         } else {

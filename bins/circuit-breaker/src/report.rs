@@ -129,6 +129,7 @@ fn add_rejections(calls: &Rejections, report: &mut Report) {
 }
 
 fn add_reaction_times(events: &[Event], report: &mut Report) {
+    // Only these two outages get a time to open. All of them get a time to recover.
     for (outage, _) in outages().filter(|(outage, _)| matches!(outage.health, Health::Slow | Health::Failing))
     {
         let name = format!("time to open, {}", outage.health.name());
@@ -175,7 +176,8 @@ fn script_phase(phase: &Phase) -> ScriptPhase {
     }
 }
 
-/// Each phase that a healthy one follows, with that healthy one.
+/// The outages of the script, each paired with the healthy phase after it. A phase counts as an outage if a
+/// healthy one follows it.
 fn outages() -> impl Iterator<Item = (Phase, Phase)> {
     let pairs = PHASES.into_iter().zip(PHASES.into_iter().skip(1));
     pairs.filter(|(_, next)| next.health == Health::Healthy)

@@ -99,6 +99,7 @@ impl Args {
         self.backend
             .check(self.url.as_deref(), "hinted-handoff", is_feature_enabled)?;
         self.run.check()?;
+        // The plan is discarded. Making it fails for a size that no filter can have.
         self.filter_plan()?;
         self.run.require_real_time("outages need a real clock")?;
 

@@ -58,6 +58,7 @@ impl HandledLog {
 
         Ok(Self {
             inbox: Inbox::open(plan, store).await?,
+            // Requests are numbered from 1, so the last number of a key is also the count of its requests.
             handled_before: last_sequences.iter().sum(),
             last_sequences: last_sequences.into_iter().map(AtomicU64::new).collect(),
             out_of_order: AtomicU64::new(out_of_order),
@@ -112,6 +113,7 @@ impl Target for Receiver {
             self.handled_log.record(id);
             Ok(())
         };
+        // A duplicate succeeds too, so that its sender stops repeating it.
         self.handled_log.inbox.once(id, handle).await.map(drop)
     }
 }

@@ -109,6 +109,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     }
     runtime.block_on(async {
         for shaper in shapers {
+            // The report is written by now, so a shaper that fails to stop does not change the result.
             let _ = timeout(STOP_TIMEOUT, shaper.stop()).await;
         }
     });

@@ -15,6 +15,8 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let postgres = runtime.block_on(Postgres::connect(&config))?;
     let name = servers::run_name("leaky-bucket");
 
+    // The *ceiling* is a throughput of the server with which the report compares the run. It is measured on a
+    // stream of its own. Both streams are removed even if their measurement fails.
     let ceiling_stream = runtime.block_on(open(&postgres, &format!("{name}.ceiling")))?;
     let ceiling = ceiling::measure(args, ceiling_stream.clone());
     runtime.block_on(ceiling_stream.remove())?;

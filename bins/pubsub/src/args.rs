@@ -123,6 +123,7 @@ impl crate::Args {
     }
 
     pub(crate) fn overflow(&self) -> Overflow {
+        // Redis cannot make a publisher wait for a slow subscriber.
         let default = match self.backend {
             Backend::Redis | Backend::RedisCluster => Overflow::DropOldest,
             _ => Overflow::Block,

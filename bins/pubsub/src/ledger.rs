@@ -75,7 +75,8 @@ impl Ledger {
 
 impl Count {
     fn bounds(&self) -> Bounds {
-        // In this order, so that `min` is not above `max`.
+        // A message is begun before it is confirmed. Reading `confirmed` first therefore keeps `min` from
+        // exceeding `max`.
         let min = self.confirmed.load(Ordering::Acquire);
         let max = self.begun.load(Ordering::Acquire);
         Bounds { min, max }

@@ -70,7 +70,7 @@ pub struct Args {
     /// Open one more page that reads nothing
     #[arg(long)]
     pub(crate) stall_page: bool,
-    // Before `run`, which takes `--requests` out of the parsed flags.
+    // This field must come before `run`, because parsing that removes `--requests` from clap's matches.
     #[command(flatten)]
     requests_flag: RequestsFlag,
     /// How to run.

@@ -63,7 +63,8 @@ impl Target {
             )
         })?;
 
-        // Errors of the service are JSON, and have one line for the user.
+        // An error of the service is JSON, with a message for the user in `detail`. Any other reply comes
+        // from a different server.
         let json: Option<Value> = serde_json::from_slice(&response_body).ok();
         match json {
             Some(json) if (200..300).contains(&status) => Ok(json),
@@ -99,6 +100,8 @@ impl Client {
         headers: &str,
         body: &[u8],
     ) -> io::Result<(u16, Vec<u8>)> {
+        // The connection is put back only after a complete response. So the next request never reads the rest
+        // of one that failed or was cancelled.
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
@@ -128,7 +131,7 @@ impl Client {
     }
 }
 
-/// Reads the status and the body of a response.
+/// Reads the status and the body of a response. Without a `content-length`, the body counts as empty.
 async fn read_response(stream: &mut BufReader<TcpStream>) -> io::Result<(u16, Vec<u8>)> {
     let status_line = read_line(stream).await?;
     let status = status_line

@@ -48,6 +48,7 @@ impl PageTimes {
     pub(crate) fn record_arrival(&self, figures: &Value) -> Option<u64> {
         let number = board_number(figures);
         let start = number.and_then(|number| self.read_before(number));
+        // This records the time from `start` until now, or nothing for `None`.
         self.to_page.end(start);
         number
     }

@@ -61,6 +61,7 @@ pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::
 pub(crate) async fn open_feed(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address).await?;
     stream
+        // With HTTP/1.0, the response is not chunked, so it can be read as plain lines.
         .write_all(format!("GET /events HTTP/1.0\r\nhost: {address}\r\n\r\n").as_bytes())
         .await?;
     Ok(stream)

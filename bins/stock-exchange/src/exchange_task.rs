@@ -27,6 +27,7 @@ pub(crate) struct ExchangeTask<B: Bus> {
     pub(crate) restart_after: Option<Duration>,
     /// Whether all traders have their responses.
     pub(crate) traders_done: watch::Receiver<bool>,
+    /// Gets the prices after the last order, so that subscribers know which prices to wait for.
     pub(crate) final_quotes: Arc<FinalQuotes>,
     /// Whether all subscribers have the last prices.
     pub(crate) prices_delivered: watch::Receiver<bool>,
@@ -83,7 +84,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                         self.restart().await?;
                         continue;
                     }
-                    // A trader without a response sends the order again.
+                    // An error is ignored, because a trader without a response sends the order again.
                     let _ = self.venue.publish(batch).await;
                 }
                 _ = quote_timer.tick() => {
@@ -93,6 +94,8 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     quote_rounds += 1;
                 }
                 _ = page_timer.tick() => self.update_page(&mut trades, &mut rates, clock.now()),
+                // `wait_for` returns a lock guard, which must not be held across the awaits of the other
+                // branches.
                 () = async { drop(traders_done.wait_for(|done| *done).await) } => break,
             }
         }
@@ -106,6 +109,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     /// may lose messages.
     async fn deliver_final_quotes(&mut self, timer: &mut Interval) {
         self.publish_all_quotes().await;
+        // The call above has also updated the best prices in the venue's quotes, so these are final.
         let quotes: Arc<[Quote]> = self.venue.quotes().collect();
         self.final_quotes.send_replace(Some(quotes));
 
@@ -115,6 +119,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
         }
     }
 
+    /// Publishes the prices of all symbols. An error is ignored, because the caller repeats the call.
     async fn publish_all_quotes(&mut self) {
         let include_unchanged = true;
         let _ = self.venue.publish_quotes(include_unchanged).await;

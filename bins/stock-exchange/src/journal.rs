@@ -61,7 +61,8 @@ impl Journal {
             JournalFile::open(&path, setup, |event| events.add(&[event])).context("--journal")?;
 
         if !is_durable {
-            // The file exists as long as it is open.
+            // Delete the name now, so that nothing is left however the process ends. The open file stays
+            // usable.
             remove_file(&path)?;
         }
 

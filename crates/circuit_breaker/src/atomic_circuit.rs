@@ -287,6 +287,7 @@ impl<C: Clock> AtomicCircuit<C> {
             return false;
         }
 
+        // The stripes count the success only if the circuit is still in the epoch that admitted the call.
         let is_current = || epoch_of(self.word.load(Ordering::Acquire)) == ticket.epoch;
         self.stripes
             .count_success(ticket.epoch, self.settings.bucket(now), is_current)
@@ -362,6 +363,8 @@ impl<C: Clock> AtomicCircuit<C> {
         let epoch = locked.circuit.epoch;
         let successes = self.stripes.successes_in_epoch(epoch);
 
+        // Timely successes take no lock, so they cannot reset the streak themselves. It gets the number of
+        // all successes instead, and starts anew if that has changed.
         let mut streak = 0;
         if bad_call.failed {
             streak = locked.streak.record_failure(successes + locked.slow_successes);
@@ -546,6 +549,7 @@ impl<C: Clock> AtomicCircuit<C> {
         self.telemetry.changed(&event);
 
         #[cfg(feature = "fleet")]
+        // A change that came from the fleet need not be reported back to it.
         if event.cause != Cause::Fleet {
             self.changed.notify_one();
         }

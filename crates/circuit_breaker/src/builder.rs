@@ -215,9 +215,9 @@ impl Builder {
         }
     }
 
-    /// How it is counted if a service returns an error instead of becoming ready, or its caller stops waiting
-    /// for it. By default it is a failure, except that nothing is counted if a client of a server
-    /// disconnects. See `tower`.
+    /// How a call is counted if its `tower` service never becomes ready: the service returns an error
+    /// instead, or the caller stops waiting. The default is a failure. As an exception, nothing is counted by
+    /// default if a client of a server disconnects.
     pub fn on_not_ready(self, outcome: Outcome) -> Self {
         Self {
             on_not_ready: Some(outcome),

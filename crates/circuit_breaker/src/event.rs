@@ -108,6 +108,8 @@ pub(crate) struct EventLog {
 impl EventLog {
     const CAPACITY: usize = 64;
 
+    /// Gives `event` the next number, stores it, and returns it. The oldest event is dropped if the log is
+    /// full.
     pub(crate) fn push(&mut self, event: Event) -> Event {
         self.count += 1;
         let event = Event {

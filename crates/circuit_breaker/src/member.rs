@@ -118,8 +118,10 @@ async fn synchronize<C: Clock>(
     let mut member = MemberState::new();
     let mut previous_calls = 0;
     loop {
+        // Tell the member how the local circuit has changed since the last round.
         member.apply_events(&breaker.events(member.last_event));
 
+        // A process without calls need not poll a closed circuit, and cannot make a probe.
         let calls = total_calls(&breaker.stats());
         let has_calls = calls != previous_calls;
         previous_calls = calls;
@@ -139,6 +141,7 @@ async fn synchronize<C: Clock>(
             }
         }
 
+        // A change of the local circuit ends the pause, so that it is reported at once.
         let pause = Duration::from_micros(member.pause(now(), poll_interval));
         select! {
             () = local.changed.notified() => {}

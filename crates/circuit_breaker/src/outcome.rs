@@ -60,7 +60,8 @@ pub struct Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { state, retry_after } = self;
-        // A consumer of a stream then waits for the circuit, without using an attempt.
+        // Pass the delay to a caller of `Error::describe`, which finds it even if this error is wrapped in
+        // another. A consumer of a stream then waits for the circuit, without using an attempt.
         backends::Error::note_displayed(backends::ErrorKind::Unavailable, Some(*retry_after));
 
         write!(f, "the circuit is {state}; retry after {retry_after:?}")

@@ -57,7 +57,8 @@ pub(crate) struct Timing {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Circuit {
     pub(crate) state: State,
-    /// Grows with each change. Results from earlier epochs are ignored.
+    /// Grows with each change of state. The result of a call that was admitted in an earlier epoch is *late*,
+    /// and is ignored.
     pub(crate) epoch: u64,
     /// Open: when a probe may start. Half-open: when probes without a result are replaced. Closed: when the
     /// ramp-up ends; 0 without one.
@@ -213,7 +214,7 @@ impl Circuit {
         } else {
             now.saturating_add(ramp_up)
         };
-        // The first call goes through.
+        // The first call adds at least `INITIAL_SHARE` to this credit, and so goes through.
         self.ramp_credit = ONE_CALL - INITIAL_SHARE;
     }
 

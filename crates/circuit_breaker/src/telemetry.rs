@@ -152,8 +152,8 @@ mod states {
     }
 
     /// Moves a circuit from one state to another. `from` is `None` for a new circuit, and `to` for a dropped
-    /// one. Changes may be reported in any order. The gauges are set under the lock, so that the last value
-    /// is the current one.
+    /// one. Changes may be reported in any order, so a count can be negative for a moment. The gauges are set
+    /// under the lock, so that the last value is the current one.
     pub(super) fn move_circuit(name: &Arc<str>, from: Option<State>, to: Option<State>) {
         let mut circuits = CIRCUITS.lock();
         let circuits = circuits.get_or_insert_default();

@@ -82,6 +82,7 @@ impl AnyFilter {
     /// [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. Static kinds also return the
     /// errors of their own `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
+        // Some kinds have a fixed rate. Refuse a plan that asks them for a lower one.
         plan.check_fixed_rate(kind)?;
 
         match kind {
@@ -183,6 +184,7 @@ mod tests {
 
         let new_kind = header.encode(&[crate::sync::AtomicU64::new(0)]);
         let mut new_format = new_kind.clone();
+        // Byte 4 is the version of the format.
         new_format[4] += 1;
 
         let mut damaged = new_kind.clone();

@@ -59,6 +59,8 @@ impl Counting {
         let mut indices = [0; BATCH * MAX_POSITIONS as usize];
 
         let mut new_keys = 0;
+        // `words_of_batch` writes the `positions` word indices of each hash to `indices`, and prefetches
+        // those words. `&mut self` excludes other threads, so a plain load and store can update a counter.
         prefetch::batches(hashes, |batch| {
             prefetch::words_of_batch(words, batch, positions, &mut indices);
 
@@ -145,6 +147,7 @@ impl Counting {
                 Some(other_counters | (after << shift))
             });
 
+        // Both variants hold the previous word. `Err` only means that it was left unchanged.
         let (Ok(word) | Err(word)) = result;
         counter_in(word, probe)
     }
@@ -203,6 +206,7 @@ impl Filter for Counting {
             }
         }
 
+        // With an odd number of positions, one is left to check.
         self.positions.is_multiple_of(2) || next_count() != 0
     }
 
@@ -283,6 +287,8 @@ impl Remove for Counting {
 
         // `len` counts keys, not insertions, so it drops only when the last insertion is gone.
         if !self.contains_hash(hash) {
+            // This fails only if `len` is 0 already. It can be, because a key that seemed to be present was
+            // not counted.
             let decrement = |len: u64| len.checked_sub(1);
             _ = self
                 .len
@@ -304,6 +310,7 @@ impl Merge for Counting {
             let other = other.load(Ordering::Relaxed);
             if other != 0 {
                 let add = |word| Some(add_counters(word, other));
+                // `add` never returns `None`, so the update cannot fail.
                 _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
             }
         }

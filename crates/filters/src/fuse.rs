@@ -74,6 +74,8 @@ macro_rules! fuse {
                 header.check_table(Kind::$name, table, expected_len)?;
 
                 let shape = decode_shape(table);
+                // For this kind, the header's `positions` holds the bits of a fingerprint, and `size` their
+                // number.
                 let is_valid = header.positions == Self::BITS
                     && shape.is_valid(header.size)
                     && header.len <= header.planned;

@@ -95,6 +95,7 @@ impl Lines {
         let (head, tail) = hashes.split_at(head_len);
         let upcoming = &hashes[hashes.len() - head_len..];
 
+        // The loop below prefetches from index `DISTANCE` on, so the lines before that are prefetched here.
         if head_len > 0 {
             for hash in &hashes[..DISTANCE] {
                 self.prefetch(*hash);

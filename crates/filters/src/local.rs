@@ -85,7 +85,8 @@ struct Inner {
     late_keys: Option<u64>,
     /// The fingerprint of the hasher.
     hasher: u64,
-    /// Whether the user has set the hasher.
+    /// Whether the user has set the hasher. If not, the first call of `asked_with` records its hasher in the
+    /// directory.
     is_hasher_configured: bool,
     current: ArcSwap<CurrentFilters>,
     pending_writes: Arc<PendingWrites>,
@@ -228,6 +229,7 @@ impl LocalBuilder {
             None => None,
             Some(directory) => {
                 let (files, stored) = FilterDirectory::open(&directory, hasher, self.synced)?;
+                // The database may still apply the writes that the previous process left pending.
                 let (ledger, inherited_write) = Ledger::open(&directory, hasher)?;
                 pending_writes.inherit(ledger, inherited_write);
 
@@ -303,6 +305,7 @@ impl Membership for Local {
         Ok(found.into_iter().map(Answer::from_found).collect())
     }
 
+    /// Checks that callers hash their keys with the hasher whose keys the stored filter has.
     fn asked_with(&self, hasher: u64) -> Result<()> {
         let Inner {
             hasher: configured,
@@ -332,6 +335,7 @@ impl Membership for Local {
 
         // Register the write first. A rebuild that starts now then either finds the keys there, or is seen by
         // `add` below.
+        // If a later step fails, dropping `registered` leaves the write in doubt.
         let registered = self.inner.pending_writes.register(hashes)?;
         let additions = self.inner.add(hashes)?;
         self.inner.wait_for_disk(additions).await?;
@@ -398,6 +402,8 @@ impl Membership for Local {
         if self.inner.closed.swap(true, Ordering::SeqCst) {
             return Ok(());
         }
+        // Without a filter, every answer is `Maybe`. The old one would deny rows that are written from now
+        // on.
         self.inner.publish(CurrentFilters::default());
         self.inner.files.as_ref().map_or(Ok(()), FilterDirectory::close)
     }
@@ -474,8 +480,9 @@ impl Inner {
 
         let inner = Arc::clone(self);
 
-        // Use a task that runs to its end and holds the lock until then, because the system reports a write
-        // error only once.
+        // The operating system reports a write error to only one sync. So the task holds the lock until its
+        // end, even if this call is dropped. Otherwise another sync could succeed before the journals are
+        // marked as broken.
         run_blocking("announce", move || {
             *synced_additions = inner.sync()?;
             Ok(())
@@ -497,7 +504,9 @@ impl Inner {
 
         let handles = handles.map_err(|error| self.io_error("announce", error))?;
         if let Err(error) = handles.iter().try_for_each(fs::File::sync_data) {
-            // The system has dropped the data that it could not write, and no caller would add it again.
+            // The operating system has discarded the data that it could not write, so the journals may lack
+            // keys. Those keys are in the filter already, so a repeated `announce` would not journal them
+            // again.
             files.journals.lock().mark_broken();
             return Err(self.io_error("announce", error));
         }
@@ -547,7 +556,8 @@ struct RunningRebuild {
 }
 
 impl RunningRebuild {
-    /// Creates the next epoch, and lets writers add their keys to it.
+    /// Creates the next epoch, and lets writers add their keys to it. Only one rebuild runs at a time: this
+    /// sets `Inner::rebuilding`, and `Drop` clears it.
     fn begin(inner: &Arc<Inner>, plan: Plan) -> Result<Self> {
         if inner.rebuilding.swap(true, Ordering::AcqRel) {
             return Err(Error::new(
@@ -614,7 +624,8 @@ impl RunningRebuild {
         if let Some(files) = &inner.files {
             files.commit(self.next.number, &self.next.encode(inner.hasher))?;
 
-            // Writers must see both changes together.
+            // Swap the journal and the filter under the lock that `add` takes, so that a writer never pairs
+            // an epoch with the journal of another.
             let mut journals = files.journals.lock();
             journals.serving = journals.next.take();
             inner.publish(new_filters);

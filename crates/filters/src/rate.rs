@@ -11,6 +11,7 @@
 pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
     let positions = f64::from(positions);
     let exponent = -positions * items as f64 / bits as f64;
+    // `1 - e^exponent`, without the loss of precision near 0.
     let set_ratio = -exponent.exp_m1();
     set_ratio.powf(positions)
 }
@@ -74,6 +75,7 @@ fn poisson_mean(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {
     // Sum over ten standard deviations on both sides. Use logarithms of the probabilities, because `e^-mean`
     // may round to 0.
     let margin = 10.0 * mean.sqrt() + 10.0;
+    // Blocks without keys have no false positives, so the sum starts at one key or more.
     let mut keys = (mean - margin).floor().max(1.0);
     let mut log_factorial: f64 = (2..=keys as u64).map(|number| (number as f64).ln()).sum();
 

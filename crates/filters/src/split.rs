@@ -174,6 +174,7 @@ impl Insert for Split {
         let mut masks = [0; WORDS];
         for_each_bit(hash, |word, mask| masks[word] |= mask);
 
+        // Another thread may have set the same bits since the check.
         let is_new = line.set_bits(masks);
         if is_new {
             self.len.fetch_add(1, Ordering::Relaxed);

@@ -19,7 +19,8 @@ use crate::{Options, Stream, algorithm::delivery_queue::DeliveryQueue, telemetry
 /// The state that a consumer shares with its driver.
 pub(crate) struct ConsumerState {
     pub(crate) backend: &'static str,
-    /// Members get their partitions by renewing a lease. Otherwise the servers assign them, at any time.
+    /// Whether members get their partitions by renewing a lease. If not, the servers assign them, at any
+    /// time.
     pub(crate) has_leases: bool,
     pub(crate) group: Box<str>,
     pub(crate) ack_timeout: Duration,
@@ -128,11 +129,12 @@ impl ConsumerState {
 
         drop(lifecycle);
 
+        // The driver starts to close, and callers that wait for entries return an error.
         self.driver_wakeup.notify_one();
         self.entries_ready.notify_waiters();
     }
 
-    /// Notes that the driver has ended.
+    /// Notes that the driver has ended, and wakes everyone who waits for it. Only the first result is kept.
     pub(crate) fn mark_closed(&self, result: Result<()>) {
         let mut lifecycle = self.lifecycle.lock();
         if !matches!(*lifecycle, Lifecycle::Closed(_)) {
@@ -147,7 +149,8 @@ impl ConsumerState {
         self.interrupted.notify_waiters();
     }
 
-    /// The error of a consumer whose entries are delivered again.
+    /// The error of a `close` that has left entries without a stored acknowledgement. They are delivered
+    /// again.
     pub(crate) fn unclean_close_error(&self) -> Error {
         let text = "entries were still being handled, or acknowledgements could not be stored";
         Error::new(ErrorKind::Timeout, self.backend, "close", text)

@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use crate::{Record, algorithm::progress::Progress, backend::Assignor, record::headers};
 
-/// The stored progress of a group is refused, or continues at the same entry once it is stored again.
+/// Decodes the bytes as a group's progress. If they are accepted, its first unhandled entry must survive
+/// another encoding, and marking that entry as done must move the progress on.
 pub fn progress(bytes: &[u8]) {
     let Some(mut progress) = Progress::decode(bytes) else {
         return;
@@ -25,7 +26,8 @@ pub fn progress(bytes: &[u8]) {
     assert!(progress.low_watermark() > low_watermark);
 }
 
-/// The stored members of a group are refused, or are stored again without a change.
+/// Decodes the bytes as a group's members. If they are accepted, they must survive another encoding
+/// unchanged.
 pub fn share(bytes: &[u8]) {
     let Some(assignor) = Assignor::decode(bytes) else {
         return;

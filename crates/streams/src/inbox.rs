@@ -74,7 +74,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 pub struct Inbox<Store = Sequences> {
     store: Store,
     filter: Bloom,
-    /// Locks by the hash of an id, since the same message may arrive twice at the same time.
+    /// The hash of an id selects one of these locks. `once` holds it while it handles the message, so that a
+    /// copy that arrives at the same time waits, and is then found to be repeated.
     locks: Box<[AsyncMutex<()>]>,
     fresh: AtomicU64,
     false_positives: AtomicU64,
@@ -224,6 +225,7 @@ impl InboxStore for Sequences {
     async fn insert(&self, id: Id) -> Result<()> {
         let mut shard = self.shard(id.publisher).lock();
         let progress = shard.entry(id.publisher).or_insert_with(|| Progress::new(0));
+        // Each number above the lowest unhandled one takes a bit, so the limit bounds the memory.
         if id.sequence.saturating_sub(progress.low_watermark()) > MAX_GAP {
             let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);
             return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));

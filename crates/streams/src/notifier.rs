@@ -27,6 +27,7 @@ impl Notifier {
     /// Waits until the count differs from `seen`. Cancel safe.
     pub(crate) async fn wait(&self, seen: u64) {
         loop {
+            // Register before reading the count, so that a notification in between is not missed.
             let mut waiting = pin!(self.waiting.notified());
             waiting.as_mut().enable();
             if self.count() != seen {

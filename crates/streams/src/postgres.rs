@@ -280,6 +280,7 @@ impl Inner {
         let Some(row) = rows.first() else { return Ok(None) };
         let assignor = match column::<Option<&[u8]>>(op, row, 0)? {
             Some(stored) => Assignor::decode(stored).ok_or_else(|| Error::unexpected_reply(BACKEND, op))?,
+            // The group has not had a heartbeat yet.
             None => Assignor::new(self.partitions),
         };
 
@@ -350,6 +351,7 @@ impl Stream for PostgresStream {
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
+        // This creates the group if it is new. The member enters it with its first heartbeat.
         let sql = "SELECT patterns.stream_join1($1, $2)";
         self.0.query("join", sql, &[(&group, Type::TEXT)]).await?;
 
@@ -378,6 +380,7 @@ impl Stream for PostgresStream {
     async fn groups(&self) -> Result<Vec<Group>> {
         self.0.check_open("groups")?;
         let mut groups = Vec::new();
+        // Names without a group row are left out: `ALL_GROUPS`, and groups that were removed meanwhile.
         for (name, waiting) in self.0.count_pending("groups").await? {
             if let Some(row) = self.0.read_group("groups", &name).await? {
                 groups.push(Group::new(
@@ -429,6 +432,7 @@ impl Stream for PostgresStream {
     /// Leaves the connection open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
+        // Wake the waiting members, so that they see that the stream is closed.
         self.0.notifier.notify();
         Ok(())
     }

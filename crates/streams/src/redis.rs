@@ -196,6 +196,7 @@ impl RedisStream {
             groups.extend(reply::group_names(group_infos));
         }
 
+        // The names of the groups give the keys of their members and attempts.
         let mut keys = shared.partition_keys.to_vec();
         keys.extend(groups.iter().map(|group| shared.group_key(group)));
         keys.extend(groups.iter().flat_map(|group| shared.attempts_keys(group)));
@@ -417,6 +418,7 @@ impl Stream for RedisStream {
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
         self.0.redis.health().await?;
+        // Fail if the server may evict or expire records, or if a group without consumers keeps too many.
         self.0.check_server().await?;
         check_backlog(self, CAPACITY).await
     }
@@ -424,6 +426,7 @@ impl Stream for RedisStream {
     /// Leaves the connection open for its other users.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
+        // Wake the waiting members, so that they see that the stream is closed.
         self.0.notifier.notify();
         Ok(())
     }

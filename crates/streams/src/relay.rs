@@ -97,6 +97,8 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
                     consumer.ack(&delivery);
                     backoff = BACKOFF;
                 }
+                // `to` may have this record already, so every further copy needs the mark. This loop keeps
+                // the record and repeats it. It only logs the failure, without telling the consumer.
                 Err(error) if was_ambiguous || error.retry() == Retry::Ambiguous => {
                     consumer
                         .shared
@@ -107,6 +109,7 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
                     consumer.extend(&delivery);
                     ambiguous.push(delivery);
                 }
+                // The record was certainly not appended. The consumer delivers it again after a pause.
                 Err(error) => _ = consumer.fail(&delivery, &error.to_string()),
             }
         }

@@ -122,6 +122,7 @@ impl Consumer {
                             handlers.push(Attempt::new(self, delivery).run(&handle));
                         }
                     }
+                    // The consumer or its stream is closed.
                     Err(_) => break,
                 },
             }
@@ -173,6 +174,8 @@ impl<'a> Attempt<'a> {
         let Self {
             consumer, delivery, ..
         } = &self;
+        // `interrupted` signals that entries were taken away from their handlers. Listen before the handler
+        // starts, so that no signal is missed.
         let interrupted = consumer.shared.interrupted.notified();
 
         // The handler is dropped at the end of this statement. It may use up Tokio's cooperative budget for
@@ -183,7 +186,8 @@ impl<'a> Attempt<'a> {
             () = unconstrained(self.expired(interrupted)) => None,
         };
 
-        // From the outside in: whether it ended in time, whether it did not panic, and what it returned.
+        // `None` is a timeout or an interruption, the outer `Err` a panic, and the inner one the handler's
+        // error. `ack` and `fail` return `false` if the entry is no longer held. Nothing is left to do then.
         match result {
             Some(Ok(Ok(()))) => _ = consumer.ack(delivery),
             Some(Ok(Err(error))) => self.report_error(&error),

@@ -69,11 +69,10 @@ impl Permits for LocalPermits {
 
 /// Takes the entries of a consumer and lets them depart at a constant interval, however they arrived.
 ///
-/// A window of any length has at most one departure more than the rate allows: a shaper does not catch up
-/// after a stall. All consumers with the same [`Permits`] share one rate. Publishers, or whatever the keys
-/// stand for, take turns, so one with a million entries does not hold up the others. Entries are acknowledged
-/// when they have departed. Waiting entries stay with the consumer for as long as it lives, without a time
-/// limit.
+/// Any period of time has at most one departure more than the rate allows: a shaper does not catch up after a
+/// stall. All consumers with the same [`Permits`] share one rate. Keys take turns, so a key with a million
+/// entries does not hold up the others. Entries are acknowledged when they have departed. Waiting entries
+/// stay with the consumer for as long as it lives, without a time limit.
 ///
 /// The next entry of a key waits until the previous one is acknowledged. If `sink` completes entries itself,
 /// set [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key): a single key can then use

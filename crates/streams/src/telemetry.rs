@@ -10,7 +10,8 @@ use backends::Error;
 
 use crate::EntryId;
 
-/// How an entry fared in a group.
+/// How an entry fared in a group. `Late` is an acknowledgement that came too late, `Dead` a move to the dead
+/// letters, and `Lost` a deletion before the entry was handled.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "labels of a metric"))]
 pub(crate) enum EntryOutcome {
@@ -164,7 +165,7 @@ pub(crate) fn waiting(backend: &'static str, stream: &str, group: &str, entries:
     entries
 }
 
-/// Counts a hint of a handoff.
+/// Counts a *hint*: a message that a handoff keeps for a target that is unavailable.
 pub(crate) fn hint(stream: &str, outcome: &'static str) {
     #[cfg(feature = "metrics")]
     {

@@ -57,6 +57,7 @@ pub struct Browser {
     last_command_id: u64,
     /// The console output of pages since the last check.
     console: Vec<String>,
+    /// The directory of the browser's profile, which has to exist while the browser runs.
     _profile: Scratch,
 }
 
@@ -159,6 +160,7 @@ impl Browser {
         let context = self.create("Target.createBrowserContext", &json!({}), "browserContextId")?;
         let blank_page = json!({"url": "about:blank", "browserContextId": context});
         let target = self.create("Target.createTarget", &blank_page, "targetId")?;
+        // With `flatten`, commands for the page go over the same pipe, and carry its `sessionId`.
         let attachment = json!({"targetId": target, "flatten": true});
         let session = self.create("Target.attachToTarget", &attachment, "sessionId")?;
 
@@ -171,6 +173,8 @@ impl Browser {
             width,
         };
 
+        // The first two make the page send its console output and its errors as events, which `check` looks
+        // at.
         for method in ["Runtime.enable", "Log.enable", "Page.enable"] {
             page.send_command(method, &json!({}))?;
         }
@@ -303,6 +307,8 @@ impl Page<'_> {
     ///
     /// Returns an error if there is no such element within 20 s.
     pub fn click(&mut self, selector: &str) -> Result<(), Failed> {
+        // The script looks for the element twice, two frames apart. It returns `[x, y]` only if the element
+        // is on top at that point both times.
         let find_center = format!(
             "(async () => {{
                 const find = () => {{
@@ -381,6 +387,8 @@ impl Page<'_> {
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
+        // This closes the page and deletes its cookies. An error is ignored, because the browser may have
+        // ended.
         let _ = self.browser.send_command(
             None,
             "Target.disposeBrowserContext",

@@ -285,6 +285,7 @@ impl Shared {
                     self.connection_count.fetch_add(1, Ordering::SeqCst);
                     self.start_connection(client, accept_mode);
                 }
+                // A failed `accept` leaves the listener usable.
                 Some(Err(_)) => {}
                 None => {
                     // The listener was closed by a fault that has ended. If the port cannot be bound, the
@@ -318,6 +319,7 @@ impl Shared {
 impl State {
     /// Adds a connection, unless the proxy is closed or has too many.
     fn try_register(&mut self, connection: &Arc<ProxiedConnection>) -> bool {
+        // Connections that have ended do not count towards the limit.
         self.connections.retain(|other| other.strong_count() > 0);
         if self.is_closed || self.connections.len() >= MAX_CONNECTIONS {
             return false;

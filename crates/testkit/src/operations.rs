@@ -189,6 +189,7 @@ impl Histories {
                 }
 
                 if let Err(failed) = self.run_one(first_seed + index, &open) {
+                    // If another thread has failed first, its failure is the one to report.
                     let _ = first_failure.set(failed);
                 }
             }
@@ -217,6 +218,7 @@ impl Histories {
         let trace = runtime.block_on(async { Trace::new(&history) });
 
         let run = async { Runner::new(open(&history).await?, &history, &trace).run().await };
+        // A panic is caught, so that it too is reported with the seed and the events.
         let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(run)));
         let failed = match result {
             Ok(Ok(())) => return Ok(()),

@@ -84,7 +84,7 @@ pub fn settled<T>(future: impl Future<Output = T>) -> T {
 /// Panics if a style shows an element that is `hidden`.
 pub fn look(page: &mut Page<'_>) -> Result<(), Failed> {
     page.until("document.readyState === 'complete'")?;
-    // The `hidden` attribute must win over every style.
+    // The script sets `hidden` on each element in turn, and lists those that a style still displays.
     let shown = page.value(
         "[...document.body.querySelectorAll('*')].filter(element => {
             const wasHidden = element.hasAttribute('hidden');

@@ -68,6 +68,7 @@ impl PostgresServer {
                     .arg(directory),
             )?;
 
+            // The second rule lets a standby connect without a password.
             let rules = format!("{hba_rule}\nhost replication postgres 127.0.0.1/32 trust\n");
             fs::write(directory.join("pg_hba.conf"), rules)
         })
@@ -135,6 +136,7 @@ impl PostgresServer {
     /// Returns an error if the server is already down.
     pub fn kill(&mut self) -> io::Result<()> {
         let parent = self.server.pid().unwrap_or_default();
+        // List the children first, because this file disappears with their parent.
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
         self.server.kill()?;
 
@@ -143,7 +145,8 @@ impl PostgresServer {
             .filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
 
         for child in children {
-            // Most end by themselves. The next start needs the memory that they share.
+            // Most children end by themselves, so the signal may find no process. Wait for each, because
+            // PostgreSQL does not start while old processes still use its shared memory.
             let _ = kill_process(child, Signal::KILL);
             // `test_kill_process` succeeds as long as the process exists.
             poll(Duration::from_secs(60), || match test_kill_process(child) {

@@ -109,6 +109,7 @@ impl<C: 'static> Setup<C> {
     /// For a backend that is not compiled into this test, since `feature` is off.
     #[must_use]
     pub fn not_compiled(feature: &str) -> Self {
+        // The closure is never called, because a trial without a target does not run its case.
         Self::compiled(|_, _| Err("not compiled in".into()))
             .at(Err(format!("not compiled in: --features {feature}")))
     }
@@ -236,6 +237,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
         };
 
         for &server in servers {
+            // The binaries treat Valkey as Redis.
             let flag = if server == Backend::Valkey {
                 "redis"
             } else {
@@ -482,6 +484,7 @@ impl Plan {
                 reason,
                 is_required: true,
             } => Err(format!("required by REQUIRE_BACKENDS, but {reason}").into()),
+            // The user has asked to run ignored trials too, so one that cannot run is a failure.
             Self::Missing { reason, .. } if wants_ignored_trials => Err(reason.into()),
             Self::Missing { reason, .. } => Ok(Completion::ignored_with(reason)),
         };

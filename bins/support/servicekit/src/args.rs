@@ -93,6 +93,7 @@ impl Service {
             }
         }
 
+        // With several URLs, one server that can store the data is enough.
         if kinds.is_empty() || kinds.iter().any(|kind| self.servers.contains(kind)) {
             return Ok(());
         }

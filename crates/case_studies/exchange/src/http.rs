@@ -105,6 +105,8 @@ impl Service {
         let access = &self.context.access;
         let routes = self.page.service_router(access).merge(api::routes(&self.context));
 
+        // The guard checks tokens only for `routes`. The operator's handlers check theirs themselves, and the
+        // description needs none.
         let router = access
             .guard(routes, Role::Read, Role::Write)
             .merge(operator::routes(&self.context))
@@ -124,6 +126,7 @@ impl Service {
     /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close), and after the journal could not
     /// be written.
     pub async fn health(&self) -> Result<()> {
+        // An empty read succeeds only if the sequencer still serves its queue.
         self.context.sequencer.read(|_| ()).await
     }
 
@@ -140,6 +143,7 @@ impl Service {
     /// Cancel safe.
     pub async fn close(&self) {
         self.context.sequencer.close().await;
+        // Each WebSocket holds a receiver of `closing`, and ends on this signal.
         self.context.closing.send_replace(true);
 
         // Wait until all sockets have ended. One whose client reads nothing would never end, hence the

@@ -117,7 +117,7 @@ impl Page {
                 continue;
             };
 
-            // A chart begins with the first trade.
+            // `last` is 0 until the symbol has traded. The chart gets no point until then.
             let price = (quote.last > 0).then_some(quote.last);
             let changed = SymbolView {
                 name: &names[quote.symbol as usize],

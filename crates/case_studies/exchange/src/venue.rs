@@ -230,6 +230,8 @@ impl<B: Bus> Venue<B> {
 
     /// Executes the commands in a message, and adds their results to the batch.
     fn execute(&mut self, message: &Message, batch: &mut Batch) {
+        // The last token of the topic names the gateway. Without a valid name, there is no topic to respond
+        // on.
         let gateway = message.topic().tokens().next_back().unwrap_or_default();
         let Ok(reply_topic) = topics::topic(&self.name, RESPONSES, gateway) else {
             return;
@@ -242,6 +244,7 @@ impl<B: Bus> Venue<B> {
         let responses = batch
             .responses
             .entry(reply_topic)
+            // A payload starts with the version of its format.
             .or_insert_with(|| vec![VERSION]);
         for command in commands {
             let reply = self.exchange.apply(&command, |trade| {
@@ -252,11 +255,14 @@ impl<B: Bus> Venue<B> {
             });
 
             match reply {
+                // The command was executed now. Only such commands go to the journal.
                 Reply::New(response) => {
                     journal::append_command(&command, &mut batch.journal);
                     response.write(responses);
                     batch.events.push(journal::Event::Answer(response));
                 }
+                // The command was not executed now, because it is a repetition or invalid. It still gets a
+                // response.
                 Reply::Known(response) => {
                     // `Resume` only requests the last response, and is no repetition.
                     if command.action != Action::Resume {
@@ -264,6 +270,7 @@ impl<B: Bus> Venue<B> {
                     }
                     response.write(responses);
                 }
+                // The trader has sent a later command since, and no longer waits for this response.
                 Reply::Stale => batch.repeated += 1,
             }
         }

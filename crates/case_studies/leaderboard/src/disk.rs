@@ -59,7 +59,7 @@ struct Inner {
     /// The number of the last command in the checkpoint; 0 for the one that was loaded. Locked while a
     /// checkpoint is made.
     last_checkpoint: tokio::sync::Mutex<u64>,
-    /// Holds the lock until it is closed, which the system does when the process dies.
+    /// The file whose lock keeps other processes out. The system releases it when the process dies.
     _lock: File,
 }
 
@@ -149,6 +149,7 @@ impl Inner {
         let mut state = self.state.lock();
         while let Some(pending) = self.pop_pending_up_to(last) {
             let outcome = state.apply(pending.number, &pending.command);
+            // Each command is applied once, so its slot is still empty.
             let _ = pending.outcome.set(outcome);
         }
     }
@@ -163,7 +164,7 @@ impl Inner {
 
     /// Saves the parts that have changed, and truncates the journal.
     async fn checkpoint(&self) -> Result<()> {
-        // Another task may be making one.
+        // If another task is making a checkpoint, this one is not needed.
         let Ok(mut last_checkpoint) = self.last_checkpoint.try_lock() else {
             return Ok(());
         };
@@ -184,6 +185,7 @@ impl Inner {
 
         *last_checkpoint = last_command;
         self.state.lock().mark_saved(last_command);
+        // Subtract instead of resetting, because commands may have arrived during the write.
         self.journal_bytes.fetch_sub(covered_bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -279,7 +281,7 @@ fn load(connection: &Connection) -> rusqlite::Result<Result<(State, u64)>> {
 
 /// Stores a checkpoint, and deletes the commands that it covers from the journal.
 fn write_checkpoint(connection: &Connection, checkpoint: &Checkpoint) -> rusqlite::Result<()> {
-    // First, since a board or a season may have been created again after its removal.
+    // Removals come first, because a board or a season may have been created again after its removal.
     for Removal { board, season } in &checkpoint.removals {
         let sql = "DELETE FROM leaderboard_parts WHERE board = ?1 AND (?2 IS NULL OR season = ?2)";
         connection.execute(sql, params![board, season])?;
@@ -295,6 +297,7 @@ fn write_checkpoint(connection: &Connection, checkpoint: &Checkpoint) -> rusqlit
         blocks,
     } in &checkpoint.changed_parts
     {
+        // Delete all old blocks of the part, because it may have fewer now.
         remove.execute(params![board, season])?;
         for (number, block) in (0_i64..).zip(blocks) {
             insert.execute(params![board, season, number, block])?;

@@ -208,7 +208,9 @@ impl Journal for MemoryStore {
     async fn execute(&self, op: &'static str, command: Vec<u8>) -> Result<Outcome> {
         let mut state = self.lock(op)?;
 
-        // Nothing is saved, so commands need no numbers, and removals need not be remembered.
+        // Stores that save the state number their commands, and the state remembers removals until they are
+        // saved. This store saves nothing. So every command gets the number 0, and `mark_saved` drops the
+        // removals at once.
         let outcome = state.apply(0, &command);
         state.mark_saved(0);
         outcome

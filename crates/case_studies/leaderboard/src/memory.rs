@@ -173,7 +173,8 @@ impl Board for Leaderboard {
 
 /// Lets several parts of a service share a board.
 impl<B: Board> Board for Arc<B> {
-    // A second future around that of the board would take as long as a report in memory.
+    // This is not an `async fn`, which would wrap the board's future in another. That costs as much as a
+    // report in memory.
     fn report(&self, scores: &[Score]) -> impl Future<Output = Result<()>> + Send {
         (**self).report(scores)
     }

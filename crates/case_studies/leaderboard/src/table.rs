@@ -27,6 +27,7 @@ pub(crate) struct Table {
     hasher: DefaultHashBuilder,
     /// One for each participant under [`Ties::Earlier`], and otherwise empty.
     arrivals: Vec<Arrival>,
+    /// The sequence number of the latest arrival.
     last_arrival: u64,
     /// The number of participants with points.
     ranked: u64,
@@ -40,8 +41,10 @@ struct Participant {
     id: Id,
     name: Option<Box<str>>,
     merit: i64,
-    /// The merit of the participant's key in the order.
+    /// The merit with which the participant was last sorted. It is needed to find the outdated key in the
+    /// order.
     sorted_merit: i64,
+    /// Whether the participant is listed in `Table::moved`.
     has_moved: bool,
 }
 
@@ -79,6 +82,8 @@ impl Table {
         self.ranked
     }
 
+    /// Applies reported points to a participant, who is added if new. `scoring` decides whether the best
+    /// report counts, or the sum of all.
     #[inline]
     pub(crate) fn report(&mut self, entry: Entry<'_>, scoring: Scoring) {
         let index = self.find_or_add(entry.id);
@@ -92,6 +97,7 @@ impl Table {
         let old_merit = participant.merit;
         let reported = self.ranking.merit(entry.points);
         let new_merit = match scoring {
+            // A higher merit is better in both cases, because the points are negated for `Lowest`.
             Scoring::Highest | Scoring::Lowest => reported.max(old_merit),
             Scoring::Sum if old_merit == NO_MERIT => reported,
             Scoring::Sum => old_merit.saturating_add(reported).clamp(-MAX_POINTS, MAX_POINTS),
@@ -109,6 +115,7 @@ impl Table {
             return false;
         };
 
+        // The participant stays in the list without a merit, so that the indexes of the others remain valid.
         self.participants[index as usize].name = None;
         self.ranked -= 1;
         self.set_merit(index, NO_MERIT);
@@ -124,8 +131,8 @@ impl Table {
         let Some(first) = keys.peek() else {
             return Vec::new();
         };
-        // The first row may share its rank with rows before it, so that rank depends on those with more
-        // merit.
+        // The first row may be tied with rows before `offset`. A shared rank follows from the number of
+        // participants with more merit.
         let with_more_merit = self.order.count_ahead(|other| other.merit > first.merit);
         let mut numbering = self.ranking.numbering(offset, with_more_merit as u64);
 
@@ -168,7 +175,8 @@ impl Table {
     pub(crate) fn blocks(&self, block_bytes: usize) -> Vec<Vec<u8>> {
         let mut indexes: Vec<usize> = (0..self.participants.len()).collect();
         if self.ranking.ties == Ties::Earlier {
-            // They arrive at the empty table in the same order.
+            // List the participants in the order of their arrivals, so that the restored table breaks ties in
+            // the same way.
             indexes.sort_unstable_by_key(|index| self.arrivals[*index].latest);
         }
 
@@ -234,6 +242,7 @@ impl Table {
         (self.participants[index as usize].merit != NO_MERIT).then_some(index)
     }
 
+    /// Stores a new merit, and marks the participant as moved. The order stays as it is until `update_order`.
     fn set_merit(&mut self, index: u32, merit: i64) {
         let participant = &mut self.participants[index as usize];
         participant.merit = merit;
@@ -248,6 +257,7 @@ impl Table {
         }
     }
 
+    /// Brings the keys of all moved participants up to date.
     fn update_order(&mut self) {
         let moved = mem::take(&mut self.moved);
         // Taken out, so that it can change while its comparisons borrow the table.
@@ -290,6 +300,7 @@ impl Table {
             index,
         };
         if old.merit != NO_MERIT {
+            // The closure locates the key to remove: it is true for all keys that are ahead of it.
             order.remove(|other| self.compare(other, &old).is_lt());
         }
 

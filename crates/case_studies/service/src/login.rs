@@ -62,6 +62,7 @@ fn routes(access: &Access, title: &'static str) -> Router {
 
 async fn show_form(State(login): State<Arc<Login>>, uri: Uri) -> Response {
     let next = return_path(login.access.public_url(), parameter(&uri, "next"));
+    // A service without tokens needs no login.
     if login.access.is_open() {
         redirect(&next)
     } else {
@@ -78,8 +79,11 @@ async fn check_token(State(login): State<Arc<Login>>, request: Request) -> Handl
     Ok((StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, "no-store")]).into_response())
 }
 
+/// `POST /login`: sets the cookie and redirects if the token is valid, and otherwise shows the form again.
 async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
     let access = &login.access;
+    // Each address has a quota of wrong tokens. It is checked before the token is, so that a client without
+    // quota cannot tell a right guess from a wrong one.
     let client = access.client(&request);
     access.may_guess(client)?;
     access.check_origin(&request)?;
@@ -97,6 +101,7 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
         ));
     }
 
+    // Charge the wrong token to the quota.
     access.guessed(client);
     let page = login_page(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
     Ok(Problem::new(StatusCode::FORBIDDEN, "no owner has this token").finish(page))

@@ -78,6 +78,7 @@ impl Operation {
 fn operations(description: &Value) -> Arc<[Operation]> {
     let mut operations = Vec::new();
     for (path, path_item) in members(&description["paths"]) {
+        // The other members of a path, such as `parameters` and `summary`, are not objects.
         for (method, operation) in members(path_item).filter(|(_, member)| member.is_object()) {
             // The parameters of a path apply to all of its operations.
             let mut parameters = query_parameters(description, path_item);

@@ -55,7 +55,7 @@ impl Budget {
             max_balance,
             per_call,
         } = &*self.shared;
-        // The balance is usually full, and then not written.
+        // The balance is usually full. `None` then avoids the write, and is the only cause of an `Err` below.
         let add = |current: u64| {
             if current >= *max_balance {
                 return None;

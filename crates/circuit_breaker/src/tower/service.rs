@@ -91,6 +91,8 @@ impl<S, Classifier, OpenPolicy, C: Clock> CircuitBreakerService<S, Classifier, O
     /// Counts a call that was not made because the service was not ready. The outcome is the setting
     /// `on_not_ready`, or else `default`.
     fn count_not_ready(&self, default: Outcome) {
+        // An outcome can only be recorded through a permit. If the circuit refuses one, there is none to
+        // record.
         if let Ok(permit) = self.breaker.try_acquire() {
             permit.record(self.breaker.circuit.settings.on_not_ready.unwrap_or(default));
         }
@@ -181,7 +183,8 @@ impl<S: Clone, Classifier: Clone, OpenPolicy: Clone, C: Clock> Clone
 
 impl<S, Classifier, OpenPolicy, C: Clock> Drop for CircuitBreakerService<S, Classifier, OpenPolicy, C> {
     fn drop(&mut self) {
-        // The caller has given up waiting for the service.
+        // The caller has given up waiting for the inner service. That counts as a failure only if dropped
+        // calls do.
         if matches!(self.readiness, Readiness::Awaited(_)) {
             self.set_readiness(Readiness::Unknown);
             let default = if self.on_drop == Dropped::Failure {

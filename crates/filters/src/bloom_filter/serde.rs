@@ -17,7 +17,7 @@ impl Serialize for BloomFilter {
 
 impl<'de> Deserialize<'de> for BloomFilter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Some formats limit the length of borrowed bytes.
+        // Ask for owned bytes, because some formats limit the length of borrowed ones.
         deserializer.deserialize_byte_buf(FilterVisitor)
     }
 }

@@ -62,12 +62,13 @@ const OP: &str = "rebuild";
 
 impl HostedBloom {
     pub(super) async fn run_rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
-        // A closed handle fails here.
+        // The connection is not needed yet. Asking for it makes a closed handle fail before anything starts.
         self.redis.connection()?;
         if self.is_rebuilding.swap(true, Ordering::AcqRel) {
             return Err(self.conflict("another rebuild runs".to_owned()));
         }
 
+        // The flag excludes other rebuilds of this handle, and the lock on the server those of other handles.
         let guard = RebuildGuard(&self.is_rebuilding);
         let mut lock = Lock::new(self);
         lock.acquire().await?;
@@ -152,6 +153,7 @@ impl HostedBloom {
         loop {
             lock.renew_if_due().await?;
             batch.clear();
+            // The outer error is the loss of the lock, and the inner one is the scan's.
             let has_more = lock.renew_during(scan.next(&mut batch)).await??;
 
             scanned += batch.len() as u64;
@@ -212,6 +214,7 @@ impl HostedBloom {
             pending = retry;
 
             if pending.is_empty() {
+                // A key may have been announced several times, and is counted once.
                 carried.sort_unstable();
                 carried.dedup();
                 for (segment, hash) in &carried {
@@ -620,6 +623,8 @@ impl Drop for Lock<'_> {
             return;
         };
 
+        // `drop` cannot wait, so a task sends the commands. If they never arrive, the lock expires with its
+        // lease.
         let batch = self.cleanup_commands();
         runtime.spawn(async move { connection.send(OP, &batch).await });
     }

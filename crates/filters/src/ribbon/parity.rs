@@ -151,11 +151,13 @@ mod sse2 {
             _mm_xor_si128(swapped, _mm_slli_epi32::<16>(swapped)),
         );
 
+        // Each column now has a field of 16 bits. Fold each field into its lowest bit.
         eight_columns = _mm_xor_si128(eight_columns, _mm_srli_epi16::<8>(eight_columns));
         eight_columns = _mm_xor_si128(eight_columns, _mm_srli_epi16::<4>(eight_columns));
         eight_columns = _mm_xor_si128(eight_columns, _mm_srli_epi16::<2>(eight_columns));
         eight_columns = _mm_xor_si128(eight_columns, _mm_srli_epi16::<1>(eight_columns));
 
+        // Keep these bits, and narrow the eight fields to one byte each.
         let bits = _mm_and_si128(eight_columns, _mm_set1_epi16(1));
         _mm_cvtsi128_si64(_mm_packus_epi16(bits, bits)) as u64
     }
@@ -227,6 +229,7 @@ pub(super) mod avx2 {
         mixed: u64,
     ) -> bool {
         if BITS > 8 {
+            // A vector holds only eight columns.
             return super::holds::<BITS>(columns, first_mask, second_mask, mixed);
         }
 

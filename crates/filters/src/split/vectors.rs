@@ -3,7 +3,8 @@
 
 use crate::lines::{Line, Lines};
 
-/// Has no values, so that the portable code is used.
+/// This type has no values. So `detect` returns `None`, the portable code is used, and the other methods can
+/// never be called.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Vectors {}
 

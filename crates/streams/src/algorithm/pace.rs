@@ -65,6 +65,7 @@ impl Slots {
         loop {
             let window = *self.windows.front()?;
             let slot = self.first_slot_in(window, now);
+            // A whole interval must remain, because another consumer may depart as soon as this window ends.
             if slot.saturating_add(self.interval) <= window.end {
                 return Some(slot);
             }

@@ -40,6 +40,7 @@ async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
 }
 
 async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
+    // The short lease lets the next consumer take over soon after the crash.
     let options = || options().retry_backoff(HOUR, HOUR).lease(Duration::from_secs(1));
     fixture.append(keys(4, 2)).await;
 
@@ -71,6 +72,7 @@ async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
         );
         expect_nothing(&next).await;
 
+        // Store the acknowledgements, so that the crash does not bring these records back.
         expect_ok(next.flush().await);
 
         if is_crash {
@@ -116,6 +118,7 @@ async fn a_postponed_record_comes_in_time_with_all_its_attempts(fixture: Fixture
     fixture.append(keys(2, 1)).await;
 
     let first = fixture.join_with("g", options()).await;
+    // The record has one attempt, and is postponed twice. It must still come with that attempt.
     assert!(first.retry_after(&take_one(&first).await, Duration::ZERO));
 
     let delivery = take_one(&first).await;
@@ -152,6 +155,8 @@ async fn a_crash_sends_no_fetched_record_to_the_dead_letters(fixture: Fixture) {
         let next = fixture.join_with("g", options()).await;
         for _ in 0..count {
             let delivery = take_one(&next).await;
+            // The crashed consumer may have fetched more than it took, so the other records may show attempt
+            // 2 too.
             let min = if lost.contains(&delivery.id()) { 2 } else { 1 };
             assert!((min..=2).contains(&delivery.attempt()), "{delivery:?}");
             next.ack(&delivery);
@@ -165,8 +170,8 @@ async fn a_crash_sends_no_fetched_record_to_the_dead_letters(fixture: Fixture) {
 async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(fixture: Fixture) {
     const COUNT: usize = 6_400;
 
-    // The postponed key and the busy one share a partition, which so gets more handled records than a short
-    // bitmap holds.
+    // Find two keys in one partition. One is postponed, and the other gets `COUNT` records. The stored
+    // progress must then remember more handled records behind the waiting one than a short bitmap holds.
     let ids = fixture.append(keys(40, 40)).await;
     let keys_in_partition = |partition| {
         (0..40)
@@ -198,5 +203,6 @@ async fn a_record_that_waits_for_hours_makes_no_later_one_come_again(fixture: Fi
     handle(&first, COUNT).await;
     expect_ok(first.close().await);
 
+    // Only the postponed record is left.
     assert_eq!(expect_ok(fixture.other.waiting("g").await), 1);
 }

@@ -108,6 +108,7 @@ impl DeadLetterWriter {
         self.has_group |= outcome.has_group;
 
         let are_all_written = outcome.entries.iter().all(|(_, is_written)| *is_written);
+        // An outcome without entries comes from a task that panicked, and is a failure.
         if are_all_written && !outcome.entries.is_empty() {
             self.is_slow = false;
         } else {
@@ -131,6 +132,7 @@ async fn append(
     }
     let has_group = errors.is_empty();
 
+    // The letters are appended even if the group could not be created. The next write tries that again.
     let results = stream.append(letters).await;
     let entries = entries
         .into_iter()

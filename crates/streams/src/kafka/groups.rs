@@ -49,6 +49,7 @@ impl Inner {
             let end = end.max(0) as u64;
             let retained = end - first;
 
+            // Records that the brokers have deleted no longer wait, so the count is at most `retained`.
             backlog.records += match committed_progress(commit.offset(), commit.metadata()) {
                 Some(progress) => progress.count_pending(end).min(retained),
                 None => retained,
@@ -66,6 +67,7 @@ impl Inner {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
             let cluster_groups = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
             let mut groups = Vec::new();
+            // On the brokers, a group is named `STREAM.GROUP`.
             let prefix = format!("{}.", shared.name);
 
             for group in cluster_groups.groups() {
@@ -94,6 +96,7 @@ impl Inner {
         let group = name.to_owned();
 
         let backlog = blocking("remove_group", move || shared.backlog(&group)).await?;
+        // Without a commit for this topic, a group of that name may belong to another stream; see `groups`.
         if !backlog.has_commits {
             return Ok(false);
         }

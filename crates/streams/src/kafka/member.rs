@@ -217,7 +217,8 @@ impl KafkaMember {
             telemetry::starts_from_oldest(&self.group, &without_progress);
         }
 
-        // Every rebalance ends here. Brokers have refused the asynchronous commits during it.
+        // Every rebalance ends with an assignment. The brokers refuse commits during a rebalance, and an
+        // asynchronous commit does not report that. So the progress of all partitions is committed again.
         self.mark_all_dirty();
         self.assigned.extend(takeover.partitions);
         if takeover.truncation.is_some() {
@@ -254,7 +255,7 @@ impl KafkaMember {
         let shared = Arc::clone(&self.shared);
         let unassign = move || consumer.incremental_unassign(&partition_list(&shared.name, &partitions));
 
-        // A member that was removed meanwhile gets another rebalance.
+        // An error is ignored: a member that was removed from the group meanwhile gets another rebalance.
         let _ = blocking("beat", unassign).await;
         Ok(())
     }
@@ -319,6 +320,7 @@ impl KafkaMember {
         else {
             return false;
         };
+        // A partition whose reader has failed yields no records until it has been rewound.
         if !state.recover(consumer, topic, partition) {
             return false;
         }
@@ -335,6 +337,9 @@ impl KafkaMember {
             }
 
             let offset = record.offset() as u64;
+            // Check what happened between the previous record and this one. `Deleted`: the brokers have
+            // deleted the records below `first_kept`. `Replaced`: they have lost records that were read, and
+            // reused their offsets.
             let first_kept = match state.reader.check(consumer, record) {
                 Continuity::Continuous => None,
                 Continuity::Deleted { first_kept } => Some(first_kept),
@@ -373,7 +378,8 @@ impl KafkaMember {
 
     /// Commits if that is due. Returns an error if a commit that the request relies on has failed.
     async fn commit_if_due(&mut self, request: &FetchRequest) -> Result<()> {
-        // A flush and a retry need a synchronous commit, and so does the first delivery from a partition.
+        // A flush needs a synchronous commit. So do a retry and the first delivery from a partition: if this
+        // member crashes, the next owner must know that the entries may have reached a handler.
         let has_retries = !request.again.is_empty();
         let mut is_sync = request.flush || has_retries;
         for state in self.assigned.values_mut() {
@@ -447,7 +453,9 @@ impl KafkaMember {
         consumer.context().close(&consumer);
         let assigned = mem::take(&mut self.assigned);
 
-        // The parts of a tuple are dropped in order. If no thread can be started, that happens here.
+        // Dropping `consumer` leaves the group. A tuple drops its parts in order, so the queues of the
+        // partitions go first, and the channel closes last. If no thread can be started, all that happens on
+        // this thread.
         let _ = thread::Builder::new()
             .name("streams-kafka-end".to_owned())
             .spawn(move || drop((assigned, consumer, in_progress)));
@@ -555,6 +563,7 @@ impl Member for KafkaMember {
 
 impl Drop for KafkaMember {
     fn drop(&mut self) {
+        // Start to leave the group, without waiting for it.
         drop(self.end());
     }
 }

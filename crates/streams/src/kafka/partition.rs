@@ -53,8 +53,8 @@ pub(super) struct Commit {
 }
 
 impl AssignedPartition {
-    /// Must be called before librdkafka is assigned the partition, or its first records would go to the
-    /// common queue.
+    /// Gives the partition a queue of its own; `None` if librdkafka provides none. Call this before
+    /// librdkafka is assigned the partition, or its first records would go to the common queue.
     pub(super) fn new(
         consumer: &Arc<Consumer>,
         topic: &str,
@@ -119,7 +119,8 @@ impl AssignedPartition {
             _ => 0,
         };
 
-        // Transactions and compaction leave gaps.
+        // The other missing offsets are gaps that transactions and compaction leave. They count as handled,
+        // not as lost.
         progress.skip(next.max(progress.low_watermark()), offset);
         self.is_dirty |= lost > 0;
         lost
@@ -196,6 +197,7 @@ impl AssignedPartition {
 
         let mut metadata = String::new();
         for byte in progress.encode_within(MAX_PROGRESS_BYTES) {
+            // Writing to a `String` cannot fail.
             let _ = write!(metadata, "{byte:02x}");
         }
 

@@ -79,6 +79,7 @@ pub(super) fn take_over(
     if !epochs.is_empty() {
         // A seek with an epoch checks for lost records, and continues with the first one that differs.
         set_leader_epochs(&mut offsets_with_epoch, &epochs);
+        // If the seek fails, the partitions are still read from the offsets that were assigned above.
         let _ = consumer.seek_partitions(offsets_with_epoch, SEEK_TIMEOUT);
     }
 
@@ -100,6 +101,7 @@ fn fit_to_log(
         return None;
     }
 
+    // If the end cannot be read, the takeover goes on with the progress as it is.
     let (_, end) = consumer.fetch_watermarks(topic, partition, SEEK_TIMEOUT).ok()?;
     let end = end as u64;
 

@@ -46,13 +46,16 @@ pub(super) struct PostgresMember {
     id: u64,
     lease: Duration,
     assigned: BTreeMap<u32, AssignedPartition>,
-    /// Entries of a call that failed later.
+    /// Entries that were read, and that no response has returned yet. They are kept here if an exchange fails
+    /// after its read.
     buffered: Vec<Entry>,
-    /// The count of the notifier before the last fetch.
+    /// The count of the notifier before the last fetch. `wait` returns at once if the count has changed
+    /// since.
     seen_notifications: u64,
     next_trim: Instant,
     /// The partition that is read first. It rotates.
     rotation: usize,
+    /// Detects a restart or a failover of the server, and runs the vacuum in the background.
     watch: ServerWatch,
 }
 
@@ -150,7 +153,8 @@ impl PostgresMember {
             let partition: i32 = column("beat", &row, 0)?;
             let mut progress = parse_progress("beat", &row, 1)?;
 
-            // *Suspects* are entries that a crashed owner may have fetched. None lies beyond the end.
+            // *Suspects* are entries that a crashed owner may have fetched. It cannot have fetched any beyond
+            // the end of the partition, so their range is cut there.
             let is_dirty = progress.has_suspects();
             progress.limit_suspects(ends.get(&partition).copied().unwrap_or(0));
 
@@ -292,7 +296,8 @@ impl PostgresMember {
                 continue;
             };
 
-            // A position that was not read yet is that of a record which a failover has lost.
+            // An acknowledgement of a position that was not read yet is for a record that a failover has
+            // lost. It is ignored, because a new record gets that position.
             if id.offset() < state.next_position {
                 let has_changed = state.progress.mark_done(id.offset());
                 state.is_dirty |= has_changed;
@@ -320,7 +325,8 @@ impl PostgresMember {
         partitions
     }
 
-    /// Makes an entry of a record, unless it is handled.
+    /// Moves the read position past a record, and makes an entry of it. Returns `None` if the group has
+    /// handled it already, or if the member has lost its partition.
     fn accept(&mut self, id: EntryId, record: Record) -> Option<Entry> {
         let state = self.assigned.get_mut(&id.partition)?;
         let position = id.offset();
@@ -423,6 +429,7 @@ impl Member for PostgresMember {
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             self.shared.check_open("take")?;
+            // Report a restart that a heartbeat has detected, or a failure of the background vacuum.
             self.watch.take_error()?;
 
             self.update_progress(request);
@@ -476,9 +483,11 @@ impl Member for PostgresMember {
         Box::pin(async move {
             for state in self.assigned.values_mut() {
                 state.progress.release();
+                // If the stored progress says that no entry is being handled, the release need not be stored.
                 state.is_dirty |= !state.is_stored_as_idle;
             }
 
+            // Leave the group even if this fails, so that the others need not wait for the lease to end.
             let stored = self.store_progress().await;
             self.assigned.clear();
 

@@ -6,6 +6,8 @@
 //! A field is the id of an entry, with its [`Attempts`] as the value. A field `released:CONSUMER` says that
 //! this consumer gave up the partition in good order: those of its pending entries that have no field never
 //! reached a handler.
+//!
+//! This file sends nothing. It builds the commands, and the member sends them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -88,7 +90,7 @@ impl AttemptHash {
             match name.strip_prefix(RELEASED_PREFIX.as_bytes()) {
                 Some(consumer) => released.push(String::from_utf8_lossy(consumer).into_owned()),
                 None => {
-                    // Without a value that this release can read, the server's count of deliveries applies.
+                    // An unreadable field is skipped. `inherit` then uses the server's count of deliveries.
                     if let Some(position) = reply::position(field)
                         && let Some(saved) = Attempts::from_bytes(value)
                     {
@@ -122,14 +124,16 @@ impl AttemptHash {
             }
         }
 
+        // Without saved attempts, assume that each delivery that the server has counted reached a handler.
         if !self.current.contains_key(&position) {
             self.set(position, Attempts::from_deliveries(deliveries.max(1)));
         }
         self.tries(position)
     }
 
-    /// Notes that all pending entries are claimed. The remaining fields belong to entries that are
-    /// acknowledged.
+    /// Notes that all pending entries are claimed, and marks the remaining inherited fields for deletion.
+    /// `inherit` has taken the fields of all pending entries, so the remaining attempts belong to
+    /// acknowledged ones.
     pub(super) fn finish_takeover(&mut self) {
         if let Inherited::Loaded { attempts, released } = &self.inherited {
             self.obsolete.extend(attempts.keys().map(Position::to_string));
@@ -150,6 +154,7 @@ impl AttemptHash {
         self.current.get(&position).copied()
     }
 
+    /// How often the entry may have reached a handler; 0 if it has no recorded attempts.
     pub(super) fn tries(&self, position: Position) -> u32 {
         self.get(position).map_or(0, |attempts| attempts.tries())
     }

@@ -148,6 +148,7 @@ pub(super) fn last_pending(reply: &Value) -> Option<Position> {
 /// there is no such group, or the server does not know.
 pub(super) fn waiting(reply: &Value, group: &str) -> Option<i64> {
     let fields = groups(reply).find(|fields| name(fields).as_deref() == Some(group))?;
+    // `pending` counts the delivered entries without an acknowledgement, and `lag` those not delivered yet.
     match (field(fields, "pending")?, field(fields, "lag")?) {
         (Value::Int(pending), Value::Int(lag)) => Some(pending + lag),
         _ => None,
@@ -178,7 +179,8 @@ fn name(fields: &[Value]) -> Option<String> {
     }
 }
 
-/// Servers return different sets of fields, so they are found by name.
+/// The value of the field named `wanted`. Its index is not fixed, because servers return different sets of
+/// fields.
 fn field<'a>(fields: &'a [Value], wanted: &str) -> Option<&'a Value> {
     let is_wanted = |name: &Value| matches!(name, Value::BulkString(name) if name == wanted.as_bytes());
     fields

@@ -59,6 +59,7 @@ impl ProxiedConnection {
 
     /// Starts threads that drop the bytes of the client. The server never sees this connection.
     pub(super) fn start_discarding(self: &Arc<Self>, shared: &Arc<Shared>) -> io::Result<()> {
+        // The writer drops every chunk of a direction that is marked as having lost bytes.
         self.has_lost_bytes[Direction::ToServer as usize].store(true, Ordering::SeqCst);
         self.spawn_threads(shared, Direction::ToServer)
     }
@@ -79,6 +80,8 @@ impl ProxiedConnection {
     pub(super) fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
         for socket in [Some(&self.client), self.server.get()].into_iter().flatten() {
+            // With a linger time of zero, closing the socket sends a reset. Errors are ignored, because the
+            // peer may have ended the connection already.
             let _ = set_socket_linger(socket, Some(Duration::ZERO));
             // This wakes the reader and sends nothing; the close that follows sends the reset.
             let _ = socket.shutdown(Shutdown::Read);
@@ -165,7 +168,7 @@ impl ProxiedConnection {
     }
 
     /// The writing thread: delays, drops or forwards each chunk. After the first dropped chunk, it drops all
-    /// later ones.
+    /// later ones, because TCP never delivers a stream with a gap.
     fn run_writer(&self, direction: Direction, shared: &Shared, queue: &Receiver<Chunk>) {
         let target = self.target(direction);
         let has_lost_bytes = &self.has_lost_bytes[direction as usize];
@@ -184,6 +187,7 @@ impl ProxiedConnection {
 
             let Some(target) = target else { return };
             if bytes.is_empty() {
+                // Pass the end of the stream on. If that fails, the target is disconnected already.
                 let _ = target.shutdown(Shutdown::Write);
             } else if self.write_all(target, &bytes).is_err() {
                 return shared.change(|_| self.cut());
@@ -215,6 +219,8 @@ impl ProxiedConnection {
         }
     }
 
+    /// Writes all of `bytes`. A write that times out on a full socket is repeated until the connection is
+    /// cut.
     fn write_all(&self, mut target: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match target.write(bytes) {

@@ -64,6 +64,7 @@ impl Process {
         }
 
         self.hang_if_ended().await;
+        // The guard records this outcome when it is dropped. If the call is dropped earlier, it records none.
         guard.outcome = Some(call.outcome);
         call.outcome
     }
@@ -136,6 +137,7 @@ impl Process {
 
     /// Waits for the latency of the network, and returns the fault at the arrival.
     async fn cross_network(&self) -> Option<Fault> {
+        // One of these values at random, so half of the messages take no time.
         let latency_ms = self.trace.lock().random.of(&[0, 0, 1, 5]);
         if latency_ms > 0 {
             sleep(Duration::from_millis(latency_ms)).await;

@@ -54,6 +54,7 @@ impl PostgresServer {
                     .arg(format!("--dbname={}", self.url()))
                     .arg(format!("--pgdata={}", directory.display())),
             )?;
+            // This file makes PostgreSQL start as a standby.
             fs::write(directory.join("standby.signal"), "")
         })?;
 
@@ -61,6 +62,7 @@ impl PostgresServer {
             server,
             primary: self.addr(),
         };
+        // By default, a standby waits 5 s between attempts to connect to its primary.
         standby.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = '50ms'")?;
         standby.reconnect()?;
         Ok(standby)

@@ -55,7 +55,8 @@ impl PriceSet {
         true
     }
 
-    /// The lowest price in the set above `price`, which is at most the highest price that was inserted.
+    /// The lowest price in the set above `price`. The argument must not exceed the highest price that was
+    /// ever inserted, because the layers end there.
     #[inline]
     pub(super) fn above(&self, price: u32) -> Option<u32> {
         // Climb until a word has a set bit after the current one, and descend from that bit.
@@ -77,7 +78,7 @@ impl PriceSet {
         Some(self.lowest_under(TOP, word_index * BITS + bits.trailing_zeros()))
     }
 
-    /// The highest price in the set below `price`, which is at most the highest price that was inserted.
+    /// The highest price in the set below `price`. The argument has the same limit as for `above`.
     #[inline]
     pub(super) fn below(&self, price: u32) -> Option<u32> {
         // Climb until a word has a set bit before the current one. `ilog2` is the index of the highest set
@@ -152,6 +153,7 @@ mod tests {
         const MAX_PRICE: u32 = 1 << 20;
 
         let mut prices = PriceSet::default();
+        // Grow the layers to their full size, so that any price up to the maximum may be probed.
         prices.insert(MAX_PRICE);
         prices.remove(MAX_PRICE);
 

@@ -115,6 +115,8 @@ async fn create_board(service: &Service, request: Request) -> Result<String, Pro
     let name = fields.remove("name").unwrap_or_default().trim().to_owned();
     let changes = Changes::parse(form_as_json(fields).as_bytes())?;
 
+    // Saving would overwrite a board of the same name. The lock keeps other requests of this process from
+    // creating one between the check and the save.
     let _settings_guard = service.settings_lock.lock().await;
     service.catch_up().await?;
     let now = service.now();
@@ -155,7 +157,7 @@ fn form_as_json(fields: HashMap<String, String>) -> String {
         members.insert(member.to_owned(), value);
     }
 
-    // The form always sends a time zone.
+    // The form always sends a time zone, but one applies only to seasons that follow the calendar.
     if !members.contains_key("season_period") {
         members.remove("time_zone");
     }
@@ -363,6 +365,6 @@ fn page(service: &Service, title: &str, body: &str) -> Response {
     let body = format!("{}{body}", html::STYLE);
     let page = response::html(service.access.public_url(), CONTENT_SECURITY_POLICY, title, &body);
 
-    // The same URL is JSON for programs.
+    // Programs get JSON from the same URL, so caches must tell the responses apart by `Accept`.
     with_header(page, header::VARY, "accept")
 }

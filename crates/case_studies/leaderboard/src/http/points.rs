@@ -35,7 +35,7 @@ impl Format {
             "application/json" => Self::Json,
             "application/x-ndjson" | "application/jsonl" | "application/ndjson" => Self::JsonLines,
             "text/csv" | "text/tab-separated-values" => Self::Csv,
-            // This is the default of curl, whatever it sends.
+            // curl declares a form by default, even if it sends JSON. So the body decides.
             "" | "application/x-www-form-urlencoded" => match first_byte {
                 Some(b'{' | b'[') => Self::Json,
                 _ => Self::Form,
@@ -84,7 +84,7 @@ fn without_byte_order_mark(body: &[u8]) -> &[u8] {
 }
 
 fn invalid(reason: impl std::fmt::Display) -> Problem {
-    // The parser of JSON repeats an unknown member, however long it is.
+    // The reason is cut, because the JSON parser quotes an unknown member in full, however long it is.
     const MAX_CHARS: usize = 300;
 
     let reason: String = reason.to_string().chars().take(MAX_CHARS).collect();

@@ -76,6 +76,7 @@ impl<'a> Records<'a> {
             cells.push(self.read_cell()?);
         }
 
+        // The last row may end without a line break. `get` then finds nothing, and no text is left.
         let line_break_length = if self.unread.starts_with("\r\n") { 2 } else { 1 };
         self.unread = self.unread.get(line_break_length..).unwrap_or_default();
         self.line += 1;

@@ -71,6 +71,7 @@ impl DateFormat {
         }
     }
 
+    /// Looks through the cells of a column for dates that are valid under only one order.
     pub(super) fn detect(cells: impl Iterator<Item = String>) -> Self {
         let mut format = Self::default();
         for cell in cells {
@@ -98,6 +99,7 @@ impl DateFormat {
 
         let day_first = parse(cell, DateOrder::DayFirst, zone);
         let month_first = parse(cell, DateOrder::MonthFirst, zone);
+        // The rest of the column matters only if the cell has two different readings.
         let (day_first, month_first) = match (day_first, month_first) {
             (Some(day_first), Some(month_first)) if day_first != month_first => (day_first, month_first),
             _ => return day_first.or(month_first).ok_or_else(not_a_time),
@@ -226,7 +228,7 @@ fn parse_date(text: &str, order: DateOrder) -> Option<Date> {
         return build_date(first, second.parse().ok()?, third);
     }
 
-    // In `21-06-25`, the year may be at either end.
+    // A date like `21-06-25` is refused, because its year may be at either end.
     if third.len() == 2 && text.contains('-') {
         return None;
     }

@@ -67,7 +67,8 @@ struct TakenBatch {
 /// An entry whose time limit is exceeded.
 pub(super) struct TimedOut {
     pub(super) ticket: Ticket,
-    /// It was being handled. Otherwise it was dropped unfinished with others of its batch.
+    /// Whether the handler is assumed to have been working on this entry. If `false`, the entry was dropped
+    /// unfinished with others of its batch.
     pub(super) is_handled: bool,
 }
 
@@ -124,6 +125,7 @@ impl InFlight {
 
         self.partition_counts[partition] += 1;
         let slot = &mut self.slots[slot_index as usize];
+        // A new generation invalidates the tickets of earlier entries in this slot.
         slot.generation = slot.generation.wrapping_add(1);
 
         let state = &mut self.batches[batch as usize];
@@ -202,6 +204,8 @@ impl InFlight {
                 continue;
             };
 
+            // The deliveries still hold the `liveness` of the old batch. The new batch shares it, so that it
+            // can tell when they are dropped.
             let liveness = Arc::clone(&self.batches[old_batch as usize].liveness);
             let batch = *new_batch.get_or_insert_with(|| self.begin_batch_with(now, ack_timeout, liveness));
             let state = &mut self.batches[batch as usize];
@@ -214,6 +218,7 @@ impl InFlight {
                 entry.position = position;
             }
 
+            // The entry has only moved, but the old batch no longer waits for it.
             self.finish_in_batch(old_batch);
         }
     }
@@ -261,6 +266,7 @@ impl InFlight {
                 batch.must_restart = false;
             } else if batch.timeout_start + batch.ack_timeout <= now {
                 batch.timeout_start = now;
+                // The time limit was just restarted, so that the next entry of the batch gets its full time.
                 timed_out.extend(self.timed_out_entries(index as u32));
             }
         }

@@ -1,10 +1,17 @@
 //! Tests of the queue of a consumer, on a clock that the tests set.
+//!
+//! The tests also act as the consumer's background task. `tick` ends the pauses that are over, and returns
+//! how many entries have timed out. `start_retries` lists the entries to deliver again, each with the number
+//! of its attempt. They can be taken only after `retries_stored`. `fail` returns whether the entry is given
+//! up.
 
 use super::*;
 
 const MILLI: Duration = Duration::from_millis(1);
+/// The time limit for handling one entry.
 const HANDLING: Duration = Duration::from_secs(1);
 
+/// A queue that owns partitions 0 and 1, and gives an entry up after `attempts` failures; never with 0.
 fn queue(attempts: u32) -> DeliveryQueue {
     let rules = Rules {
         prefetch: 100,
@@ -23,6 +30,8 @@ fn queue(attempts: u32) -> DeliveryQueue {
     queue
 }
 
+/// Adds an entry at offset `number` of partition 0 that was delivered `tries` times before. An empty `key`
+/// means none.
 fn push(queue: &mut DeliveryQueue, key: &str, number: u64, tries: u32) {
     let record = Record::new(number.to_string()).with_key(key.to_owned());
     queue.push(
@@ -47,6 +56,7 @@ fn take(queue: &mut DeliveryQueue, now: Time, max: usize) -> Vec<Delivery> {
     )
 }
 
+/// The offsets of these deliveries.
 fn numbers(taken: &[Delivery]) -> Vec<u64> {
     taken.iter().map(|delivery| delivery.id.position.1).collect()
 }
@@ -203,6 +213,7 @@ fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts(
         .into_iter()
         .map(|(id, tries)| (id.position.1, tries))
         .collect();
+    // The pairs are offset and attempt. Only entry 1, the first unanswered one, has used up an attempt.
     assert_eq!(again, [(2, 1), (3, 1), (1, 2)]);
 }
 
@@ -221,6 +232,7 @@ fn what_another_consumer_has_by_now_cannot_be_answered() {
 #[test]
 fn those_with_a_last_chance_have_it_alone() {
     let mut queue = queue(5);
+    // These three have one attempt left. Only one of them is retried at a time.
     (0..3).for_each(|number| push(&mut queue, &number.to_string(), number, 4));
     push(&mut queue, "x", 3, 1);
     push(&mut queue, "y", 4, 5);
@@ -417,6 +429,7 @@ fn keys_that_may_go_on_are_not_collected_for_ever() {
         take(&mut queue, at(0), ready)
             .iter()
             .for_each(|delivery| _ = queue.ack(delivery.ticket));
+        // This is the length above which `compact_early_keys` removes stale keys, for 7 keys.
         assert!(queue.early_keys.len() <= 64 + 2 * 7, "{}", queue.early_keys.len());
     }
 

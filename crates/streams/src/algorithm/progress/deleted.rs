@@ -15,6 +15,8 @@ impl Progress {
         let unhandled = deleted - self.done_between(from, log_start).count() as u64;
 
         if log_start > self.low_watermark() {
+            // Restarting clears the bitmap, so the done entries from `log_start` on are saved and marked
+            // again.
             let done_later: Vec<u64> = self.done_between(log_start, end).collect();
             self.restart_at(log_start);
             for offset in done_later {
@@ -50,6 +52,8 @@ impl Progress {
             *last &= (1 << bit) - 1;
         }
 
+        // Drop the attempts of the lost entries. Nor may new entries at their offsets count as *suspects*,
+        // which a crashed owner may have fetched.
         self.attempts.split_off(&end);
         self.limit_suspects(end);
     }

@@ -90,6 +90,7 @@ impl RedisMember {
             let mut claimed = self.claim_entries(page.entries, &mut failed).await?;
 
             // A partition with a failure repeats its whole page later, which keeps its entries in order.
+            // Its entries stay in `claiming`, because their `XCLAIM` may have taken effect.
             self.claiming.retain(|id| failed.contains(id.partition));
             page.cursors.retain(|cursor| !failed.contains(cursor.partition));
             claimed.retain(|entry| !failed.contains(entry.id.partition));
@@ -100,6 +101,7 @@ impl RedisMember {
             return self.recreate_group(&failed.without_group).await;
         }
 
+        // As long as one partition works, the exchange succeeds. The failed ones are tried again in the next.
         let have_all_failed = self
             .assigned
             .iter()
@@ -249,6 +251,7 @@ impl RedisMember {
         entries: Vec<EntryToClaim>,
         failed: &mut FailedPartitions,
     ) -> Result<Vec<ClaimedEntry>> {
+        // This member owns the partition, so it claims entries however recently they were delivered.
         const MIN_IDLE_MILLIS: u32 = 0;
 
         let mut batch = Batch::with_capacity(2 * entries.len());
@@ -268,6 +271,7 @@ impl RedisMember {
             batch.push(cmd("XRANGE").arg(key).arg(&position).arg(&position));
         }
 
+        // Note the entries before sending, so that `adopt_pending` recognizes them if the reply is lost.
         self.claiming.extend(entries.iter().map(|entry| entry.id));
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
 
