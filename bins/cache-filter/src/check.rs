@@ -102,6 +102,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
     }
 
     async fn run_checks(&self, interrupted: bool, result: &mut FinalCheck) -> anyhow::Result<()> {
+        // Rebuilds, writes and invalidations must have ended, so that nothing changes during the
+        // check.
         self.rebuilds.stop().await;
         result.rebuild_error = self.rebuilds.error();
         settled(&self.cache).await.map_err(anyhow::Error::msg)?;
@@ -119,6 +121,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
 
         let rows: Vec<u64> = evenly_spaced(self.keys.count(), max_sample).collect();
         let inserted: Vec<u64> = evenly_spaced(self.inserts.started_count(), max_sample)
+            // A row whose insert has not completed may be missing.
             .filter(|number| self.inserts.is_done(*number))
             .map(|number| FIRST_INSERTED_KEY + number)
             .collect();

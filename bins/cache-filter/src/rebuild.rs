@@ -1,4 +1,5 @@
-//! Rebuilds the filter while it is in use.
+//! Rebuilds the filter at intervals while the load test uses it, and records the time and the memory of each
+//! rebuild for the report.
 
 use std::{
     sync::{
@@ -72,6 +73,7 @@ impl Rebuilds {
 
     /// Waits for the current rebuild, and starts no more.
     pub(crate) async fn stop(&self) {
+        // `notify_one` stores the signal, so the task finds it after a rebuild that is running now.
         self.stop_signal.notify_one();
         let task = self.task.lock().take();
         if let Some(task) = task
@@ -139,7 +141,7 @@ impl Statistics {
     }
 }
 
-/// A thread that reads the memory of this process repeatedly.
+/// A thread that samples the resident memory of this process, to find its peak during a rebuild.
 struct MemoryWatch {
     before: Option<u64>,
     should_stop: Arc<AtomicBool>,

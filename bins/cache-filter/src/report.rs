@@ -146,6 +146,7 @@ fn add_error_rates(filter_facts: &FilterFacts, rows: Option<u64>, total: &Totals
     }
 
     report.add_fact("false-positive rate", rate);
+    // A denied row is usually not found either, so the two counts overlap and are not added.
     let false_negatives = total.false_negatives.max(total.not_found);
     let present = total.present;
     report.add_fact(
@@ -234,12 +235,14 @@ fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report
     /// The fewest operations for a meaningful mean.
     const MIN_SAMPLES: u64 = 30;
 
+    // The calculation needs the times of single keys.
     if batch > 1 {
         return None;
     }
 
     let class = report.classes.iter().find(|class| class.name == NOT_DENIED_CLASS);
     let not_denied_ns = class
+        // `service` is the latency from the start to the end of an operation.
         .and_then(|class| class.service.as_ref())
         .filter(|latency| latency.count >= MIN_SAMPLES)
         .map(trimmed_mean_ns);

@@ -35,6 +35,7 @@ impl Size {
     ///
     /// Returns an error that names the flag that cannot be satisfied.
     pub(crate) fn plan(self, items: u64) -> Result<Plan, String> {
+        // Except for a rate, each basis becomes a number of bits for each key. `flag` is for error messages.
         let mut items = items;
         let (flag, bits) = match self.basis {
             SizeBasis::Rate(rate) => {

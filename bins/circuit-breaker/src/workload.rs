@@ -152,6 +152,8 @@ impl Workload for CallWorkload {
             };
         };
 
+        // These records serve the final checks: how many probes ran at once, and whether a call went through
+        // in an epoch in which the circuit was open.
         if permit.is_probe() {
             self.call_stats.probes.enter(permit.epoch());
         }
@@ -181,6 +183,8 @@ impl Workload for CallWorkload {
     }
 
     fn settle(&self, caller: &mut Caller, call: Call, record: CallRecord) -> bench::Outcome {
+        // The same time and random number give the same response as in `op`. For a rejected call,
+        // this is the response that it would have got.
         let response = script::response_at(record.at, call.random);
         let outcome = CallOutcome::new(response, record.was_admitted);
         self.call_stats

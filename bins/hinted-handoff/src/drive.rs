@@ -62,6 +62,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let hints = runtime.block_on(open_hints(args, disk.as_ref(), &run_name))?;
     let state = Arc::new(runtime.block_on(open_targets(args, plan, disk.as_ref(), &hints))?);
+    // Both counts are for the report of a resumed run: they show what the killed process has left.
     let handled_at_start = state.schedule.total_accepted();
     let hints_at_start: u64 = state.targets.iter().map(Handoff::waiting).sum();
 
@@ -90,6 +91,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
     });
 
+    // The targets are dropped before their streams are removed. The clean-up also follows a failed
+    // run, so `status` is checked last.
     drop(state);
     runtime.block_on(hints.remove_from_server())?;
     if let Some(disk) = disk {
@@ -134,10 +137,12 @@ async fn open_targets(
         Some(_) => UNLIMITED_REQUESTS,
         None => args.run.requests,
     };
+    // The schedule continues each key after its last handled request.
     let handled_by_key = (0..args.keys).map(|key| handled_log.handled(key)).collect();
     let schedule = Schedule::new(total_requests, handled_by_key);
 
     let mut targets = Vec::new();
+    // `Outages` takes a target down by setting the flag that it shares with the receiver.
     let mut down_flags = Vec::new();
     for stream in &hints.streams {
         let receiver = Receiver {

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::{Args, directory::StateDirectory};
 
-/// The name of the ledger.
+/// The name of the ledger, under which the workers write it and the supervisor reads it.
 pub(crate) const INBOX: &str = "targets";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -28,7 +28,9 @@ pub(crate) struct RequestWorkload {
 /// The state of the run, which the report also uses.
 pub(crate) struct RunState {
     pub(crate) targets: Vec<Handoff<Receiver>>,
+    /// Which requests the targets have handled.
     pub(crate) handled_log: Arc<HandledLog>,
+    /// Hands out the keys, each to one sender at a time, and counts the accepted requests of each.
     pub(crate) schedule: Schedule,
     pub(crate) messages: Messages,
     pub(crate) outages: Arc<Outages>,
@@ -52,6 +54,7 @@ impl RunState {
     /// Sends the next request of a free key, and repeats it after errors.
     async fn send(&self) -> Result<Sent, Error> {
         let reserved = self.schedule.reserve_key().await;
+        // Counting the request may begin the next outage.
         self.outages.on_request();
         let target = &self.targets[reserved.key % self.targets.len()];
 
@@ -88,6 +91,7 @@ impl RunState {
     async fn drain(&self) {
         self.outages.wait_for_end().await;
         for target in &self.targets {
+            // After a timeout, `check_all_handled` reports the remaining hints as lost.
             let _ = timeout(DRAIN_TIMEOUT, target.drained()).await;
         }
     }
@@ -168,6 +172,7 @@ impl Workload for RequestWorkload {
     }
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
+        // All workers share one timer, which the first of them starts.
         if id == 0 {
             self.state.outages.start_timer();
         }

@@ -140,6 +140,8 @@ impl DepartureStats {
     pub(crate) fn record_departure(&self, entry: &Delivery, now: Time, cpu_waits: &mut CpuWaits) {
         let time = self.since_start(now);
         let delay = self.spacing.lock().record(now, time, self.interval);
+        // The part of a delay in which this thread had no CPU is not the fault of the shaper.
+        // `rate_used_without_cpu_waits` leaves it out.
         if delay >= MIN_EXAMINED_DELAY {
             let cpu_wait = delay.min(cpu_waits.nanos_since_last_call());
             self.cpu_wait_nanos.fetch_add(cpu_wait, Ordering::AcqRel);
@@ -237,6 +239,7 @@ impl DepartureStats {
         let burst = burst as f64;
         let flood = load(&self.others_done.contested_flood) as f64;
 
+        // By then, each of the others has had `burst` departures.
         let sum = others * burst + flood;
         let sum_of_squares = others * burst * burst + flood * flood;
         sum * sum / (publishers * sum_of_squares)

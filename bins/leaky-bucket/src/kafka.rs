@@ -1,4 +1,7 @@
 //! A run on Apache Kafka, and the *bare* loop of `--compare`, which uses the driver alone.
+//!
+//! A run first measures a *ceiling* to compare its publishers with: the rate of appends to a topic that
+//! nobody reads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,6 +34,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         .backend
         .config(args.url.as_deref())?
         .request_timeout(REQUEST_TIMEOUT);
+    // The name of a topic must not have colons.
     let name = servers::run_name("leaky-bucket").replace(':', "-");
     let kafka = Arc::new(runtime.block_on(Kafka::connect(&config))?);
 
@@ -41,6 +45,8 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
 
     let ceiling_stream = runtime.block_on(open(&kafka, &format!("{name}.ceiling")))?;
     let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    // Each topic is removed before the result of its measurement is checked, so that a failure
+    // leaves none behind.
     runtime.block_on(ceiling_stream.remove())?;
     let ceiling = ceiling?;
 
@@ -133,6 +139,8 @@ fn bare_loop(config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f6
 }
 
 fn subscribe(mut config: ClientConfig, topic: &str) -> KafkaResult<BaseConsumer> {
+    // The settings for fetching are like those of a consumer of `streams`, so that the comparison
+    // is fair.
     let consumer: BaseConsumer = config
         .set("group.id", format!("{topic}.bare"))
         .set("enable.auto.commit", "false")

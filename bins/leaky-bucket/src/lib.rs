@@ -1,4 +1,5 @@
-//! Drives consumers at a constant rate while publishers burst, and checks each departure.
+//! A load test of the leaky bucket in `streams`. Publishers append entries to a stream in bursts, and shapers
+//! release them at a constant rate. Each *departure*, the release of one entry, is checked against that rate.
 
 mod args;
 mod bare;

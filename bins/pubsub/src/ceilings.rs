@@ -55,6 +55,7 @@ impl Workload for Broadcast {
     }
 
     async fn worker(&self, id: usize) -> Result<(), BoxError> {
+        // The first worker starts the receivers for all.
         if id == 0 {
             for _ in 0..self.receivers {
                 binkit::spawn(receive(self.sender.subscribe()));

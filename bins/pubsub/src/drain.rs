@@ -28,8 +28,9 @@ impl<B: Bus> RunState<B> {
 
         // A shared bus is on a server. There, messages may still be in flight, and closing would lose them.
         let drain_time = if capability.shared {
+            // After a timeout, the checks below report the missing messages.
             let _ = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages()).await;
-            // Closing connections takes a while, in which nothing is read.
+            // The time is taken before closing, which takes a while in which nothing is read.
             let drain_time = clock.now().since(start);
             self.close().await;
             drain_time
@@ -57,6 +58,7 @@ impl<B: Bus> RunState<B> {
     /// end is left behind, and its check fails.
     async fn close(&self) {
         for bus in &self.buses {
+            // A failure here shows below, as subscribers that do not end.
             let _ = timeout(CLOSE_TIMEOUT, bus.close()).await;
         }
 

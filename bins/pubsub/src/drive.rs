@@ -159,6 +159,7 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
     let mut checks = Vec::new();
 
     for index in 0..count {
+        // The subscribers take the patterns in turn.
         let pattern = index % published.topics.patterns.len();
         let subscription = buses[0]
             .subscribe(&published.topics.patterns[pattern], args.options())
@@ -170,13 +171,14 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
 
         // The members of a queue group share one check. Every other subscriber has its own.
         let check_index = if args.bus.queue_group { pattern } else { index };
+        // Indices appear in ascending order, so this one has no check yet.
         if check_index == checks.len() {
             let check = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
             checks.push(Arc::new(Mutex::new(check)));
         }
         let check = Arc::clone(&checks[check_index]);
 
-        // Only the first subscriber has faults.
+        // The flags for faults, a stall or a lost message, apply only to the first subscriber.
         let is_first = index == 0;
 
         subscribers.push(Subscriber {
@@ -187,6 +189,7 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
         });
     }
 
+    // A `Stage` is a histogram of times. With 1, it takes every sample.
     let new_histogram = || Stage::new(1).map_err(anyhow::Error::from_boxed);
     let is_over = watch::Sender::new(false);
 

@@ -28,6 +28,7 @@ pub(crate) struct RunState<B> {
     pub(crate) read_share: f64,
     /// Whether reports go over a network.
     pub(crate) is_remote: bool,
+    /// Tells the watcher to show the leaders a last time, and end.
     pub(crate) is_over: watch::Sender<bool>,
     /// The task that reads the leaders during the run.
     pub(crate) watcher: Mutex<Option<JoinHandle<Observations>>>,

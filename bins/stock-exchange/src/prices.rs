@@ -26,7 +26,7 @@ struct Value {
     decisions: AtomicU32,
 }
 
-/// The last prices, once the market has closed.
+/// The last quote of each symbol, by its index; `None` until the market has closed.
 pub(crate) type FinalQuotes = watch::Sender<Option<Arc<[Quote]>>>;
 
 /// The pause of the slow reader after each price.
@@ -54,7 +54,7 @@ impl Values {
         value.ticks.load(Ordering::Relaxed)
     }
 
-    /// Changes the values now and then.
+    /// Changes the values at intervals, until the future is dropped.
     pub(crate) async fn drift(self: Arc<Self>, seed: u64) {
         let mut timer = interval(DRIFT_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);

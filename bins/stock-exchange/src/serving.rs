@@ -74,7 +74,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
                 spawn_blocking(move || args.open_journal(path)).await?
             };
 
-            // While another process has the journal, this one stands by, until it is asked to end.
+            // `stand_by` repeats `open` while another process has locked the journal. `unless_asked` returns
+            // `None` if SIGTERM or Ctrl-C comes first.
             let opened = server.unless_asked(server.stand_by(open)).await;
             let Some((market, journal)) = opened.transpose()? else {
                 return server.close().await;
@@ -92,6 +93,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         async move { exchange.health().await }
     });
 
+    // Serve until SIGTERM or Ctrl-C, or until the exchange fails.
     tokio::select! {
         ended = server.until_asked() => {
             exchange.close().await;
@@ -145,6 +147,7 @@ impl Args {
             fs::create_dir_all(directory).with_context(|| format!("--data {}", directory.display()))?;
         }
 
+        // The setup applies only to a new journal. The events of the replay are not needed.
         let (mut journal, mut market) = JournalFile::open(path, &self.setup(), |_| {})?;
         journal.set_compaction_threshold(self.snapshot_after);
 
@@ -157,6 +160,7 @@ impl Args {
 
         self.check_against_journal(market.exchange().setup())?;
 
+        // `--symbols` may name symbols that an existing journal does not have yet.
         for symbol in self.symbols.iter().flat_map(|symbols| &symbols.0) {
             if market.symbol(symbol).is_none() {
                 journal.add_symbol(&mut market, symbol)?;

@@ -109,6 +109,7 @@ impl SocketClient {
 
     /// Sends an order, and waits for the response.
     pub(crate) async fn place(&self, order: NewOrder) -> anyhow::Result<Response> {
+        // The caller is registered first, because the response may come as soon as the order is queued.
         let (sender, response) = oneshot::channel();
         match &mut *self.pending.lock() {
             Some(pending) => pending.insert(order.id.clone(), sender),
@@ -123,7 +124,7 @@ impl SocketClient {
     }
 }
 
-/// The symbols of a service.
+/// The symbols of a service. They are read from the first message with books, which has all of them.
 pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> anyhow::Result<Vec<Arc<str>>> {
     let mut socket = open(service, name, token, None).await?;
     let first_books = async {
@@ -156,7 +157,7 @@ async fn open(
     );
 
     let mut url = service.clone();
-    // A URL of http can become one of ws.
+    // This cannot fail, since the scheme is `http`.
     let _ = url.set_scheme("ws");
     url.set_path(&format!("{}/ws", service.path().trim_end_matches('/')));
 
@@ -207,6 +208,7 @@ async fn send_orders(mut queue: mpsc::Receiver<NewOrder>, mut sink: SplitSink<So
         }
     }
 
+    // All clients are dropped, so nobody is left to get an error.
     let _ = sink.close().await;
 }
 

@@ -195,7 +195,9 @@ struct OrderInput {
 /// Sends one order at a time. Several workers share an account.
 struct Worker {
     id: usize,
+    /// The number of orders so far, which makes their ids unique.
     orders: u64,
+    /// The order in flight, which `op` leaves here for `settle`.
     last: Option<NewOrder>,
 }
 
@@ -304,6 +306,8 @@ impl Workload for OrderWorkload {
             Ok(Response::Placed(number)) => {
                 let mut numbers = self.account(worker.id).numbers.lock();
                 numbers.record(number);
+                // `verify` sends the newest order of each trader again, to check that it counts
+                // once.
                 if numbers.highest == number {
                     numbers.last = worker.last.take().map(|order| (order, number));
                 }

@@ -116,6 +116,8 @@ impl RunState {
 
     /// Ends the subscribers and the exchange, and checks what the run has left.
     async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
+        // After this signal, the task of the exchange takes no more commands, and repeats the final
+        // prices until `prices_delivered` is set.
         self.traders_done.send_replace(true);
         let subscriber_count = self.subscribers.lock().len();
         let up_to_date = self.join_subscribers().await;
@@ -126,6 +128,8 @@ impl RunState {
             return Ok(Vec::new());
         };
         let (exchange, mut journal) = exchange_task.await??;
+        // A replay of the journal must give the same state, and the same digest of all events, as
+        // the run.
         let (replayed, replayed_events) = journal.replay()?;
 
         let answered = self.answered.load(Ordering::Relaxed);

@@ -89,6 +89,8 @@ impl<C: Clock> Memory<C> {
             return Ok(response);
         }
 
+        // The request is applied to a new circuit, which is stored only if the request has left a
+        // trace in it.
         let mut new_circuit = FleetCircuit::default();
         let response = new_circuit.apply(now, rules, process, request);
         if new_circuit.is_idle(now, rules) {

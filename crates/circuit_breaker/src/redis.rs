@@ -2,6 +2,10 @@
 //!
 //! The circuit `payments` of the store `shop` is the hash `shop:breaker1:payments`, which contains its state
 //! and the votes for opening it. Only circuits with failures are stored.
+//!
+//! The rules of the circuit are in the script `redis/ask.lua`. This module only encodes a request for it, and
+//! parses the reply. The *epoch* of a circuit grows with each change of its state. A *probe* is a trial call
+//! through a half-open circuit.
 
 use std::sync::{
     Arc,
@@ -165,7 +169,8 @@ const fn outcome_name(outcome: Outcome) -> &'static str {
     }
 }
 
-/// Parses `{state, epoch, is_probe, remaining time}`.
+/// Parses the reply of the script: the state, the epoch, whether the process may make a probe, and the
+/// remaining time of the state in microseconds.
 fn parse_reply(reply: &Value) -> Option<SharedState> {
     let Value::Array(parts) = reply else { return None };
     let [

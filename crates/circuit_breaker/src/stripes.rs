@@ -77,6 +77,8 @@ impl Stripes {
             stripe.earlier_epochs.fetch_add(replaced_count, Ordering::Relaxed);
         }
 
+        // The result is not needed. A replaced count has left the window or is of an earlier epoch,
+        // and `total` has the success even if the circuit has changed just now.
         if let Some(bucket) = bucket {
             let _ = increment(
                 stripe.bucket_counter(bucket),
@@ -219,6 +221,7 @@ fn stripe_count() -> usize {
     const MAX_STRIPES: usize = 16;
     static COUNT: OnceLock<usize> = OnceLock::new();
 
+    // Under the model checker loom, all threads share one stripe.
     if cfg!(patterns_loom) {
         return 1;
     }

@@ -27,9 +27,13 @@ use rule::{BITS, Block, block, for_each_bit};
 /// over the blocks: 0.97 % instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
 #[derive(Debug)]
 pub struct Blocked {
+    /// The blocks.
     lines: Lines,
+    /// The number of bits that a key sets.
     positions: u32,
+    /// The number of keys that the filter was planned for.
     planned: u64,
+    /// The number of added keys that set at least one new bit.
     len: AtomicU64,
 }
 
@@ -100,6 +104,8 @@ impl Blocked {
         let blocks = lines.len() as u64;
 
         let mut new_keys = 0;
+        // The cache lines of a whole batch are requested first, so that the waits for memory
+        // overlap.
         prefetch::batches(hashes, |batch| {
             for hash in batch {
                 prefetch::cache_line(lines, reduce(*hash, blocks) as usize);

@@ -200,6 +200,7 @@ impl HostedBloom {
     ///
     /// A dropped call may have deleted some segments. Call it again.
     pub async fn remove(&self) -> Result<()> {
+        // Only the heads have the names of the tables, and the cached ones may be outdated.
         self.refresh_heads("remove").await?;
         let heads = self.heads.load_full();
         let mut batch = Batch::with_capacity(self.segment_keys.len());
@@ -215,6 +216,7 @@ impl HostedBloom {
                 .arg(&keys.scratch)
                 .arg(&keys.filled);
 
+            // The lock for rebuilds is one key for the whole filter, which lies in segment 0.
             if segment == 0 {
                 command.arg(keys.lock());
             }
@@ -229,6 +231,7 @@ impl HostedBloom {
         }
 
         let replies = self.redis.connection()?.send("remove", &batch).await;
+        // The cached heads are forgotten even after an error, because some segments may be deleted.
         self.heads.store(Arc::new(vec![None; self.segment_keys.len()]));
         replies.into_iter().try_for_each(|reply| reply.map(drop))
     }
@@ -239,6 +242,7 @@ impl Membership for HostedBloom {
         Capability::new(self.redis.backend()).shared(true).durable(true)
     }
 
+    /// Every answer needs a round trip, so callers have to use `check`.
     fn look(&self, _: u64) -> Option<Answer> {
         None
     }

@@ -164,6 +164,8 @@ impl Consumer {
         }
 
         let taken = queue.take(self.shared.now(), max, mode);
+        // Taking entries may leave room for another fetch, or free a handler for a retry. Both are
+        // work for the driver.
         let has_work = queue.fetch_capacity() > 0 || queue.can_start_retries();
         drop(queue);
 
@@ -233,12 +235,13 @@ impl Consumer {
         drop(queue);
 
         // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken
-        // for each.
+        // for each: only for the first, for a full batch, and when retries can start.
         let has_filled_batch = unstored / ACKS_PER_WAKEUP > unstored_before / ACKS_PER_WAKEUP;
         if !had_acks || has_retries || has_filled_batch {
             self.shared.driver_wakeup.notify_one();
         }
 
+        // An acknowledgement releases the next entry of its key, for which a `take` may be waiting.
         if is_ready {
             self.shared.entries_ready.notify_waiters();
         }
@@ -344,6 +347,7 @@ impl Consumer {
         self.shared.driver_wakeup.notify_one();
 
         loop {
+            // Registered before the checks, so that no notification is missed in between.
             let mut acks_stored = pin!(self.shared.acks_stored.notified());
             acks_stored.as_mut().enable();
 
@@ -392,6 +396,7 @@ impl Consumer {
         self.shared.request_close();
 
         loop {
+            // `acks_stored` is also notified when the consumer has closed.
             let mut acks_stored = pin!(self.shared.acks_stored.notified());
             acks_stored.as_mut().enable();
 
@@ -430,6 +435,7 @@ impl Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
+        // The driver outlives the consumer. It leaves the group without waiting for the handlers.
         self.shared.request_close_on_drop();
     }
 }

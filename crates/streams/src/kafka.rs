@@ -1,7 +1,9 @@
 //! Streams on Apache Kafka. Feature `kafka`.
 //!
-//! A stream is a topic, and a group is the consumer group `name.group`. It commits the lowest offset that is
-//! not handled. The metadata of the commit tells which later ones are handled.
+//! A stream is a topic, and a group is the consumer group `name.group`. A group commits the lowest offset
+//! that is not handled. The metadata of the commit tells which later ones are handled.
+//!
+//! This file opens the topic and appends records. The module `member` consumes them.
 
 use std::{
     sync::{
@@ -160,9 +162,12 @@ impl KafkaBuilder {
         };
 
         let (partitions, _) = topic.open(&spec).await?;
+        // A group that asks a broker which does not know a new topic yet would get none of its partitions.
         kafka
             .wait_for_brokers(vec![name.to_owned()], METADATA_TIMEOUT)
             .await;
+        // The size limit of the topic bounds the batches of the producer. If it cannot be read, the
+        // default applies.
         let settings = topic.settings(SETTINGS_TIMEOUT).await.unwrap_or_default();
         let topic_limit = settings
             .get("max.message.bytes")
@@ -249,6 +254,7 @@ impl Inner {
         let mut config = self.kafka.client_config();
         config
             .set("group.id", format!("{}.{group}", self.name))
+            // Members commit by themselves, because a fetched record is not handled yet.
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
             .set("auto.offset.reset", "earliest")
@@ -268,6 +274,7 @@ impl Inner {
             // This limit applies to each partition.
             .set("queued.max.messages.kbytes", "4096");
 
+        // Members then notice new topics and partitions within a second, instead of five minutes.
         refresh_topics(&mut config);
         config
     }
@@ -314,6 +321,7 @@ impl Stream for KafkaStream {
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        // All records are queued before the first result is awaited, so that they share requests.
         let mut in_flight = Vec::with_capacity(records.len());
         for record in &records {
             in_flight.push(match self.0.check_open("append") {
@@ -331,6 +339,7 @@ impl Stream for KafkaStream {
         ids
     }
 
+    /// The session timeout of the stream takes the place of the lease.
     async fn join(&self, group: &str, _lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
         Ok(Box::new(KafkaMember::new(Arc::clone(&self.0), group)?))

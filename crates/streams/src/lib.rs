@@ -1,3 +1,4 @@
+// The documentation of the crate is its README. These lines are the targets of the links in it.
 //! [`Assignor`]: crate::backend::Assignor
 //! [`Attempts`]: crate::backend::Attempts
 //! [`DeadLetters`]: crate::DeadLetters

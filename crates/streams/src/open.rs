@@ -75,6 +75,8 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> 
 
     Ok(match storage {
         Storage::Memory => {
+            // The backend keeps streams in memory by their names, so that two calls get the same
+            // one. It uses `health` to replace a stream that was closed.
             let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str()))))

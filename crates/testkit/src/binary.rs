@@ -164,7 +164,8 @@ fn restore_default_sigint(command: &mut Command) {
 }
 
 impl Running {
-    /// Waits for the first line of progress. Returns early if the run ends without one.
+    /// Waits for the first line on standard error, where a load test prints its progress. Returns early if
+    /// the run ends without one.
     #[must_use]
     pub fn under_way(mut self) -> Self {
         let Some(stderr) = &mut self.child.stderr else {

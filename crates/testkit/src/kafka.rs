@@ -290,6 +290,7 @@ fn check_ready(addr: SocketAddr) -> io::Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     let version = 0;
     stream.write_all(&encode_request(API_VERSIONS, version, &[]))?;
+    // The length and the correlation id are enough: any response shows that the broker is ready.
     stream.read_exact(&mut [0; 8])
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn run_with_deadline<T: Send + 'static>(
 ) -> Result<T, Failed> {
     let (sender, receiver) = sync_channel(1);
     let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // After the deadline, the receiver is gone and the result is discarded.
         let _ = sender.send(task());
     })?;
 

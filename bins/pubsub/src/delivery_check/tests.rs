@@ -1,3 +1,8 @@
+//! Tests `DeliveryCheck`, which compares the events of a subscriber with the *ledger* of published messages.
+//!
+//! A publisher numbers its messages on each topic from 1. `Lagged(n)` reports `n` lost messages, and `Gap` an
+//! unknown number of them. The subscriber is that of pattern 0, which matches only topic 0.
+
 use pubsub::Cause;
 
 use super::*;
@@ -24,7 +29,7 @@ enum Step {
 use Step::{Gap, Got, Lagged};
 
 /// The figures after the first publisher has published four messages, the second one two, and a subscriber
-/// got `steps`.
+/// got `steps`. With `is_shared`, the subscriber is a queue group, whose messages may come in any order.
 fn tally(is_shared: bool, steps: &[Step]) -> Tally {
     let published = published();
     for publisher in [0, 0, 0, 0, 1, 1] {
@@ -69,6 +74,8 @@ fn holds(tally: &Tally) -> [bool; 3] {
 #[test]
 fn what_a_bus_may_not_do_is_found() {
     let all = [Got(0, 1), Got(0, 2), Got(1, 1), Got(0, 3), Got(0, 4), Got(1, 2)];
+    // `without` leaves the steps at these indices out of `all`, and `with` inserts a step at an
+    // index.
     let without = |missing: &[usize]| -> Vec<Step> {
         (0..all.len())
             .filter(|place| !missing.contains(place))
@@ -155,6 +162,7 @@ fn a_group_gets_each_message_once_in_any_order() {
 fn what_was_perhaps_published_may_be_missing() {
     let published = published();
     let first = publish(&published, 0);
+    // A second message begins and never ends, so it is unknown whether the bus has it.
     published.ledger.begin(0, 0);
 
     for last in [first, first + 1] {
@@ -196,6 +204,9 @@ fn one_that_was_disconnected_is_held_to_what_there_was() {
     let published = published();
     let publish = |count: u64| (0..count).map(|_| publish(&published, 0)).max();
 
+    // In each round, five messages are published and two of them arrive, so the report of the loss
+    // must count three. It must also count those of earlier rounds, `before`. Messages after the
+    // disconnection do not count.
     for (told, complete) in [(3, true), (2, false), (4, false)] {
         let mut check = DeliveryCheck::new(0, false, Overflow::Disconnect, &published);
         let before = published.ledger.bounds(0, 0).max;

@@ -125,6 +125,8 @@ impl Exchange {
             action,
         } = *command;
 
+        // An unknown trader is refused. `Known` tells the caller that the command was not executed,
+        // and so does not belong in the journal.
         let Some(last) = self.last_responses.get(trader as usize) else {
             return Reply::Known(Response {
                 trader,
@@ -459,7 +461,8 @@ fn invalid_setup(text: &str) -> Error {
     Error::new(ErrorKind::Invalid, "memory", "setup", text)
 }
 
-/// The last response of a trader who has sent no command.
+/// The last response of a trader who has sent no command. `Resume` returns it: its number 0 tells the trader
+/// to begin with 1, and its outcome is a placeholder.
 fn initial_response(accounts: &Accounts, trader: u32) -> Response {
     Response {
         trader,

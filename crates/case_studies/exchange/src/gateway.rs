@@ -46,6 +46,7 @@ use crate::{
 /// ```
 pub struct Gateway {
     pending: Arc<PendingCommands>,
+    /// The tasks `publish_commands` and `dispatch_responses`, which end with the gateway.
     tasks: [AbortHandle; 2],
 }
 
@@ -289,6 +290,7 @@ impl PendingCommands {
 
         // Send after the lock is released: a trader that wakes up takes the lock for its next command.
         for (sender, response) in replies {
+            // Sending fails only if the handle of the trader was dropped meanwhile.
             let _ = sender.send(response);
         }
     }
@@ -297,6 +299,7 @@ impl PendingCommands {
     fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
+        // Dropping a command drops its sender, which makes its trader return `Closed`.
         for command in state.by_trader.values_mut() {
             *command = None;
         }
@@ -334,6 +337,7 @@ async fn dispatch_responses(pending: Arc<PendingCommands>, mut responses: Subscr
     while let Some(event) = responses.next().await {
         match event {
             Event::Message(message) => {
+                // A message that cannot be decoded counts as lost, so its commands are repeated.
                 pending.complete(topics::decode(&message).unwrap_or_default());
             }
             Event::Lagged(_) | Event::Gap(_) => {

@@ -114,12 +114,14 @@ impl Replay {
             }
         }
 
-        // A snapshot is collected from its frames, and replaces the market at its end.
+        // A snapshot is collected from its frames, and replaces the market at its end. All other frames have
+        // entries, which are executed.
         while let Some(frame) = read_frame(rest)? {
             match (&mut self.part, frame.content) {
                 (Part::Snapshot(state), Content::Snapshot) => state.extend_from_slice(frame.bytes),
                 (Part::Snapshot(state), Content::EndOfSnapshot) => {
                     *market = Market::with_state(market.exchange().setup().clone(), state)?;
+                    // The last frame of a snapshot says why orders were cancelled.
                     market.read_cancel_reasons(frame.bytes)?;
                     self.snapshot_len = state.len() as u64;
                     self.part = Part::Frames;
@@ -178,6 +180,7 @@ fn replay_plain_commands(
             return Ok(Some(Part::Snapshot(Vec::new())));
         }
 
+        // A copy is read, so that `input` stays at the start of a command that is incomplete.
         let mut after_command = *input;
         match Command::read(&mut after_command) {
             Ok(command) => market.replay(Entry::Command(command), on_event)?,

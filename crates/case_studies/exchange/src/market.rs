@@ -288,6 +288,8 @@ impl Market {
                     action: Action::Place(order),
                 };
 
+                // `execute` stores the outcome in the order, where it is read below. A refused
+                // command goes into the journal too, because it has used up its number.
                 self.execute(Some(id), &command, &mut |_| {});
                 Entry::Order(id, command).write(journal);
                 true
@@ -374,6 +376,8 @@ impl Market {
         }
 
         let reply = self.execute(id, &command, on_event);
+        // The changes are for traders who follow their orders live. Nobody takes them during a replay,
+        // so they would pile up.
         self.orders.changes.clear();
 
         if matches!(reply, Reply::New(_)) {
@@ -445,6 +449,7 @@ impl Market {
         let Reply::New(response) = reply else { return reply };
         on_event(Event::Answer(response));
 
+        // A new order with an id is stored. A replacement or cancellation updates the order that it names.
         match (id, command.action) {
             (Some(id), Action::Place(order)) => {
                 let order = ClientOrder::new(id, command, order, self.time, response.outcome);

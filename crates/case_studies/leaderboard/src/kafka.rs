@@ -4,6 +4,8 @@
 //! command, and every process applies all commands in their order. `log.rs` describes the records, and how a *snapshot*
 //! of all boards replaces old ones. A *mark* is the record as of which a snapshot has the boards. A *call*
 //! stores a record, and waits until this process has read it back and applied it.
+//!
+//! One task, `read_topic`, reads the records and applies them. The *driver* is librdkafka.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -73,7 +75,9 @@ struct Inner {
     kafka: Kafka,
     topic: Box<str>,
     producer: Producer,
+    /// The boards as of the last applied record, and the calls that wait for their records.
     log: Mutex<Log>,
+    /// How far the topic is applied. `catch_up` waits for changes of it.
     progress: watch::Sender<Progress>,
     /// Why the topic cannot be read any further.
     failure: OnceLock<String>,
@@ -131,6 +135,8 @@ impl KafkaStore {
         });
 
         let offsets = inner.stored_offsets("open").await?;
+        // The topic has had records, and has none now. Compaction never causes that, since it
+        // leaves a snapshot.
         if offsets.start > 0 && offsets.start == offsets.end {
             let text = format!("all records of the topic {} have been deleted", inner.topic);
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "open", text));
@@ -258,8 +264,11 @@ impl Inner {
 
     /// Stops reading the topic, and wakes all calls, which then fail.
     fn fail(&self, reason: String) {
+        // The first reason is kept.
         let _ = self.failure.set(reason);
+        // Dropping the senders wakes the calls that wait for their records.
         self.log.lock().waiting.clear();
+        // The empty change wakes those in `wait_for_offset`.
         self.progress.send_modify(|_| {});
     }
 
@@ -273,6 +282,7 @@ impl Inner {
 
         let delivery = self.producer.send(op, record).await?;
         match delivery.await {
+            // Without a valid offset, the brokers have not confirmed the record.
             Ok(Ok(delivery)) => confirmed_offset(delivery.offset)
                 .map(drop)
                 .map_err(|error| kafka_error(op, error)),
@@ -309,6 +319,8 @@ impl Inner {
         }
     }
 
+    /// Stores a mark, whose response is a snapshot of the boards as of that record. Then appends the snapshot
+    /// in parts, and deletes the records before the mark.
     async fn compact(&self) -> Result<()> {
         let op = "compact";
         let Response::Snapshot { mark, boards } = self.call(op, |call| Key::Mark { call }, &[]).await? else {
@@ -321,7 +333,7 @@ impl Inner {
             parts += 1;
         }
 
-        // All parts are stored.
+        // This record says that all parts are stored. Only then may the old records be deleted.
         self.append(op, Key::Complete { mark, parts }, &[]).await?;
         self.topic(op).delete_records_before(mark).await
     }
@@ -368,6 +380,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        // Dropping a client of the driver blocks for up to 100 ms, so another thread does it.
         drop_later(self.producer.close());
     }
 }

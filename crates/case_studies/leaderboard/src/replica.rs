@@ -54,6 +54,8 @@ impl<B: Bus> BusBoard<B> {
         let capability = bus.capability();
         let backend = capability.backend;
 
+        // With back pressure, publishers wait for a slow subscriber. Without it, that subscriber
+        // loses messages.
         if !capability.back_pressure {
             let text = "a board needs a bus that loses no report; this one may";
             return Err(Error::new(ErrorKind::Unsupported, backend, "join", text));
@@ -132,7 +134,8 @@ impl Replica {
         self.scores.clear();
         self.scores.extend(scores);
 
-        // The scores after one that does not fit count, too.
+        // A score beyond the limits of the board does not stop the loop, so that the later scores still
+        // count.
         let mut first_error = None;
         for score in &self.scores {
             if let Err(error) = self.board.raise(*score) {

@@ -16,7 +16,7 @@ pub struct Season {
     pub number: u32,
     /// When it began.
     pub began: Time,
-    /// When it ends.
+    /// When it ends; `None` if it has no end.
     pub ends: Option<Time>,
 }
 
@@ -25,7 +25,10 @@ pub struct Season {
 pub(crate) enum Schedule {
     /// They have no end.
     Open,
+    /// Each season lasts this long.
     Length(Duration),
+    /// Each season ends with a period of the calendar, such as a day or a month. `Calendar` numbers
+    /// these periods consecutively by an *index*.
     Calendar(Calendar),
 }
 
@@ -92,6 +95,7 @@ fn count_lengths(from: Time, to: Time, length: Duration) -> u128 {
     to.since(from).as_nanos() / length.as_nanos().max(1)
 }
 
+/// The time `count` lengths after `from`, or the last time that can be stored.
 fn add_lengths(from: Time, length: Duration, count: u128) -> Time {
     let nanos = u64::try_from(length.as_nanos().saturating_mul(count)).unwrap_or(u64::MAX);
     Time::from_nanos(from.as_nanos().saturating_add(nanos))

@@ -310,6 +310,8 @@ backends::contract! {
 
 /// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every type that implements
 /// that one also implements this one.
+// `backends::contract!` defines the macro `Store!`, which repeats the methods of the trait: `declared` with
+// boxed futures, `boxed` as calls of `Store`, and `forwarded` as calls of `DynStore`.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     Store!(declared);
 }

@@ -44,9 +44,11 @@ impl<C: Clock> AtomicCircuit<C> {
         let now = self.clock.now();
         let has_changed = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
         let event = has_changed.then(|| self.record_change(&mut locked, from, Cause::Fleet, now));
+        // Calls read the state from atomics, without the lock. `publish` updates these.
         self.publish(&locked);
         drop(locked);
 
+        // The receivers of events may be slow, so they are called without the lock.
         self.emit(event);
     }
 }

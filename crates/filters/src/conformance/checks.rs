@@ -112,6 +112,7 @@ async fn answers_come_in_the_order_of_the_keys(fixture: Fixture) {
 
 async fn many_keys_are_announced_at_once(fixture: Fixture) {
     fixture.rebuild(60_000, keys(1, 10)).await;
+    // Each key is announced twice, and must count once.
     let mut many = keys(2, 30_000);
     many.extend(keys(2, 30_000));
     fixture.announce(&many).await.settle();
@@ -172,6 +173,7 @@ async fn after_close_everything_is_closed(fixture: Fixture) {
     fixture.rebuild(10, keys(1, 10)).await;
     let filter = &fixture.filter;
 
+    // Closing twice is no error.
     for _ in 0..2 {
         filter.close().await.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(kind_of(filter.check(&keys(1, 1)).await), ErrorKind::Closed);

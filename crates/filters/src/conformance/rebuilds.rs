@@ -4,8 +4,9 @@
 //! before its row is written, and *settled* once the database has responded. A rebuild *carries over*
 //! unsettled keys, because its scan may miss their rows.
 //!
-//! `fixture` wraps the filter, and `keys(seed, count)` returns a set of hashes. A [`ScriptedScan`] runs
-//! steps in the middle of a rebuild.
+//! `fixture` wraps the filter. `fixture.rebuild(n, scan)` builds it for `n` keys. `keys(seed, count)` returns
+//! a set of hashes, and `absent_keys()` some that are never added. A [`ScriptedScan`] runs steps in the
+//! middle of a rebuild.
 
 use std::{
     future::{poll_fn, ready},

@@ -5,6 +5,9 @@
 //! `<epoch>.journal` contains the keys added since it was created. `ledger` contains the keys of unsettled
 //! writes. `hasher` identifies the hasher of the caller, if the builder did not set one. Files of other
 //! epochs are obsolete.
+//!
+//! A rebuild calls `begin` to create the journal of the new epoch. It ends with `commit`, or with `abandon`
+//! if it fails.
 
 use std::{
     fs::{self, File},
@@ -85,7 +88,8 @@ pub(super) struct StoredFilter {
 }
 
 impl FilterDirectory {
-    /// Locks the directory, and reads the stored filter if it can be trusted.
+    /// Locks the directory, and reads the stored filter if it can be trusted. `hasher` is the fingerprint
+    /// that the files must have. `synced` says whether each added key is on disk before it is acknowledged.
     ///
     /// # Errors
     ///
@@ -117,6 +121,8 @@ impl FilterDirectory {
         Ok((files, stored))
     }
 
+    /// Reads the filter and the journal of the valid epoch, and keeps that journal open. Returns
+    /// `None` if they are missing or damaged, or may lack keys.
     fn read_stored(&mut self) -> io::Result<Option<StoredFilter>> {
         let current = fs::read_to_string(self.directory.join("current"));
         let Some(epoch) = current.ok().and_then(|epoch| epoch.trim().parse().ok()) else {
@@ -201,6 +207,7 @@ impl FilterDirectory {
 
     /// Stores a filter, and makes its epoch the valid one.
     pub(super) fn commit(&self, epoch: u64, filter: &[u8]) -> Result<()> {
+        // `current` is written last, so a crash in between leaves the previous epoch valid.
         self.write_atomically(&self.path(epoch, "filter"), filter)?;
         self.write_atomically(&self.directory.join("current"), format!("{epoch}\n").as_bytes())
     }
@@ -224,6 +231,7 @@ impl FilterDirectory {
     pub(super) fn abandon(&self, epoch: u64) {
         self.journals.lock().next = None;
         for extension in ["journal", "filter"] {
+            // A file that is left does no harm, and `remove_other_epochs` removes it later.
             let _ = fs::remove_file(self.path(epoch, extension));
         }
     }
@@ -253,6 +261,7 @@ impl FilterDirectory {
             file.write_all(bytes)?;
             file.sync_all()?;
             fs::rename(&temporary, path)?;
+            // The rename survives a power cut only once the directory is synced.
             File::open(&self.directory)?.sync_all()
         };
 
@@ -271,7 +280,8 @@ pub(super) fn io_error(op: &'static str, path: &Path, error: io::Error) -> Error
     Error::new(ErrorKind::Unavailable, "memory", op, path.display().to_string()).with_source(error)
 }
 
-/// Identifies the current boot of the system; 0 if that is unknown.
+/// Identifies the current boot of the system; 0 if that is unknown. A journal stores it, because records that
+/// were not synced survive a process, but not a reboot.
 fn boot_id() -> u64 {
     fs::read("/proc/sys/kernel/random/boot_id").map_or(0, |boot_id| xxhash_rust::xxh3::xxh3_64(&boot_id))
 }

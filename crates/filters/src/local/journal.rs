@@ -41,8 +41,10 @@ pub(super) struct Journal {
     records: u64,
     /// Keys whose write has failed. The filter contains them, so no caller would add them again.
     unwritten: Vec<u64>,
-    /// Whether the remains of a failed write could not be removed.
+    /// Whether the journal accepts no more keys, for example because the remains of a failed write could not
+    /// be removed.
     is_broken: bool,
+    /// The records of the current write, kept to reuse the allocation.
     buffer: Vec<u8>,
 }
 
@@ -183,6 +185,7 @@ impl Journal {
 
     /// Marks a clean shutdown, and waits until it is on disk.
     pub(super) fn close(&mut self) -> io::Result<()> {
+        // The mark says that no key is missing, so keys whose write has failed are written first.
         self.append(&[])?;
         self.buffer.clear();
 

@@ -111,8 +111,8 @@ impl HostedBuilder {
         Self { ack, ..self }
     }
 
-    /// Sets how long to wait for these; 1 s by default. A disk under `appendfsync everysec` takes longer, so
-    /// use 2 s then.
+    /// Sets how long an announcement waits for replicas or disks; 1 s by default. A disk under
+    /// `appendfsync everysec` takes longer, so use 2 s then.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
         Self {
@@ -155,6 +155,7 @@ impl HostedBuilder {
                 .require_fsync("build_with_fsync", "HostedBuilder::trust_fsync")
                 .await?;
         }
+        // The servers are verified now, so `build` may accept `Ack::Fsync`.
         self.trust_fsync().build(redis)
     }
 

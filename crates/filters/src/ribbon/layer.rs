@@ -4,6 +4,9 @@
 //! bit of a sum is a *column*. Equations that contradict others are *bumped* to the next layer, which is
 //! recorded for each *group* of 64 slots. A *mixed* hash is the hash of a key after it was scrambled for this
 //! layer.
+//!
+//! A key may be present if its equation holds. The system is solved in *segments*, ranges of consecutive
+//! groups.
 
 use backends::Result;
 
@@ -87,6 +90,7 @@ impl Layer {
         let mut band = Band::default();
         let mut bumped_hashes = Vec::new();
 
+        // A view of the columns as blocks, of `BITS` words each.
         let (solved_blocks, _) = columns.as_chunks_mut::<BITS>();
 
         // Go from right to left: the last equations of a segment depend on slots of the next one, which must

@@ -69,6 +69,7 @@ fn lane_positions(hash: u64) -> [LanePositions; 2] {
         // SAFETY: the pointer is that of four numbers.
         let factors = unsafe { vld1q_u32(factors.as_ptr()) };
         let products = vmulq_u32(factors, hash);
+        // The arithmetic shift copies the highest bit of each product into all of its bits.
         let is_high = vreinterpretq_u32_s32(vshrq_n_s32::<31>(vreinterpretq_s32_u32(products)));
 
         // Drop the highest bit, and keep the next five.
@@ -111,6 +112,8 @@ fn all_set(
     [a, b, c, d]: [uint32x4_t; 4],
     [(first_high, first), (second_high, second)]: [LanePositions; 2],
 ) -> bool {
+    // `vbslq_u32` selects the word of each lane, and `vshlq_u32` shifts it by the number of the
+    // bit.
     let first = vshlq_u32(vbslq_u32(first_high, c, a), first);
     let second = vshlq_u32(vbslq_u32(second_high, d, b), second);
     // The signed maximum is negative only if the highest bit is set in every lane.
@@ -145,6 +148,8 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
         for (quarter, (is_high, bit_numbers)) in lane_positions.into_iter().enumerate() {
             // A shift to the left by a negative count shifts to the right.
             let masks = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit_numbers));
+            // Each lane sets its bit in one of its two words: in `low` where `is_high` is clear,
+            // and in `high` where it is set.
             let low = vorrq_u32(words[quarter], vbicq_u32(masks, is_high));
             let high = vorrq_u32(words[quarter + 2], vandq_u32(masks, is_high));
 

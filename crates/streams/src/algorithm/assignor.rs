@@ -111,6 +111,7 @@ impl Assignor {
         let target = if is_other_short { min } else { max };
         let mut owned = self.count_partitions(member);
         for (partition, owner) in (0..).zip(&mut self.owners) {
+            // A partition that the member has just given up is left for the others.
             if owner.is_none() && owned < target && !given_up.contains(&partition) {
                 *owner = Some(member);
                 owned += 1;

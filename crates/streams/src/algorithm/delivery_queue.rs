@@ -11,7 +11,8 @@
 //! | `dead`, after its last attempt | it is written to the dead letters |
 //!
 //! An entry is delivered *early* if an earlier one of its key is still in flight. A *last chance* is an
-//! attempt in which a crash of the consumer would make the entry a dead letter.
+//! attempt in which a crash of the consumer would make the entry a dead letter. It is stored only once a
+//! handler is free for it, so that the entry is not given up for a crash during which it only waited.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -58,7 +59,7 @@ pub(crate) struct DeliveryQueue {
     /// Entries that were given up, until they are in the dead letters.
     dead: VecDeque<DeadEntry>,
     in_flight: InFlight,
-    /// Attempts that exceeded their time limit.
+    /// The entries that exceeded their time limit, each with the number of the attempt.
     timed_out: Vec<(EntryId, u32)>,
     /// When `tick` next looks for handlers that have exceeded their time limit.
     next_timeout_check: Time,
@@ -246,6 +247,7 @@ impl DeliveryQueue {
         self.take_new(max, mode, batch, &mut taken);
         self.take_early(max, batch, &mut taken);
 
+        // The batch was begun before it was known whether it would get any entry.
         self.in_flight.release_if_empty(batch);
         self.compact_early_keys();
         taken
@@ -254,6 +256,7 @@ impl DeliveryQueue {
     /// Adds entries that are the first of their keys to `taken`, until it has `max`.
     fn take_new(&mut self, max: usize, mode: TakeMode, batch: u32, taken: &mut Vec<Delivery>) {
         let count = (max - taken.len()).min(self.ready.len());
+        // Retries take turns with new entries, which they would otherwise starve.
         self.retries.count_new_entries(count, self.ready.len() - count);
 
         // If the caller works in order, the next entries of these keys may follow early.
@@ -363,6 +366,8 @@ impl DeliveryQueue {
         // Eight checks for each timeout, because a check scans all batches.
         self.next_timeout_check = now + self.rules.ack_timeout / 8;
         let mut count = 0;
+        // With early delivery, batches are handled in order, so the time of one starts when the
+        // earlier ones are finished.
         let in_order = self.rules.max_in_flight_per_key > 1;
         for TimedOut { ticket, is_handled } in self.in_flight.timed_out(now, in_order) {
             if is_handled {
@@ -577,6 +582,7 @@ impl DeliveryQueue {
 
     /// Acknowledges an entry, and removes it from the queue.
     fn finish(&mut self, item: &QueuedEntry) {
+        // The attempts of an acknowledged entry need not be stored any more.
         if !item.attempts.is_new() {
             self.changed_attempts.remove(&item.id);
         }

@@ -3,8 +3,9 @@
 //! *Hints* are messages that were stored while their target was down. Once it is back, their *replay*
 //! competes with *live* messages, so it runs in batches, with a pause after each.
 
-/// Grows while live traffic is as fast as without a replay, and shrinks when it gets slower: additive
-/// increase, multiplicative decrease (Chiu and Jain, 1989).
+/// Decides the size of the batches and the pauses between them. The replay's share of the time grows while
+/// live traffic is as fast as without a replay, and shrinks when it gets slower: additive increase,
+/// multiplicative decrease (Chiu and Jain, 1989).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplayThrottle {
     /// Maximum number of hints in flight.

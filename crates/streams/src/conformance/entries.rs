@@ -80,6 +80,8 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
     let other = expect_ok(Consumer::join(&fixture.other, "a", options()).await);
     let mut delivery_counts = BTreeMap::new();
 
+    // How many entries `one` and `other` have got. Partitions take a while to move, so rounds of 40
+    // records follow until the new member has had more than 100.
     let mut shares = [0, 0];
     for round in 0.. {
         assert!(round < 400, "the new member gets nothing: {shares:?}");
@@ -234,7 +236,8 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
         return;
     }
 
-    // The records that were kept only for this group are gone.
+    // The records that were kept only for the removed group are gone, so a new group of that name gets none
+    // of the first 100. The record "100" marks the end of the stream.
     let recreated = fixture.join("billing").await;
     expect_ok(fixture.other.append(vec![Record::new("100")]).await.remove(0));
 

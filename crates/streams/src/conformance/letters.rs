@@ -85,6 +85,8 @@ async fn a_letter_goes_back_to_the_group_that_failed_alone(fixture: Fixture) {
 }
 
 async fn letters_of_a_removed_group_stay(fixture: Fixture) {
+    // A redrive notices a removed group only on backends that keep records for groups, and can list
+    // them.
     if !fixture.stream.capability().leases || fixture.stream.groups().await.is_err() {
         return;
     }
@@ -96,6 +98,8 @@ async fn letters_of_a_removed_group_stay(fixture: Fixture) {
     let letters = DeadLetters::new(&fixture.dead, &fixture.stream);
     assert_eq!(kind_of(letters.redrive(|_| true).await), ErrorKind::Invalid);
 
+    // The letter has stayed. Two calls at the same time both find it, since one waits for the
+    // other.
     let (one, other) = tokio::join!(letters.list(9, |_| true), letters.list(9, |_| true));
     assert_eq!(
         (reasons(&expect_ok(one)), reasons(&expect_ok(other))),

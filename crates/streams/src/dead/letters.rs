@@ -1,4 +1,10 @@
 //! What operators do with dead letters: list them, send them back, discard them.
+//!
+//! A *dead letter* is a record that a consumer group has given up, stored in another stream with headers that
+//! name its origin. To *redrive* a letter is to append its record to the original stream again.
+//!
+//! Each operation opens a `Reader`, which has the letters to itself until it is closed. `Reader::close`
+//! passes the result of the operation on, so the reader is closed after an error, too.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -231,6 +237,8 @@ impl<'a> DeadLetters<'a> {
         letters: &[DeadLetter],
         sent: &mut SentBack,
     ) -> Result<()> {
+        // `addressed_to` marks a record for the group that gave it up, so that other groups skip
+        // it.
         let records = letters
             .iter()
             .map(|letter| addressed_to(letter.record.clone(), &letter.origin))
@@ -240,6 +248,8 @@ impl<'a> DeadLetters<'a> {
             sent.insert(*id);
         }
 
+        // The appended letters are removed before an error is returned. Otherwise, the next redrive
+        // would send them again.
         let appended = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = appended.map(|(letter, _)| letter.id).collect();
         reader.remove(ids).await?;

@@ -3,6 +3,9 @@
 //!
 //! The reader joins the group that keeps the letters, as its only member. Acknowledging a letter in that
 //! group removes it. A letter that is only read stays as it is.
+//!
+//! The reader must own all partitions of the stream, which keeps other readers out. A stream has no end, so
+//! the reader counts the waiting letters, and stops when it has read that many.
 
 use std::time::Duration;
 
@@ -117,6 +120,7 @@ impl<'a> Reader<'a> {
                 .await?;
 
             if entries.is_empty() {
+                // A notification and the timeout both lead to the next fetch.
                 let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
                 self.is_at_end = last_entry_at.elapsed() >= IDLE_TIMEOUT;
                 // Kafka delivers nothing to a member that keeps revoked partitions, so letters may be left.
@@ -153,8 +157,8 @@ impl<'a> Reader<'a> {
         })
         .await?;
 
-        // After a loss of partitions, the letters are still there, and another reader may send them back,
-        // too.
+        // Acknowledgements of a lost partition may not count. Its letters are then still there, and another
+        // reader may send them back a second time, so the loss must be reported.
         self.keep_all_partitions().await
     }
 
@@ -176,6 +180,8 @@ impl<'a> Reader<'a> {
 
             let error = match self.member.exchange(&request).await {
                 Ok(fetched) if fetched.unsettled.is_empty() => return Ok(fetched.entries),
+                // `unsettled` has the acknowledgements that were not stored. Only these are
+                // repeated.
                 Ok(fetched) => {
                     request.done = fetched.unsettled;
                     let text = "the removal of some letters could not be stored";
@@ -234,7 +240,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Pauses before a call is repeated, or returns its error if that is of no use.
+/// Pauses before a call is repeated, or returns its error if that is permanent or `deadline` has passed.
 async fn pause_or_fail(error: Error, deadline: Instant) -> Result<()> {
     if error.retry() == Retry::Never || Instant::now() >= deadline {
         return Err(error);

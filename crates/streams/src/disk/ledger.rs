@@ -1,7 +1,8 @@
 //! A persistent store of handled messages, for an inbox.
 //!
 //! Each message is a row of the SQLite table `streams_handled`. Its column `place` is the row id, which gives
-//! the order of handling.
+//! the order of handling. SQLite has only signed integers, so the numbers of an `Id` are stored as the `i64`
+//! with the same bits.
 
 use backends::{Disk, Result, rusqlite_0_39::rusqlite::params};
 

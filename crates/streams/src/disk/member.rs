@@ -32,7 +32,8 @@ pub(super) struct DiskMember {
     group: usize,
     id: u64,
     lease: Duration,
-    /// The count of the notifier before the last read.
+    /// The count of the stream's notifier before the last read. `wait` returns once it has grown, so a record
+    /// that is appended during a read is not missed.
     seen_notifications: u64,
     /// This member owns the partition.
     is_owner: bool,
@@ -68,6 +69,7 @@ impl DiskMember {
             let group = &mut self.shared.groups.lock()[self.group];
             if group.owner == self.id && !group.is_removed {
                 group.progress.release();
+                // The ids of members count from 1, so 0 stands for no owner.
                 group.owner = 0;
                 self.is_dirty = true;
             }
@@ -157,10 +159,12 @@ impl Member for DiskMember {
             let is_owner = !assignment.partitions.is_empty();
             if is_owner && !self.is_owner {
                 group.owner = self.id;
+                // A new owner reads from the first entry that is not done.
                 group.next_position = group.progress.low_watermark();
+                // Entries that the previous owner did not give back may have reached a handler.
                 group.progress.take_over();
-                // Stored before the first entry is read: if an entry ends the process, the next one has to
-                // count that attempt.
+                // The next exchange stores this mark before it reads an entry. If an entry then crashes the
+                // process, the mark makes the next process count that attempt.
                 group.progress.mark_active();
                 self.is_dirty = true;
             }

@@ -6,6 +6,9 @@
 //! The consumer calls `beat` to renew the lease, and `exchange` to acknowledge and fetch entries. An exchange
 //! first [claims](claim) the pending entries of earlier owners. Then one [pipeline] stores acknowledgements
 //! and reads new entries.
+//!
+//! The *attempts* of an entry say how often its handling was tried. They are stored for each partition, so
+//! that its next owner continues the count. The *notifier* signals that there may be new entries.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -31,6 +34,7 @@ mod pipeline;
 /// Without notifications, the time between two reads doubles from the first of these to the second.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(64);
+/// How often a heartbeat also runs `clean_up`.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct RedisMember {
@@ -136,6 +140,7 @@ impl RedisMember {
             if self.partition(number).is_none() {
                 let attempts_key = self.shared.attempts_key(&self.group, number);
                 self.assigned.push(AssignedPartition::new(number, attempts_key));
+                // The last read did not cover this partition, which may have entries.
                 self.was_last_read_empty = false;
             }
         }
@@ -147,6 +152,8 @@ impl RedisMember {
         self.next_cleanup = Instant::now() + CLEANUP_INTERVAL;
         let shared = &*self.shared;
 
+        // Two commands for each partition: a summary of its pending entries, and the script that
+        // deletes handled ones.
         let mut batch = Batch::with_capacity(2 * self.assigned.len());
         for partition in &self.assigned {
             let key = &shared.partition_keys[partition.number as usize];
@@ -161,6 +168,7 @@ impl RedisMember {
                 break;
             };
 
+            // A command that has failed is sent again by the next clean-up.
             if let Ok(summary) = pending {
                 claim_missed_entries(partition, &summary, &self.name);
             }
@@ -267,6 +275,8 @@ impl Member for RedisMember {
 
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
+            // The response of a failed exchange is kept. Its unstored acknowledgements are
+            // outdated, because this request repeats them.
             self.response.unsettled.clear();
             self.claim(request).await?;
             self.run_pipeline(request).await?;
@@ -294,6 +304,8 @@ impl Member for RedisMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            // The member leaves even if its attempts cannot be stored, so that the others need not
+            // wait for the end of its lease.
             let released = self.release(|_| true).await;
             let left = self.renew_lease(Duration::ZERO, &[]).await;
             released.and(left.map(drop))

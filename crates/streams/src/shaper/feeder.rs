@@ -45,7 +45,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Feeder<P> {
     consumer: Arc<Consumer>,
     shared: Arc<SharedState>,
+    /// The source of the windows. Its windows never overlap, so shapers that share it share one rate.
     permits: P,
+    /// The time between two departures.
     interval: Duration,
     /// The maximum number of entries in a batch.
     batch_entries: usize,
@@ -103,6 +105,8 @@ impl<P: Permits> Feeder<P> {
             let ack_timeout = Duration::MAX;
 
             let flow = select! {
+                // Reports come first: they acknowledge entries, or say that the pacer waits for
+                // time.
                 biased;
                 report = self.reports.recv() => match report {
                     Some(report) => self.handle_report(report).await,
@@ -115,6 +119,7 @@ impl<P: Permits> Feeder<P> {
                     }
                     Err(_) => ControlFlow::Break(()),
                 },
+                // The loop wakes up to read `is_stopping` and `max_batches` again.
                 () = sleep(POLL_INTERVAL) => ControlFlow::Continue(()),
             };
 

@@ -190,6 +190,7 @@ impl History {
             }
         }
 
+        // The history ends with a running process, which can handle the remaining items.
         if generator.running_processes == 0 {
             generator.add_start();
         }
@@ -311,6 +312,7 @@ impl Generator<'_> {
         self.add_append(scripts);
     }
 
+    /// Submits many items at once, whose calls succeed without ever waiting.
     fn add_backlog(&mut self) {
         let call = Call {
             work: self.computation(),
@@ -337,7 +339,8 @@ impl Generator<'_> {
         self.push(Operation::Append(ids));
     }
 
-    /// The calls of one item: up to five that fail, and then one that succeeds.
+    /// The calls of one item: up to five that fail, and then one that succeeds. Six items in ten have no
+    /// failure.
     fn random_script(&mut self) -> Vec<Call> {
         let failures = if self.profile.failures {
             self.random.of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 5])

@@ -119,7 +119,7 @@ fn read_order(tag: u8, input: &mut &[u8]) -> Result<Order, DecodeError> {
     })
 }
 
-// The tags of outcomes.
+// The tags of outcomes. A placed order has `RESTING` if it stays in the book, and its id then follows.
 const PLACED: u8 = 0;
 const RESTING: u8 = 1;
 const CANCELLED: u8 = 2;

@@ -75,6 +75,7 @@ async fn place_order(
 
     let accepted = app.sequencer.execute(trader, body.validate(&app)?).await?;
 
+    // A repetition of an earlier order, with the same id and content, gets 200.
     let status = if accepted.is_new {
         StatusCode::CREATED
     } else {
@@ -134,6 +135,8 @@ fn order_response(app: &Context, order: &ClientOrder) -> Response {
     json(StatusCode::OK, &OrderView::new(&app.symbols, order))
 }
 
+/// Returns a page of orders, the newest first. `next` in the response is the parameter `before` for
+/// the next page.
 async fn list_orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Result<Response, Problem> {
     #[derive(Serialize)]
     struct Body<'a> {

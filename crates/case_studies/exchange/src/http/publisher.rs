@@ -97,8 +97,8 @@ impl Publisher {
                 continue;
             }
 
-            // A change has only the trades that are new. The full book has all recent ones, which are those
-            // after 0.
+            // The book is encoded twice. The change has only the new trades. The full book has all recent
+            // ones: trades count from 1, so 0 excludes none.
             changes.push((symbol, encode_book(market, symbol, feed.last_trade_sent)));
             feed.book = encode_book(market, symbol, 0);
             feed.is_current = true;

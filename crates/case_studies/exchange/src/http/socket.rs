@@ -34,9 +34,11 @@ use super::{
     view::OrderView,
 };
 
+/// The state of one connection.
 struct Socket {
     app: Arc<Context>,
     trader: Arc<str>,
+    /// Whether the client has the role `write`. Without it, every request is refused.
     may_trade: bool,
     /// The symbols whose books it gets; `None` for all.
     symbols: Option<Vec<u32>>,
@@ -102,6 +104,7 @@ fn wanted_symbols(app: &Context, uri: &Uri) -> Result<Option<Vec<u32>>, Problem>
 }
 
 impl Socket {
+    /// Serves the connection until the client leaves or stops reading, or the service ends.
     async fn run(mut self, connection: WebSocket) {
         let (mut sink, mut stream) = connection.split();
         let mut closing = self.app.closing.subscribe();
@@ -121,6 +124,7 @@ impl Socket {
 
         loop {
             let may_read = has_sent_open_orders && self.in_flight < MAX_IN_FLIGHT;
+            // Each branch that does not end the round yields the messages to send.
             let messages = tokio::select! {
                 received = stream.next(), if may_read => {
                     let Some(Ok(message)) = received else { return };
@@ -152,6 +156,7 @@ impl Socket {
             }
         }
 
+        // The connection ends here, so it does not matter whether the client takes these messages.
         send(&mut sink, self.last_messages()).await;
     }
 
@@ -213,6 +218,7 @@ impl Socket {
                 }
             }
             Err(problem) => {
+                // The refusal passes through the outbox as an outcome, which `order_messages` subtracts.
                 self.in_flight += 1;
                 self.refuse(None, problem);
             }

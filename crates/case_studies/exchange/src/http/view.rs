@@ -156,6 +156,7 @@ impl<'a> BookView<'a> {
                 .map_or("", String::as_str),
             bids: best_levels(book, Side::Buy, depth),
             asks: best_levels(book, Side::Sell, depth),
+            // A quote has the last price 0 until the first trade.
             last: (quote.last > 0).then_some(quote.last),
             volume: quote.volume,
             trades: None,
@@ -171,6 +172,7 @@ impl<'a> BookView<'a> {
     }
 }
 
+/// The best `depth` prices of one side, each with its number of shares.
 fn best_levels(book: Option<&Book>, side: Side, depth: usize) -> Vec<(u32, u64)> {
     book.map_or_else(Vec::new, |book| book.depth(side).take(depth).collect())
 }

@@ -52,6 +52,7 @@ const HEADER_LEN: usize = 12;
 #[cfg(feature = "journal")]
 pub(super) fn write_frame(content: Content, bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
+    // The header is filled in below, once the payload and its checksum are known.
     out.extend_from_slice(&[0; HEADER_LEN]);
     out.push(content as u8);
     out.extend_from_slice(bytes);
@@ -128,6 +129,8 @@ pub(super) fn read_entries<'a>(
             Content::Entries => Entry::read(&mut bytes),
             Content::Snapshot | Content::EndOfSnapshot => Err(DecodeError::Malformed),
         };
+        // The checksum of the frame was right, so an entry that cannot be read is taken for one of
+        // a later release.
         on_entry(entry.map_err(|_| corrupt(LATER_RELEASE))?)?;
     }
 

@@ -89,6 +89,7 @@ impl ClientOrder {
                 }
             }
             Outcome::Refused(refusal) => new.status = Status::Refused(refusal),
+            // Only a command that cancels has this outcome. The arm makes the match complete.
             Outcome::Cancelled(_) => new.cancel(CancelReason::Requested),
         }
 

@@ -40,8 +40,8 @@ impl Market {
         out
     }
 
-    /// The market with this setup and the state that follows the setup in the bytes of
-    /// [`state`](Self::state).
+    /// Restores a market from the bytes of [`state`](Self::state) without their header. `setup` is the setup
+    /// in that header.
     ///
     /// # Errors
     ///

@@ -169,6 +169,8 @@ impl Changes {
             settings.season_length = seconds.map(Duration::from_secs);
         }
 
+        // The calendar is built anew from a period and a time zone. Each comes from the body, or
+        // else from the old calendar.
         let old_calendar = options.calendar.take();
         let period = match &self.season_period {
             Member::Given(period) => period.as_ref().map(|PeriodJson(period)| *period),

@@ -37,7 +37,8 @@ use crate::{
     stored_settings::StoredSettings,
 };
 
-// The replies of `save.lua` and `report.lua`.
+// The replies of `save.lua` and `report.lua`. After `SETTINGS_CHANGED`, the script has changed nothing, and
+// the operation loads the settings again.
 const DONE: u8 = 0;
 const REPEATED: u8 = 1;
 const REQUEST_DIFFERS: u8 = 2;
@@ -142,6 +143,8 @@ impl Store for RedisStore {
             let old = inner.load(board).await?;
             let old_settings = old.as_ref().map(|old| &old.settings);
             let new_settings = StoredSettings::new(old_settings, settings.clone(), options.clone(), now);
+            // The ranking gives stored points their meaning and their order. The script refuses to
+            // change it on a board that has had points.
             let changes_ranking = old_settings.is_some_and(|old| old.ranking() != new_settings.ranking());
 
             let generation = match &old {
@@ -152,7 +155,7 @@ impl Store for RedisStore {
             writer.number(generation);
             new_settings.write(&mut writer);
 
-            // First, so that a board that exists is always listed.
+            // The index is written before the board, so that a failure in between leaves no unlisted board.
             inner.add_to_index("save", board).await?;
 
             let is_new = old.is_none();
@@ -197,7 +200,7 @@ impl Store for RedisStore {
             .query::<u32>("remove", cmd("ZREM").arg(index).arg(board))
             .await?;
         if inner.load(board).await?.is_some() {
-            // It was created again meanwhile.
+            // Another process has created the board again, and `ZREM` may have removed its new entry.
             inner.add_to_index("remove", board).await?;
         }
 
@@ -228,6 +231,7 @@ impl Store for RedisStore {
             boards.extend(details);
 
             match names.last() {
+                // A full page means that the index may have more names.
                 Some(last) if names.len() == missing => after.clone_from(last),
                 _ => break,
             }
@@ -576,7 +580,9 @@ impl Inner {
     }
 }
 
-/// The arguments of `report.lua`.
+/// The arguments of `report.lua`, in its order: the settings that it must still find, the season, the highest
+/// total, whether points add up, whether arrivals order ties, the hash of the request's content (empty
+/// without a request id), and how long that is kept. The id, the score and the name of each entry follow.
 fn report_arguments(
     loaded: LoadedBoard,
     season: u32,

@@ -87,6 +87,7 @@ pub fn serve(
         }
 
         closing.send_replace(());
+        // A timeout is no error: an event stream never ends by itself.
         let _ = timeout(DRAIN_TIMEOUT, closing.closed()).await;
     })
 }
@@ -107,6 +108,8 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch:
     for id in 0.. {
         match listener.accept().await {
             Ok((stream, peer)) => {
+                // Without a slot, all connections are busy, and dropping `stream` closes the new
+                // one.
                 if let Some(slot) = connections.admit(id).await {
                     tokio::spawn(run_connection(
                         stream,
@@ -145,7 +148,7 @@ async fn run_connection(
 
     let client_timeout = shared.limits.client_timeout;
     let connection = Arc::clone(&slot.connection);
-    // `Limits::client_timeout` documents this factor.
+    // A client may read nothing of a response for twice as long, as `Limits::client_timeout` documents.
     let write_timeout = 2 * client_timeout;
     // The socket keeps the slot, which counts the connection as open.
     let socket = Socket::new(stream, slot, write_timeout);

@@ -35,6 +35,8 @@ pub(super) struct Handler {
     /// `None` if the program has a recorder of its own.
     metrics: Option<PrometheusHandle>,
     phase: RwLock<Phase>,
+    /// Limits how often failed requests are logged. Each line has the number of requests that it
+    /// stands for.
     failure_log: Throttle,
     /// Whether the last check of the storage has failed.
     is_unready: AtomicBool,

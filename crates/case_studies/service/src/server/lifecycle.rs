@@ -67,6 +67,8 @@ impl Server {
 
         let router = Router::new().fallback(handle).with_state(Arc::clone(&handler));
         let (shutdown, on_shutdown) = oneshot::channel();
+        // Nothing is ever sent. The future completes when the sender is dropped, so its error is
+        // expected.
         let on_shutdown = Box::pin(async { drop(on_shutdown.await) });
 
         Ok(Self {

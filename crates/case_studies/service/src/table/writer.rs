@@ -32,6 +32,7 @@ impl Writer {
                 .0
                 .write_field(formula::guard(cell.as_ref().trim()).as_bytes());
         }
+        // A record without fields ends the row.
         let _ = self.0.write_record(None::<&[u8]>);
     }
 

@@ -144,6 +144,8 @@ fn write_file(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -
         .truncate(true)
         .open(path)?;
 
+    // The lock belongs to the file, not to its name. It is taken before the rename, so that no
+    // other process can take the journal afterwards.
     lock(&file)?;
     file.write_all(&[header, SNAPSHOT_MARKER].concat())?;
 
