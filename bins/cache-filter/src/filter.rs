@@ -1,6 +1,8 @@
 //! Opens the filter in front of the cache, fills it with the keys of all rows, and times its calls.
 //!
 //! A filter is *local* (in memory, and optionally stored in a directory) or *hosted* on a Redis server.
+//! `Membership` is the interface of both: `look` answers without waiting if it can, `check` may take a round
+//! trip, and `announce` adds keys. Each answer is also noted in the `Trace` of the current operation.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,8 +61,8 @@ impl TimedFilter {
         })
     }
 
-    /// Removes a hosted filter from the server, and closes a stored one, which remains valid after a restart
-    /// of the machine.
+    /// Removes a hosted filter from the server, or closes a local one. A stored filter that was closed
+    /// remains valid after a restart of the machine.
     pub(crate) async fn shut_down(&self) -> Result<()> {
         match &self.hosted {
             Some(hosted) => hosted.remove().await,
@@ -121,7 +123,7 @@ pub(crate) async fn open(
     match fill(args, rows, &*filter.inner).await {
         Ok(initial) => Ok(Some((Arc::new(filter), initial))),
         Err(error) => {
-            // The first error is more informative.
+            // Clean up, but report the error of `fill`, which is more informative.
             drop(filter.shut_down().await);
             Err(error)
         }
@@ -158,7 +160,7 @@ async fn fill(
 /// Makes the draws of [`LossyScan`] differ from others with the seed of the run.
 const SEED_SALT: u64 = 0x6c6f_7365;
 
-/// A scan that omits some keys, as requested by `--lose-keys`.
+/// A scan that omits some keys, as requested by `--lose-keys`. The filter then denies rows that exist.
 pub(crate) struct LossyScan {
     pub(crate) scan: Box<dyn Scan>,
     /// The fraction of the keys to omit.

@@ -53,6 +53,7 @@ impl CqlRows {
                     let Some(key) = keys.lock().next() else {
                         return anyhow::Ok(());
                     };
+                    // Storing `None` deletes the row.
                     Source::store(&*rows, &key, None).await?;
                 }
             });

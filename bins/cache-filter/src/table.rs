@@ -1,4 +1,6 @@
-//! The database in memory, which records the existing rows.
+//! The simulated database of the benchmark, in memory. It stores only which rows exist.
+//!
+//! The initial rows have the keys below `items`. Inserted rows have keys from `FIRST_INSERTED_KEY` on.
 
 use std::{sync::Arc, time::Duration};
 
@@ -67,7 +69,7 @@ impl Table {
             ));
         }
 
-        // Earlier loads have not seen the row.
+        // Loads that found no row, and so have a version below this one, are outdated now.
         Ok(Version::new(VERSION).map_or(Floor::UNKNOWN, Floor::below))
     }
 

@@ -65,6 +65,7 @@ struct Dependency {
 
 struct Process {
     breaker: CircuitBreaker,
+    /// Connects `breaker` to the fleet until it is dropped.
     _member: FleetMember,
     /// The number of the last event that was processed.
     last_event: u64,
@@ -117,6 +118,7 @@ async fn start_processes(
 ) -> anyhow::Result<(Vec<Process>, JoinSet<()>)> {
     let mut processes = Vec::new();
     let mut callers = JoinSet::new();
+    // The fleet makes one probe at a time, which may take up to `TIMEOUT`.
     let rules = FleetRules::new(args.agree, OPEN_FOR).probes(1, TIMEOUT);
     let memory = Memory::new();
     let name = servers::run_name("fleet").replace(':', "-");
@@ -137,6 +139,7 @@ async fn start_processes(
 
         callers.spawn(async move {
             loop {
+                // Only the effect of the call on the circuit matters.
                 let _ = task_breaker.call_async(|| dependency.call(number)).await;
                 sleep(CALL_TIME).await;
             }
@@ -154,6 +157,7 @@ async fn start_processes(
 
 async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     let dependency = Arc::<Dependency>::default();
+    // The processes keep calling for as long as `_callers` lives.
     let (mut processes, _callers) = start_processes(args, count, &dependency).await?;
 
     let stopped_others = count_stopped_by_too_few(&processes, &dependency, args.agree).await?;
@@ -245,6 +249,7 @@ async fn measure_stop_delays(
 /// Step 3: cuts off all processes, so that only probes are sent. Returns the largest number at a time.
 async fn measure_concurrent_probes(dependency: &Dependency, process_count: u32) -> u32 {
     dependency.cut_off.store(process_count, Relaxed);
+    // Calls that began before the circuits opened are no probes, so let them end before counting.
     while dependency.in_flight.load(Relaxed) > 0 {
         sleep(CALL_TIME).await;
     }

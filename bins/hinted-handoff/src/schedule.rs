@@ -95,6 +95,8 @@ impl ReservedKey<'_> {
 
 impl Drop for ReservedKey<'_> {
     fn drop(&mut self) {
+        // Without `accept`, the count is unchanged, so the next request of the key has the same sequence
+        // number.
         if self.schedule.remaining(self.key) > 0 {
             self.schedule.free_keys.lock().push_back(self.key);
         }

@@ -42,6 +42,7 @@ impl<S: Stream> Publishers<S> {
 
         while !remaining.is_empty() {
             let results = self.stream.append(remaining.clone()).await;
+            // Only the entries before the first failure count as appended. All others are sent again.
             let appended = results.iter().take_while(|result| result.is_ok()).count();
             self.stats.record_arrivals(publisher, appended as u64);
             remaining.drain(..appended);
@@ -112,6 +113,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
     }
 
     async fn op(&self, (): &mut (), publisher: &u64) -> Result<()> {
+        // The runner calls this once for each publisher.
         let count = if *publisher == 0 {
             self.args.flood() + self.args.burst
         } else {
@@ -133,6 +135,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+        // The runner stops after the last append, while entries still wait in the stream.
         if !run.interrupted {
             binkit::wait(self.wait_for_departures());
         }

@@ -1,4 +1,6 @@
 //! A run on Redis or Redis Cluster, and the *bare* loop of `--compare`, which sends the commands itself.
+//!
+//! Before the run, its *ceiling* is measured: how fast the publishers can append without any consumer.
 
 use std::sync::Arc;
 
@@ -30,12 +32,15 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
         return bare::in_task(runtime, async move { compare(&args, &redis, &name).await });
     }
 
+    // The measurement leaves its entries behind, so it gets a stream of its own. That is removed even if the
+    // measurement fails.
     let ceiling_stream = runtime.block_on(open(&redis, &format!("{name}.ceiling")))?;
     let ceiling = ceiling::measure(args, ceiling_stream.clone());
     runtime.block_on(ceiling_stream.remove())?;
     let ceiling = ceiling?;
 
     let stream = runtime.block_on(open(&redis, &name))?;
+    // The consumers share the rate through these permits on the server.
     let permits = RedisPermits::new(redis, &name)?;
     let status = measure(args, runtime, stream.clone(), permits, Some(ceiling));
     runtime.block_on(stream.remove())?;

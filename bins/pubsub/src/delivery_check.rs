@@ -41,7 +41,7 @@ pub(crate) struct DeliveryCheck {
     /// The number of messages that were certainly published when the last event was recorded, and so before
     /// the next one was read.
     published_before_event: u64,
-    /// The messages to expect if the subscription ended before the run.
+    /// The messages to expect if the subscription ended before the end of the run.
     expected_at_disconnect: Option<Bounds>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct Tally {
     /// Whether messages may come twice: if a member leaves a group, another one receives the messages that it
     /// has not acknowledged.
     pub(crate) may_repeat: bool,
-    /// Whether the subscription ended before the run.
+    /// Whether the subscription ended before the end of the run.
     pub(crate) was_disconnected: bool,
 }
 
@@ -143,6 +143,8 @@ impl DeliveryCheck {
                 self.loss_reports += 1;
             }
             Event::Closed if is_over => {}
+            // The subscription was disconnected during the run, so it cannot be expected to have all
+            // messages.
             Event::Closed => {
                 self.expected_at_disconnect = Some(Bounds {
                     min: self.published_before_loss,
@@ -271,6 +273,7 @@ impl Tally {
     /// Whether each message was delivered or reported as lost.
     pub(crate) fn is_complete(&self) -> bool {
         let Bounds { min, max } = self.expected;
+        // A gap of unknown size explains any number of missing messages.
         self.accounted() <= max && (self.accounted() >= min || self.gaps > 0)
     }
 

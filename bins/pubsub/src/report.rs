@@ -14,6 +14,7 @@ const MAX_LISTED: usize = 8;
 pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     let subscribers = &state.reading;
     let final_state = state.final_state.lock();
+    // The ledger has a lower and an upper bound, since a failed call may have published its message.
     let confirmed = subscribers.published.ledger.sum().min;
 
     add_totals(confirmed, &final_state, report);

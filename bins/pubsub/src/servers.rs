@@ -34,7 +34,7 @@ impl RedisServer {
 
     /// The memory of each node, as the node reports it.
     pub(crate) async fn memory(&self) -> Vec<Fact> {
-        // The bus has closed its connection.
+        // The bus has closed its connection by now, so this opens a new one.
         servers::memory(&self.config).await
     }
 }

@@ -187,6 +187,7 @@ impl ServiceWorkload {
     /// Reads the whole board. Each participant must have at least the acknowledged points, and at most those
     /// plus the unanswered ones.
     async fn compare(&self) -> anyhow::Result<Invariant> {
+        // Requests that an interruption has dropped may have reached the service.
         for request in &self.in_flight {
             if let Some(seed) = request.lock().take() {
                 self.add_points(&self.unanswered, seed);
@@ -301,6 +302,7 @@ impl Workload for ServiceWorkload {
                 Ok((200, _)) => return Ok(()),
                 // The service is starting, or its store is unavailable.
                 Ok((503, text)) => String::from_utf8_lossy(&text).into(),
+                // Any other status is a refusal, and is not repeated.
                 Ok((_, text)) => {
                     let reason = String::from_utf8_lossy(&text).into();
                     return Err(Failure {

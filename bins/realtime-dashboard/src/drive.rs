@@ -178,6 +178,7 @@ impl LoadTest<'_> {
         });
 
         let page = Page::new(names::name);
+        // With `--stall-page`, this connection stays open and unread until the run is over.
         let _stalled_connection = self.serve_pages(board, &page, &state)?;
 
         let watcher = Watcher {

@@ -82,6 +82,7 @@ impl<B: Board + 'static> Watcher<B> {
 
     /// Reads the leaders once, shows them, and compares them with a recount.
     async fn observe(&self, observations: &mut Observations, meter: &mut Meter) {
+        // The workers stay stopped until this guard is dropped, at the end of the function.
         let closed_gate = match self.bus {
             None => Some(self.state.gate.close().await),
             Some(_) => None,
@@ -133,6 +134,7 @@ impl<B: Board + 'static> Watcher<B> {
             (BOARD_NUMBER_LABEL, grouped(board_number)),
         ];
 
+        // A simulated page that receives the list with this number measures its delay from `previous_read`.
         page_times.record_board(board_number, meter.previous_read);
 
         // Numbers and names can always be serialized.
@@ -149,8 +151,8 @@ impl<B: Board + 'static> Watcher<B> {
         sleep_until(next_read).await;
     }
 
-    /// Reads the leaders from the board. `None` while a report is unconfirmed or the server is unreachable:
-    /// there will be other reads.
+    /// Reads the leaders from the board. `None` means that this read is skipped: the server is unreachable,
+    /// or a worker has scores whose report has failed, so that the board may rightly differ from the recount.
     async fn read_leaders(&self) -> Result<Option<Vec<Score>>> {
         if self.bus.is_none() && !self.state.gate.is_all_confirmed() {
             return Ok(None);

@@ -5,6 +5,9 @@
 //!
 //! It ends in two steps. `traders_done` is set when all traders have their responses, and `prices_delivered`
 //! when both subscribers have the final prices.
+//!
+//! The report compares the run with *ceilings*: the throughput of the matching engine alone, and of the
+//! server alone.
 
 use std::{
     net::SocketAddr,
@@ -94,11 +97,12 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     let setup = args.setup();
     let run = args.run();
     let config = run.config(None);
-    // An invalid setup is an error in the flags.
+    // This exchange is built only to check the setup, so that an invalid one is an error in the flags.
     Exchange::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
 
     let engine_ceiling = ceilings::engine(&setup)?;
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
+    // The journal may have commands of earlier runs. The final check subtracts them.
     let executed_before = executed_commands(&exchange);
     let page = Page::new();
     let traders_done = watch::Sender::new(false);
@@ -114,8 +118,10 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         ..Counts::default()
     }));
     let final_quotes = Arc::new(FinalQuotes::new(None));
+    // What the traders think that each symbol is worth. The task `drift` changes it during the run.
     let values = Arc::new(Values::new(symbols));
 
+    // The venue is the exchange's end of the bus, and the gateway is the traders' end.
     let open = async {
         let venue = Venue::open(bus.clone(), EXCHANGE_NAME, exchange).await?;
         let subscribers = spawn_subscribers(bus, symbols, &final_quotes).await?;
@@ -195,6 +201,7 @@ fn serve_page(
     let listener = runtime.block_on(http::listen("--serve", address))?;
     bench::print_error(&format!("the page is at http://{}", listener.local_addr()?));
 
+    // `wait_for` fails if the sender is gone. The run is over then too.
     let ended = async move { drop(prices_delivered.wait_for(|delivered| *delivered).await) };
     runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
     Ok(())

@@ -47,6 +47,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
 
     Ok(match backend.choose_volatile("circuits", &["memory", "redis"])? {
         Storage::Memory => {
+            // `in_memory` returns the same store for each call with this name. It uses `health` to replace
+            // one that was closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))

@@ -1,4 +1,7 @@
 //! Permits for calls whose outcome the caller reports.
+//!
+//! Each permit holds a `Ticket`, the circuit's record of how it admitted the call. The ticket goes back once:
+//! by `finish` with an outcome, or by `abandon` if the permit is dropped.
 
 use std::fmt;
 

@@ -109,6 +109,7 @@ backends::contract! {
         /// would deny existing keys.
         #[doc(alias = "check_hasher")]
         fn asked_with(&self, hasher: u64) -> Result<()> {
+            // By default, every hasher is accepted.
             let _ = hasher;
             Ok(())
         }

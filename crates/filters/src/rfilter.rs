@@ -1,4 +1,5 @@
-//! The filter of Patgiri, Nayak and Borgohain (rDBF, 2019, also called rFilter).
+//! The filter of Patgiri, Nayak and Borgohain (rDBF, 2019, also called rFilter). Like a Bloom filter, it
+//! tells whether a key may have been added, but each key sets only one bit.
 
 use backends::Result;
 
@@ -51,7 +52,8 @@ impl Dimensions {
         (dimensions.rows * dimensions.columns == words).then_some(dimensions)
     }
 
-    /// The dimensions are different primes. By the Chinese remainder theorem, every word is equally likely.
+    /// Returns the index of the word that has the bit of `hash`. The dimensions are different primes, so by
+    /// the Chinese remainder theorem every word is equally likely.
     #[inline]
     const fn word_index(self, hash: u64) -> usize {
         let row = hash % self.rows;
@@ -96,6 +98,8 @@ impl RFilter {
         let mut indices = [0; BATCH];
 
         let mut new_keys = 0;
+        // Prefetch the words of a whole batch before any is changed, so that their cache misses overlap.
+        // `set_bit` is not atomic, which `&mut self` makes safe.
         prefetch::batches(hashes, |batch| {
             for (index, hash) in indices.iter_mut().zip(batch) {
                 *index = dimensions.word_index(*hash);
@@ -164,6 +168,7 @@ impl Filter for RFilter {
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
         let mut indices = [0; BATCH];
+        // As in `extend`: prefetch the words of a whole batch, then read them.
         for batch in hashes.chunks(BATCH) {
             for (index, hash) in indices.iter_mut().zip(batch) {
                 *index = self.dimensions.word_index(*hash);
@@ -195,6 +200,7 @@ impl Filter for RFilter {
     }
 
     fn encode(&self, hasher: u64) -> Vec<u8> {
+        // The 1 is the number of bits that a key sets. `decode` derives the dimensions from the size.
         Header::of(self, hasher, 1, self.words.len() as u64).encode(&self.words)
     }
 }

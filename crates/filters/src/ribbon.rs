@@ -125,12 +125,15 @@ impl Ribbon {
         let mix = |hash| equation::mix(hash, seed);
         let mut built = Layer::build(hashes, mix, groups_for(hashes.len()), bits)?;
 
+        // The build finds the duplicates: their equations follow from others, and are counted as `redundant`.
         let distinct = hashes.len() - built.redundant;
         if distinct < hashes.len() / 100 * 95 {
             // Many hashes were duplicates, so the layer is far too large.
             built = Layer::build(hashes, mix, groups_for(distinct), bits)?;
         }
 
+        // Each further layer takes the keys that the previous one has bumped, with hashes that are mixed
+        // anew.
         let mut redundant = 0;
         loop {
             redundant += built.redundant;
@@ -160,6 +163,7 @@ impl Ribbon {
     /// format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
+        // For this kind, the header has the width of a result in place of the number of positions.
         let bits = u32::from(header.positions);
 
         // The number of groups in each layer. The unused layers at the end have 0.
@@ -286,6 +290,8 @@ impl Ribbon {
         found: &mut Vec<bool>,
         holds: impl Fn(&[u32], u32, u32, u64) -> bool + Copy,
     ) {
+        // In a large table, first read the cache lines of a whole batch, so that their misses overlap. Only
+        // the first layer is worth it, because few keys reach the others.
         let layer_to_preload = self
             .layers
             .first()
@@ -366,6 +372,7 @@ impl Filter for Ribbon {
 
     #[inline]
     fn contains_hash(&self, hash: u64) -> bool {
+        // `with_bits!` turns the run-time number of bits into the constant `BITS`.
         with_bits!(self.bits, BITS => self.contains_with_bits::<BITS>(hash))
     }
 

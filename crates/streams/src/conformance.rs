@@ -27,6 +27,7 @@ pub struct Fixture {
     dead: Arc<dyn crate::DynStream>,
 }
 
+// Declares `Case`: a named async test that takes a `Fixture`, and may require a `Capability` of the backend.
 backends::conformance_case!(Fixture, Capability);
 
 /// Every case.

@@ -92,12 +92,14 @@ struct Inner {
     /// Time zero of the leases.
     origin: Instant,
     is_closed: AtomicBool,
+    /// Keeps other processes from opening the stream until this is dropped.
     _lock: Arc<Lock>,
 }
 
 /// A consumer group. A removed one keeps its index.
 struct Group {
     name: Box<str>,
+    /// Tracks the leases of the members, and decides which of them owns the partition.
     assignor: Assignor,
     progress: Progress,
     /// The next position that the owner of the partition reads.
@@ -152,6 +154,8 @@ impl DiskStream {
         }
 
         for group in &mut groups {
+            // After a crash, decoding assumes that some further records were delivered. None beyond `end` can
+            // have been.
             group.progress.limit_suspects(end);
         }
 
@@ -167,6 +171,7 @@ impl DiskStream {
             _lock: Arc::clone(&lock),
         });
 
+        // If a concurrent call has opened the stream first, `register` returns its state instead.
         Ok(Self(lock.register(inner).await))
     }
 
@@ -439,6 +444,7 @@ impl Stream for DiskStream {
             )
         };
 
+        // The progress for the row `END_MARKER`, which is written if this was the last group.
         let end = Progress::new(self.0.next_position.load(Ordering::Acquire)).encode();
         let stream = self.0.name.to_string();
         let group = name.to_owned();
@@ -463,6 +469,7 @@ impl Stream for DiskStream {
         };
 
         let result = self.0.disk.write("remove_group", remove).await;
+        // The group was marked as removed before the write, so take that back.
         if result.is_err() {
             self.0.groups.lock()[index].is_removed = false;
         }

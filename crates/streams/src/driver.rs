@@ -183,6 +183,7 @@ impl Driver {
             queue.set_assigned(&[]);
         }
 
+        // `drain` is how long the handlers get to finish their entries.
         let deadline = *self.close_deadline.get_or_insert(now + self.options.drain);
 
         // Dead letters that their stream refuses are left to the next consumer.
@@ -202,6 +203,7 @@ impl Driver {
         let (was_interrupted, changes) = {
             let mut queue = self.shared.queue.lock();
             queue.set_assigned(&[]);
+            // Take all unfinished entries away from their handlers. Their attempts count.
             let was_interrupted = queue.interrupt(|_| true);
             let changes = queue.take_changed_attempts();
             self.request.done.append(&mut queue.take_acks());
@@ -228,7 +230,8 @@ impl Driver {
             last_request.done = fetched.unsettled;
         }
 
-        // These entries come again, and must not look as if no handler had seen them.
+        // The acknowledgements that are left could not be stored, so their entries come again. Record one
+        // delivery for each, so that they do not look as if no handler had seen them.
         self.save_attempts(
             last_request
                 .done
@@ -258,6 +261,7 @@ impl Driver {
         self.lease_end = now + self.options.lease;
         self.next_heartbeat = now + self.options.lease / HEARTBEATS_PER_LEASE;
 
+        // Without leases, the servers may change the assignment at any time, so ask for it more often.
         if !self.shared.has_leases {
             let poll = if assignment.partitions.is_empty() {
                 ASSIGNMENT_POLL
@@ -273,8 +277,9 @@ impl Driver {
 
     /// Stops delivering the entries of partitions that are revoked or lost, and resumes the others.
     fn apply_assignment(&mut self, assignment: Assignment, now: Instant) {
-        // A revoked partition is given up even if the backend no longer requests it: its fetched entries were
-        // dropped, and only a new owner fetches them again.
+        // Forget only the revoked partitions that the member no longer owns. The others stay revoked even if
+        // the backend no longer asks for them: their fetched entries were dropped, and only a new owner
+        // fetches them again.
         self.revoked
             .retain(|revoked| assignment.partitions.contains(&revoked.partition));
 
@@ -347,6 +352,8 @@ impl Driver {
         }
 
         self.flushes_at_letter_write = flushes;
+        // Wait no longer than the time between two heartbeats. A slower write goes on in the background, and
+        // a later turn finishes it.
         let max_wait = self.options.lease / HEARTBEATS_PER_LEASE;
         writer
             .write(entries, &self.stream, &self.shared.group, max_wait)
@@ -423,6 +430,7 @@ impl Driver {
 
         let mut queue = self.shared.queue.lock();
         queue.acks_stored(sent_acks.len() - self.request.done.len());
+        // The attempts of the retries are stored now, so handlers may have them.
         queue.retries_stored();
         drop(queue);
 
@@ -503,6 +511,7 @@ impl Driver {
             entries.retain(|entry| !acks.contains(&entry.place));
         }
 
+        // Add them in batches, so that handlers can take the lock in between.
         let mut entries = entries.into_iter();
         loop {
             let mut queue = self.shared.queue.lock();
@@ -510,6 +519,7 @@ impl Driver {
                 let attempts = self.load_attempts(&entry);
                 match dead::for_group(entry.record, &self.stream, &self.shared.group) {
                     Some(record) => queue.push(entry.place, record, attempts),
+                    // This is a dead letter that was sent back for another group, so this group skips it.
                     None => queue.queue_ack(entry.place),
                 }
             }
@@ -584,6 +594,7 @@ impl Driver {
 
         select! {
             () = self.shared.driver_wakeup.notified() => {}
+            // New entries in the backend matter only if the queue has room for them.
             () = self.member.wait(), if self.request.room > 0 => {}
             () = write_finished(&mut self.dead_letters) => {}
             () = sleep_until(until) => {}

@@ -237,9 +237,11 @@ impl HandoffBuilder {
     ///
     /// Cancel safe.
     pub async fn build<T: Target>(self, target: T, hints: impl Stream + 'static) -> Result<Handoff<T>> {
-        // The replay retries by itself, so the consumer adds no pauses. No other member competes for these
-        // entries, so a short lease is safe and shortens a start after a crash.
-        // Hints whose acknowledgements still linger in a crash are delivered again, as after a lost response.
+        // - The replay retries by itself, so the ack timeout is long enough for the consumer not to step in.
+        // - No other member competes for these entries, so a short lease is safe. It shortens a start after a
+        //   crash.
+        // - Acknowledgements wait for up to `LINGER` before they are stored. A crash in that time makes their
+        //   hints come again, as a lost response does.
         let options = Options::new()
             .ack_timeout(Duration::from_secs(3_600))
             .drain(Duration::ZERO)
@@ -306,6 +308,7 @@ impl<T: Target> Handoff<T> {
                 Ok(()) => return Ok(Sent::Delivered),
                 Err(error) if error.retry() == Retry::Never => return Err(error),
                 Err(_) => {
+                    // The target is unavailable, so this message becomes a hint, and later ones wait too.
                     shared.state.is_target_down.store(true, Ordering::Release);
                     shared.reserve(key_hash)
                 }
@@ -343,13 +346,14 @@ impl<T: Target> Handoff<T> {
     pub async fn drained(&self) {
         loop {
             let mut drained = std::pin::pin!(self.shared.drained.notified());
+            // Register for the notification before the check, so that none is missed between the two.
             drained.as_mut().enable();
 
             if self.waiting() == 0 {
                 return;
             }
 
-            // Another program may have emptied the stream.
+            // Check the count again after a second, even without a notification.
             let _ = timeout(Duration::from_secs(1), drained).await;
         }
     }
@@ -425,6 +429,7 @@ impl<T> Drop for KeyReservation<'_, T> {
             return;
         }
 
+        // A failed append may have stored the hint anyway, and the replay may have released it already.
         let was_counted = self.shared.release(self.number, self.key_hash, self.bytes);
         if was_counted {
             self.shared.remove_hints(1);
@@ -542,6 +547,7 @@ impl<T> Inner<T> {
             .oldest_hint_millis
             .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
 
+        // A return with an error drops the reservation, which releases the key and the bytes.
         if oldest.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.settings.window)) {
             let text = "the target has been unavailable for longer than hints are kept";
             return Err(refusal(ErrorKind::Unavailable, text));

@@ -69,6 +69,7 @@ struct Inner {
 /// A consumer group. A removed one keeps its index.
 struct GroupMembers {
     name: Box<str>,
+    /// Tracks the leases of the members, and decides which of them owns each partition.
     assignor: Assignor,
     is_removed: bool,
 }
@@ -174,6 +175,7 @@ impl Inner {
 
             log.cursors.push(Cursor {
                 progress,
+                // `take_over` sets this when a member gets the partition.
                 next_offset: 0,
                 owner: 0,
                 is_removed: false,
@@ -346,6 +348,8 @@ impl Stream for Memory {
             let end = log.end();
             let cursor = &mut log.cursors[index];
             cursor.is_removed = true;
+            // The cursor stays, to keep the indexes of other groups. Replacing its progress frees the old
+            // one.
             cursor.progress = Progress::new(end);
             self.0.record_count.fetch_sub(log.trim(), Ordering::Relaxed);
         }
@@ -390,6 +394,7 @@ impl MemoryMember {
         for partition in partitions {
             let cursor = &mut self.log(*partition).lock().cursors[self.group];
             if cursor.owner == self.id {
+                // Its records that were fetched but reached no handler then count as never delivered.
                 cursor.progress.release();
             }
         }
@@ -436,6 +441,7 @@ impl MemoryMember {
         let cursor = &mut self.log(partition).lock().cursors[self.group];
         cursor.owner = self.id;
         cursor.next_offset = cursor.progress.low_watermark();
+        // Records that the previous owner did not release count as delivered once.
         cursor.progress.take_over();
     }
 
@@ -479,6 +485,7 @@ impl MemoryMember {
             }
 
             let mut log = self.log(partition).lock();
+            // Another member may have taken the partition since the last heartbeat of this one.
             if log.cursors[self.group].owner == self.id {
                 log.read(self.group, partition, max, &mut entries);
             }
@@ -499,8 +506,10 @@ impl Member for MemoryMember {
 
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
+            // Acknowledgements are stored even if the stream is closed.
             self.store_acks(request);
             self.shared.check_open("take")?;
+            // Read the count before the fetch, so that `wait` misses no record that is appended after it.
             self.seen_notifications = self.shared.notifier.count();
             Ok(FetchResponse {
                 entries: self.fetch(request),

@@ -5,6 +5,9 @@
 //! the slots of the orders at one price form a doubly linked list: a *level*. An [`OrderId`] is the index of
 //! the slot in its low 32 bits, and the *generation* of the slot in its high ones, so an id finds its order
 //! without a search, and is never reused.
+//!
+//! Only `Limit` and `PostOnly` orders may rest; of other kinds, the part that does not trade at once is
+//! dropped. A `PostOnly` order is refused if it would trade, and a `FillOrKill` order unless all of it would.
 
 use crate::order::{Kind, Order, OrderId, Placed, Refusal, Resting, Side};
 
@@ -345,6 +348,7 @@ impl Book {
                 break;
             }
 
+            // An order of the same owner would be removed instead of trading, so it fills nothing.
             if maker_owner != owner {
                 let traded = remaining.min(resting.left);
                 remaining -= traded;
@@ -455,6 +459,7 @@ impl Book {
                 level.quantity -= u64::from(removed);
                 maker.remaining -= removed;
 
+                // The resting order has shares left, so the incoming one is filled.
                 if maker.remaining > 0 {
                     break;
                 }
@@ -511,6 +516,7 @@ impl Book {
             let reused = &mut self.slots[index as usize];
             self.first_free = reused.next;
             *reused = Slot {
+                // `free_slot` has advanced the generation, so the ids of earlier orders stay invalid.
                 generation: reused.generation,
                 ..slot
             };

@@ -87,6 +87,7 @@ impl Prices {
     /// [`Invalid`](backends::ErrorKind::Invalid) for a name that no exchange can have. Any other kind means
     /// that [`Bus::subscribe`] has failed.
     pub async fn follow(bus: &impl Bus, exchange: &str) -> Result<Self, Error> {
+        // Each symbol has a topic, and `Conflate` keeps only the newest unread message of each.
         let pattern = topics::pattern(exchange, PRICES)?;
         let quotes = bus
             .subscribe(&pattern, Options::new().overflow(Overflow::Conflate))

@@ -108,6 +108,7 @@ impl Service {
         let guarded = access
             .guard(board_routes, Role::Read, Role::Operate)
             .merge(access.guard(point_routes, Role::Read, Role::Write))
+            // Outside of the guard, so that it can turn the 401 for a browser's form into the login page.
             .layer(from_fn_with_state(
                 Arc::clone(&service),
                 pages::login_after_expired_form,
@@ -144,6 +145,8 @@ impl Service {
     /// change that depends on what it reads calls this first.
     async fn catch_up(&self) -> Result<(), Problem> {
         if self.boards.capability().shared {
+            // The health check of the store on Kafka returns only when it has applied all that the brokers
+            // have.
             self.boards.health().await?;
         }
         Ok(())

@@ -75,6 +75,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
 
 /// The store that `backend` has in memory under this name, or else a new one.
 async fn open_in_memory(backend: &Backend, name: &str) -> Result<MemoryStore> {
+    // `in_memory` uses this to replace a store that was closed.
     let check_health = async |store: MemoryStore| Store::health(&store).await;
     let create = || Ok(MemoryStore::default());
     backend.in_memory(name, check_health, create).await

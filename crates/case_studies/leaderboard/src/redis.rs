@@ -157,6 +157,7 @@ impl Board for RedisBoard {
     }
 
     async fn leaders(&self) -> Result<Vec<Score>> {
+        // All leaders may be in one part, so read a full list from each, and keep the best of them.
         let mut command = KeyedCommand::new(["ZRANGE"]);
         command
             .number(0)

@@ -156,6 +156,8 @@ impl State {
             .map_or_else(Vec::new, |table| table.around(id, neighbours))
     }
 
+    /// The table of a season. Even a read needs it mutably, because a table sorts its changes when it is
+    /// read.
     fn table(&mut self, board: &str, season: u32) -> Option<&mut Table> {
         let board = self.boards.get_mut(board)?;
         Some(&mut board.seasons.get_mut(&season)?.table)
@@ -296,6 +298,8 @@ impl Board {
 
     fn report(&mut self, report: Report<'_>, now: Time, command: u64) -> Outcome {
         let decimals = self.settings.ranking().decimals;
+        // Points are integers that are scaled by the decimals, so with other decimals they would mean another
+        // amount.
         if report.decimals != decimals {
             return Outcome::Refused(Conflict::Decimals(decimals));
         }

@@ -273,6 +273,8 @@ impl Access {
         request: &axum::http::Request<B>,
     ) -> Result<(Option<Caller>, Option<IpAddr>), Problem> {
         let client = self.client(request);
+        // Refuse a blocked address before its token is looked at, so that it cannot learn whether that is
+        // right.
         self.may_guess(client)?;
         self.check_origin(request)?;
 

@@ -1,7 +1,8 @@
 //! The logic of a fleet member: a pure function of its own circuit, the responses of the fleet, and the time.
 //!
 //! A fleet is the group of processes that share a circuit through a store. A probe is the trial call that one
-//! of them makes for all. An epoch identifies a state of the circuit between two changes.
+//! of them makes for all. An epoch identifies a state of the circuit between two changes. A process whose own
+//! circuit opens *votes* for opening that of the fleet, by `SyncRequest::Open`.
 //!
 //! `SyncRequest::Look` reads the state of the fleet, and `SharedState::rest` is the remaining time of that
 //! state.
@@ -63,6 +64,7 @@ impl MemberState {
     pub(super) fn apply_events(&mut self, events: &[Event]) {
         for event in events {
             self.last_event = event.number;
+            // In the other modes, such as `ForcedOpen`, the state says nothing about the service.
             if event.mode != Mode::Automatic {
                 continue;
             }
@@ -79,6 +81,7 @@ impl MemberState {
     /// The request that reports a change of the local circuit, if the fleet needs to know of it.
     fn request_for(&self, event: &Event) -> Option<SyncRequest> {
         match (event.cause, self.probe_epoch) {
+            // These changes were not caused by calls of this process, so they are no votes.
             (Cause::Fleet | Cause::ByHand, _) => None,
             (Cause::ProbesPassed, Some(epoch)) => Some(SyncRequest::Ended {
                 epoch,

@@ -1,4 +1,7 @@
 //! A layer that repeats failed calls, with exponential backoff and a budget.
+//!
+//! Each call adds to the budget, and each retry takes from it. That limits how much load the retries add
+//! while a service is failing.
 
 use std::{
     fmt,

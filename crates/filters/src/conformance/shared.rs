@@ -4,6 +4,9 @@
 //! A key is *announced* before its row is written, and *settled* once the database has responded.
 //! `keys(seed, count)` returns a set of hashes, and `absent_keys()` some that are never added. A
 //! [`ScriptedScan`] runs steps in the middle of a rebuild.
+//!
+//! `rebuild(capacity, scan)` replaces the filter by one with the keys of the scan, and raises its `epoch`.
+//! `assert_maybe` asserts that all keys are found, and `assert_absent` that nearly none is.
 
 use super::{Case, Fixture, ScriptedScan, absent_keys, expect_ok, keys, kind_of};
 use crate::{Capability, ErrorKind};
@@ -55,6 +58,7 @@ async fn a_key_announced_by_another_is_found_at_once(fixture: Fixture) {
 
 async fn a_key_announced_by_another_is_found_without_a_filter(fixture: Fixture) {
     let other = fixture.other_handle();
+    // The scan below lacks these keys. They must survive the first build, because their write is unsettled.
     let unsettled = other.announce(&keys(1, 10)).await;
     fixture.assert_maybe(&keys(1, 10)).await;
     fixture.rebuild(100, keys(2, 10)).await;
@@ -65,6 +69,7 @@ async fn a_key_announced_by_another_is_found_without_a_filter(fixture: Fixture) 
 
 async fn a_handle_uses_the_filter_that_another_built(fixture: Fixture) {
     let other = fixture.other_handle();
+    // Before the first build, nothing is known, so no key may be denied.
     other.assert_maybe(&absent_keys()).await;
     fixture.rebuild(1_000, keys(1, 1_000)).await;
     other.assert_maybe(&keys(1, 1_000)).await;
@@ -117,6 +122,7 @@ async fn a_key_announced_by_another_during_a_rebuild_is_found(fixture: Fixture) 
     let scan = ScriptedScan::from(keys(1, 100)).then(move || async move {
         in_scan.announce(&keys(3, 100)).await.settle();
         in_scan.assert_maybe(&keys(3, 100)).await;
+        // These rows were written before the rebuild, so the scan has to return them.
         Ok(keys(2, 100))
     });
 
@@ -133,6 +139,7 @@ async fn a_key_announced_by_another_during_a_rebuild_is_found(fixture: Fixture) 
 async fn a_key_announced_by_another_right_after_a_rebuild_is_found(fixture: Fixture) {
     let other = fixture.other_handle();
     for seed in 1..5 {
+        // This handle is used before the rebuild, and not during it.
         other.check(&[]).await;
         fixture.rebuild(1_000, keys(1, 100)).await;
 
@@ -196,6 +203,7 @@ async fn other_handles_recover_from_a_failed_rebuild(fixture: Fixture) {
         handle.assert_absent(&absent_keys()).await;
     }
 
+    // The failed rebuild must not block the next one.
     other.rebuild(1_000, keys(1, 100)).await;
 }
 

@@ -181,6 +181,8 @@ impl<T: Fingerprint> Table<T> {
         }
 
         let mut fingerprints: Box<[T]> = format::zeros(shape.size())?;
+        // In reverse order of peeling, each key sets the slot that it had to itself, so that the exclusive or
+        // of its three slots is its fingerprint.
         for (mixed, rank) in keys.iter().zip(&ranks).rev() {
             let [peeled_slot, second, third] = rotate(shape.slots(*mixed), *rank);
             fingerprints[peeled_slot] = T::of(*mixed) ^ fingerprints[second] ^ fingerprints[third];

@@ -1,6 +1,8 @@
 //! Epochs: the successive versions of a local filter. Each rebuild creates a new one.
 //!
 //! Static kinds cannot take keys after their build. Such *late keys* go to an additional Bloom filter.
+//!
+//! A stored epoch consists of an encoded filter and a *journal* of the keys that were added to it later.
 
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +37,8 @@ impl Epoch {
     /// Creates an empty filter.
     pub(super) fn new(number: u64, kind: Kind, plan: Plan, late_keys: u64) -> Result<Self> {
         let mutable_part = if kind.is_static() {
-            // The static part is built only after the scan.
+            // The static part is built only after the scan of the database. Check its plan now, so that an
+            // invalid one fails before that scan.
             plan.check_fixed_rate(kind)?;
             let plan = Plan::for_bits(late_keys, BITS_PER_LATE_KEY)?;
             AnyFilter::build(Kind::Bloom, plan, &[])?
@@ -60,8 +63,8 @@ impl Epoch {
             (OnceLock::new(), filter)
         };
 
-        // Add all of them, even those that the static part contains. Some were added before that part was
-        // built, and other keys without a journal record rely on their bits.
+        // Add all keys of the journal, even those that the static part contains. A key that changed no bit
+        // when it was added has no journal record, so it is found only through the bits of these keys.
         if let Some(mutable_part) = mutable_part.as_insert() {
             for hash in journaled {
                 mutable_part.insert_hash(*hash);

@@ -1,5 +1,8 @@
 //! Tracks the writes whose outcome is not known, so that a rebuild of the filter keeps their keys.
 //!
+//! A rebuild fills a new filter from a scan of the database. The scan may miss a row that is still being
+//! written, and the new filter would then deny that row.
+//!
 //! A write is *settled* once the database has responded. If its caller goes away before that, it is *in
 //! doubt*: the database may still apply it, for a limited time. The *ledger* is a file that passes these keys
 //! to the next process.
@@ -34,7 +37,7 @@ struct Writes {
     running: HashMap<u64, Write>,
     /// The writes in doubt, oldest first.
     in_doubt: VecDeque<WriteInDoubt>,
-    /// The number of keys in these writes.
+    /// The number of keys in `running` and `in_doubt`, which `max_keys` limits.
     key_count: usize,
     /// The writes that the last process left. They do not count towards the limit, because this process
     /// cannot settle them.

@@ -121,6 +121,7 @@ impl HostedBloom {
             self.append_arguments(part.segment, head_of(part), &hashes[part.range.clone()], command);
         };
 
+        // `ack` says whether replicas or disks must have the write before it counts.
         let results = match Wait::for_ack(self.ack, self.ack_timeout) {
             None => {
                 self.scripts
@@ -136,6 +137,7 @@ impl HostedBloom {
             match self.handle_reply(part.segment, result?)? {
                 Outcome::Done => {}
                 Outcome::Outdated => retry.push(part.clone()),
+                // The cache has no head now, so the repetition lets the script create an empty one.
                 Outcome::NoHead => {
                     orphaned_tables.extend(head_of(part).tables().map(|table| table.name.clone()));
                     retry.push(part.clone());
@@ -154,6 +156,7 @@ impl HostedBloom {
             return Ok(());
         }
 
+        // Several parts of one segment name the same tables.
         tables.dedup();
         let unlink = KeyedCommand::new(["UNLINK"]);
 
@@ -178,7 +181,8 @@ impl HostedBloom {
         }
         command.arg(&keys.recent[0]).arg(&keys.recent[1]);
 
-        // The expected head.
+        // The expected head, and whether the script may create it if the server has none. That is allowed
+        // only for a head without tables.
         let has_no_tables = head.serving.is_none() && head.building.is_none();
         command.arg(&head.bytes[..]).arg(u8::from(has_no_tables));
 

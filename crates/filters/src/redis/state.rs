@@ -60,7 +60,8 @@ impl HostedBloom {
         let mut estimated_keys = 0.0;
         let mut rate_sum = 0.0;
         for (counts, table) in counts.iter().zip(tables) {
-            // A window has 8 bytes for each hash, after a header of the same size.
+            // All recently added keys count as unsettled, since the server does not know which writes have
+            // ended. A window has 8 bytes for each hash, after a header of the same size.
             for window_bytes in counts.window_bytes {
                 state.unsettled += (window_bytes / 8).saturating_sub(1);
             }
@@ -80,6 +81,7 @@ impl HostedBloom {
             state.size_bytes += table.bytes();
 
             let positions = table.positions.into();
+            // The counted part is a sample, whose density stands for all blocks of the table.
             let keys_per_block = estimate_keys(counts.set_bits, self.counted_bytes(table) * 8, positions);
             let keys_in_segment = keys_per_block * table.blocks as f64;
             estimated_keys += keys_in_segment;

@@ -17,7 +17,7 @@ use std::arch::{
 use super::portable::{FACTORS, LANES};
 use crate::lines::{Line, Lines};
 
-/// Shows that the CPU has AVX2.
+/// Proof that the CPU has AVX2: only `detect` creates a value of this type.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Vectors(());
 
@@ -93,8 +93,8 @@ impl Vectors {
     }
 }
 
-/// Returns, for each lane, the product of the hash and the number of the bit in the selected word. Bits are
-/// counted from the highest one.
+/// Returns two vectors with a value for each lane. The first has the product of the hash and the lane's
+/// factor. The second has the number of the bit in the selected word, counted from the highest bit.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn lane_positions(hash: u64) -> (__m256i, __m256i) {
@@ -149,6 +149,7 @@ fn store(line: &Line, [low, high]: [__m256i; 2]) {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn all_set(low: __m256i, high: __m256i, products: __m256i, bit_numbers: __m256i) -> bool {
+    // The highest bit of each product selects the word from `low` or from `high`.
     let words = _mm256_blendv_ps(as_floats(low), as_floats(high), as_floats(products));
     let bits_on_top = _mm256_sllv_epi32(_mm256_castps_si256(words), bit_numbers);
     _mm256_movemask_ps(as_floats(bits_on_top)) == i32::from(ALL_LANES)

@@ -6,8 +6,9 @@
 //!   starts, and each failure when it is reported.
 //! - A consumer that stops returns the records that no handler got as they were.
 //! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
-//!   attempt. That is not a failure: a crash ends a record only in its last attempt, which no other record
-//!   has at the same time.
+//!   attempt, but no failure. A crash makes the group give up a record only if it happens in the last
+//!   attempt. A consumer runs one such attempt at a time, so a record that crashes it takes no other record
+//!   along.
 
 use std::time::Duration;
 

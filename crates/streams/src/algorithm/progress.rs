@@ -4,6 +4,9 @@
 //! offset that is not. A *suspect* is an entry that a crashed consumer had fetched: a handler may have seen
 //! it, so it counts as delivered once. A consumer that stops cleanly *releases* its entries, and leaves no
 //! suspects.
+//!
+//! `progress/stored.rs` encodes and decodes the progress, and `progress/deleted.rs` handles entries that the
+//! log has lost.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -194,6 +197,7 @@ mod tests {
         )
     }
 
+    /// The progress as the next owner of the partition reads it.
     fn stored(progress: &Progress) -> Progress {
         Progress::decode(&progress.encode()).unwrap()
     }
@@ -256,6 +260,8 @@ mod tests {
     /// Release 0.1.0 reads the header, the bitmap and runs of 16 bytes, and finds no entry in a run of length 0.
     #[test]
     fn the_stored_form_begins_as_in_the_first_release() {
+        // The header (version 1, clean, base 64, one word), the word (65 is done), and one run (entry 64,
+        // length 1, delivered once).
         let first_release = [
             &[1, 1, 0, 0, 0, 0, 0, 0, 0, 64, 1][..],
             &[0, 0, 0, 0, 0, 0, 0, 2],

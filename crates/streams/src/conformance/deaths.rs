@@ -3,6 +3,7 @@
 //! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
 //! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
 //! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
+//! `Consumer::abandon` simulates a crash: the consumer forgets its entries, and does not leave its group.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +51,11 @@ async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) 
     assert_eq!(redelivered, lost.len());
 }
 
-/// A member is silent for longer than its lease, while another one works and leaves.
+/// A member is silent for longer than its lease, while another one works and leaves. The first one must then
+/// get only the entries that the other has not acknowledged.
+///
+/// This case calls `Member` directly, because a `Consumer` would renew the lease. `beat` is the heartbeat,
+/// and `exchange` stores acknowledgements (`done`) and fetches up to `room` entries.
 async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     const LEASE: Duration = Duration::from_millis(300);
 
@@ -64,10 +69,12 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     let fetched = fetch(&mut first, ids.len()).await;
 
     let mut other = expect_ok(Stream::join(&fixture.other, "g", LEASE).await);
+    // `first` sends no heartbeat now. Once its lease has ended, `other` gets all partitions.
     while expect_ok(other.beat(&[]).await).partitions.len() < assignment.partitions.len() {
         tokio::task::yield_now().await;
     }
 
+    // `other` gets all entries again, and acknowledges three of them.
     fetch(&mut other, ids.len()).await;
     let (handled, remaining) = ids.split_at(3);
 
@@ -118,6 +125,8 @@ async fn fetch(member: &mut Box<dyn Member>, count: usize) -> BTreeSet<EntryId> 
     ids
 }
 
+/// Four consumers in turn close while they have entries. `close` waits for the acknowledgements and stores
+/// them, so no entry comes twice.
 async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
     fixture.append(keys(400, 400)).await;
     let mut delivery_counts = BTreeMap::new();
@@ -171,6 +180,7 @@ async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
 
                 handled.push(number(&delivery));
                 consumer.ack(&delivery);
+                // Store each acknowledgement at once, so that the next crash does not lose it.
                 expect_ok(consumer.flush().await);
             }
         }

@@ -2,7 +2,9 @@
 //!
 //! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
 //! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
-//! 0, with `k` keys in turn. `handle` takes and acknowledges records, and `expect_ok` unwraps a result.
+//! 0, with `k` keys in turn. `number` reads that payload, and `expect_ok` unwraps a result.
+//!
+//! A consumer's `ack`, `fail` and `extend` return `false` if the delivery is no longer in progress.
 
 use std::future::pending;
 
@@ -27,6 +29,7 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
     let mut order = Vec::new();
     while order.len() < 8 {
         for delivery in take(&consumer, 8).await {
+            // Entry 0 fails three times. It shares its key with the other even numbers.
             if number(&delivery) == 0 && delivery.attempt() < 4 {
                 assert!(consumer.fail(&delivery, "not yet"));
                 assert!(!consumer.ack(&delivery), "a failed delivery was acknowledged");
@@ -65,6 +68,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
         .await;
     let mut handled = Vec::new();
 
+    // Entry 13 always fails. Entry 23 has the same key, so the loop ends only after 13 is given up.
     let mut tries = 0;
     while handled.len() < 29 {
         for delivery in take(&consumer, 30).await {
@@ -98,7 +102,8 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     expect_ok(consumer.flush().await);
     assert_eq!(expect_ok(fixture.stream.waiting("billing").await), 0);
 
-    // Letters of another stream stay where they are.
+    // Add a letter that seems to come from another stream. The redrive must not send it back, and counts it
+    // under `others`.
     expect_ok(
         fixture
             .dead
@@ -174,6 +179,8 @@ async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
     };
 
     assert_eq!((number(&redelivered), redelivered.attempt()), (1, 2));
+    // The first delivery of the silent entry has timed out. Its `ack` here and its `try_ack` below are the
+    // two late acknowledgements.
     assert!(consumer.ack(&slow) && !consumer.ack(&silent) && !consumer.extend(&silent));
 
     let late = consumer
@@ -206,6 +213,7 @@ async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(fixture:
     assert!(consumer.ack(&first[1]));
 
     let mut order = Vec::new();
+    // Only the failed entry has used an attempt. Those that were taken back come as first attempts again.
     while order.len() < 10 {
         for delivery in take(&consumer, 12).await {
             order.push((number(&delivery), delivery.attempt()));

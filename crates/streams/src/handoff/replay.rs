@@ -3,6 +3,9 @@
 //! A consumer takes them in batches, and delivers each batch until the target has all of it. Between batches,
 //! the replay pauses if *live* messages, which go to the target directly, have become slower. Hints from an
 //! earlier run of the process are *inherited*.
+//!
+//! A `ReplayThrottle` chooses the size of each batch and the pause after it. `state.pending` counts all
+//! waiting hints, and `state.inherited` the inherited ones among them.
 
 use std::{sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -43,17 +46,22 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
             }
         };
 
+        // Live messages are now timed separately, so that the throttle sees how much the replay slows them.
         shared.latencies.set_replaying(true);
         let elapsed = shared.deliver_batch(&consumer, &taken, &mut throttle).await;
 
         let count = shared.release_delivered(&consumer, &taken);
         if shared.state.pending.load(Ordering::Acquire) <= count {
-            // Callers of `drained` may rely on stored acknowledgements. Live messages are delivered
-            // meanwhile.
+            // These are the last hints, so `remove_hints` will wake the callers of `Handoff::drained`. They
+            // may rely on stored acknowledgements, so store those first. If that fails, a hint may at worst
+            // be delivered again.
             let _ = timeout(IDLE_TIMEOUT, consumer.flush()).await;
         }
 
         shared.remove_hints(count);
+
+        // The throttle makes no pause while the backlog grows: live messages then queue behind the hints of
+        // their keys, so only the end of the replay helps them.
         let written = shared.counts.hinted.load(Ordering::Relaxed);
         let is_growing = trend.add_batch(written, taken.len() as u64);
         let pause_nanos = throttle.pause_after(elapsed, shared.latencies.live(), is_growing);
@@ -139,6 +147,7 @@ impl<T: Target> Inner<T> {
                 elapsed += monotonic_nanos().saturating_sub(start);
                 backoff = BACKOFF;
             } else {
+                // This halves the size of later batches.
                 throttle.fail();
                 // Restart their ack timeout, so that an outage does not make the consumer fail them.
                 for hint in &remaining {
@@ -154,6 +163,7 @@ impl<T: Target> Inner<T> {
     /// Delivers a hint unless it has expired. Returns whether it is done.
     async fn deliver_hint(&self, hint: &Delivery) -> bool {
         let created_millis = numeric_header(hint, CREATED_HEADER);
+        // The setting may have changed since the hint was written. The shorter time applies.
         let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.settings.expiry));
         self.update_oldest(created_millis);
 
@@ -165,6 +175,7 @@ impl<T: Target> Inner<T> {
             return true;
         }
 
+        // The target gets the original message, without the headers that the handoff has added.
         let delivered: Result<()> = self
             .target
             .deliver(&hint.record().clone().without_headers(PREFIX))
@@ -204,6 +215,7 @@ impl<T: Target> Inner<T> {
             let is_acknowledged = consumer.ack(hint);
             match self.number_in_this_run(hint) {
                 Some(number) => {
+                    // The same size as was reserved when the hint was stored: without the added headers.
                     let bytes = hint.size_if(|name| !name.starts_with(PREFIX)) as u64;
                     of_this_run += u64::from(self.release(number, hint.key_hash(), bytes));
                 }
@@ -212,7 +224,8 @@ impl<T: Target> Inner<T> {
             }
         }
 
-        // Only the replay changes this count.
+        // The count began as an estimate, so keep it from going below zero. Only the replay changes it, so
+        // it stays the same between the load and the subtraction.
         let inherited = inherited.min(self.state.inherited.load(Ordering::Acquire));
         if inherited > 0 {
             self.state.inherited.fetch_sub(inherited, Ordering::AcqRel);

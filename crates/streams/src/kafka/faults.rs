@@ -57,6 +57,7 @@ impl Inner {
             let Some(fault) = *faults.0.lock() else { continue };
             let has_recovered = match fault.location {
                 Some((partition, offset)) => self.can_read(partition, offset).await?,
+                // An error of the group cannot be probed. `clear_group_error` ends it.
                 None => false,
             };
 
@@ -73,6 +74,7 @@ impl Inner {
     async fn can_read(&self, partition: i32, offset: u64) -> Result<bool> {
         let mut config = self.consumer_config("health");
         let name = self.name.clone();
+        // Report the end of the partition, so that one without further records counts as readable too.
         config.set("enable.partition.eof", "true");
 
         let read = move || -> KafkaResult<bool> {

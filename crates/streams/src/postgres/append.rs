@@ -37,7 +37,8 @@ const MAX_LOCK_WAITS: usize = 4;
 
 /// Waits for the locks of its partitions. Returns the first new position in each.
 const APPEND: &str = "SELECT partition, first FROM patterns.stream_append1($1, $2, $3, $4, $5)";
-/// Does the same, but leaves out the partitions that are locked, or have many records without a position.
+/// Does the same, but leaves out the partitions that are locked, or have many *pending* records. Those come
+/// from `append_in`, and get their positions only after their transaction has committed.
 const TRY_APPEND: &str = "SELECT partition, first FROM patterns.stream_try_append2($1, $2, $3, $4, $5)";
 
 /// The queues of a stream.
@@ -122,6 +123,7 @@ impl Inner {
         };
 
         for (indexes, receiver) in waiting {
+            // If the sender was dropped, these records keep `None`, and are reported as abandoned below.
             let deferred_results = receiver.await.unwrap_or_default();
             for (index, result) in indexes.into_iter().zip(deferred_results) {
                 results[index] = Some(result);
@@ -183,6 +185,7 @@ impl Inner {
 
             for job in jobs {
                 let outcome = self.queue_locked(job.records, &mut placements);
+                // The caller may have dropped its call.
                 let _ = job.response.send(outcome);
             }
         }
@@ -270,6 +273,7 @@ impl Inner {
             let queue = self.queue_of(partition);
 
             match queue.push(Job { records, response }, MAX_WAITING) {
+                // No task serves this partition at present, so start one.
                 Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run_locked(partition, queue, worker)),
                 Ok(None) => {}
                 Err(Full) => {
@@ -310,6 +314,7 @@ impl Inner {
             batch.push(partition, record);
         }
 
+        // The query occupies a connection while it waits for the lock, so only a few may run at once.
         let _permit = self.appends.lock_waits.acquire().await;
         let rows = self
             .postgres
@@ -334,12 +339,14 @@ impl Inner {
         telemetry::appended(BACKEND, &self.name, appended);
     }
 
+    /// The partitions whose queue still has a task. Forgets the others.
     fn locked_partitions(&self) -> BTreeSet<i32> {
         let mut locked = self.appends.locked.lock();
         locked.retain(|_, queue| queue.strong_count() > 0);
         locked.keys().copied().collect()
     }
 
+    /// The queue of a locked partition, which is created if there is none.
     fn queue_of(&self, partition: i32) -> Arc<LockedQueue> {
         let mut locked = self.appends.locked.lock();
         let queue = locked.get(&partition).and_then(Weak::upgrade).unwrap_or_default();
@@ -353,7 +360,9 @@ impl Inner {
             .map(|key| shard_of(key, self.partitions).cast_signed())
     }
 
-    /// The partition for the records of a batch that have no key: one for all, since each takes a lock.
+    /// The partition for the records of a batch that have no key. They all go to the same one, because each
+    /// further partition would take another lock. Partitions take turns, and locked ones are avoided if
+    /// possible.
     fn next_partition(&self, locked: &BTreeSet<i32>) -> i32 {
         let rotation = self.appends.rotation.fetch_add(1, Ordering::Relaxed) % self.partitions;
         let mut candidates = (rotation..self.partitions)

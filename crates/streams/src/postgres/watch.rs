@@ -14,9 +14,9 @@ pub(super) const SERVER_START_SQL: &str =
 
 /// Watches the server for one member.
 ///
-/// A replica that lags lacks the last records, and gives their positions to new ones. The stored progress has
-/// gone back with them, but the progress in memory has not. So a member reads and stores only on the server
-/// from which it has loaded its progress.
+/// After a failover to a lagging replica, the last records are gone, and new records get their positions. The
+/// stored progress has gone back too, but the progress in the member's memory has not. So a member reads and
+/// stores only on the server from which it has loaded its progress.
 #[derive(Default)]
 pub(super) struct ServerWatch {
     server_start: Option<i64>,

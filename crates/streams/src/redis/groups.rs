@@ -92,7 +92,8 @@ impl Inner {
         self.delete_attempts(name).await?;
 
         if existed {
-            // The remaining groups may have no members that would trim the stream.
+            // Delete the records that only this group has kept. The remaining groups may have no members that
+            // would do so.
             self.run_on_each_partition("remove_group", &self.scripts.trim, MAX_CONSUMER_IDLE_MILLIS)
                 .await?;
         }

@@ -1,5 +1,5 @@
-//! The thread of a shaper that lets entries depart on time. It is a thread, because the timers of Tokio have
-//! a resolution of a millisecond.
+//! The thread of a shaper, which passes entries on at a constant rate. An entry *departs* when it is passed
+//! on. The pacer is a thread, because the timers of Tokio have a resolution of a millisecond.
 //!
 //! An async task, the *feeder*, sends it batches of entries, and leased *windows* of time in which they may
 //! depart. The pacer reports each batch that has departed, and requests more time if its windows are used up.

@@ -154,6 +154,7 @@ impl Model<'_> {
             }
             Event::Returned { id, process, outcome } => self.end_call(at, id, process, outcome)?,
             Event::DeadLetterFound(letter) => self.record_dead_letter(letter)?,
+            // Only a fault of the server excuses a stop that fails. Such a stop then counts as a crash.
             Event::Stopped { error: Some(_), .. } if !self.has_faults => {
                 return Err("unclean stop: nothing was wrong with the server".to_owned());
             }
@@ -193,6 +194,7 @@ impl Model<'_> {
                 return Err(format!("overlap: a call of item {other_id} is in progress"));
             }
 
+            // Ids follow the order of submission. An item that was never confirmed may not have been stored.
             let must_be_finished = other_id < id && self.accepted.contains(&other_id);
             let may_be_finished = other.is_done || other.may_be_dead(self.guarantees, self.time);
             if must_be_finished && !may_be_finished {
@@ -276,6 +278,7 @@ impl Model<'_> {
                 });
             }
             Some(Outcome::Deferred(pause)) => {
+                // A deferred call uses no attempt, so take back the one that `begin_call` has counted.
                 item.attempts -= 1;
                 item.retry = Some(Retry {
                     failed_at: at,

@@ -47,6 +47,7 @@ impl<'a, S: Service> Runner<'a, S> {
         }
 
         let idle = self.wait_until_idle().await;
+        // `stop(0)` removes the first of the running processes.
         while idle.is_ok() && !self.running.is_empty() {
             timeout(time_limit, self.stop(0))
                 .await
@@ -73,6 +74,7 @@ impl<'a, S: Service> Runner<'a, S> {
                 self.service.kill(instance).await;
             }
             Operation::Wait(time) => sleep(time).await,
+            // A fault is recorded before it begins and after it ends, so the trace covers all of its effects.
             Operation::Inject(fault) => {
                 self.trace.record(Event::Injected(fault));
                 self.service.inject(fault)?;

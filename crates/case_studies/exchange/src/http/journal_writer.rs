@@ -50,6 +50,7 @@ impl JournalWriter {
             self.finish();
         } else if self.compaction.is_none() && self.journal.needs_compaction() {
             let write = self.journal.snapshot(market);
+            // If no thread can be started, the journal stays as it is, as after any failed compaction.
             self.compaction = thread::Builder::new()
                 .name("snapshot".to_owned())
                 .spawn(write)
@@ -76,6 +77,7 @@ impl JournalWriter {
             // The journal stays as it is. The next attempt follows when it has grown further.
             #[cfg(feature = "tracing")]
             tracing::warn!(target: "patterns.exchange", %error, "the journal of the exchange cannot be shortened");
+            // Without the feature `tracing`, `error` would be unused.
             let _ = error;
         }
     }

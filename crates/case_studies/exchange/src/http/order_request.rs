@@ -94,6 +94,7 @@ impl OrderRequest {
         let kind = self.kind.unwrap_or_default().into();
 
         let price = match (kind, self.price) {
+            // The book ignores the price of a market order.
             (Kind::Market, None) => 0,
             (Kind::Market, Some(_)) => return Err(invalid("a market order has no price")),
             _ => self.price(app)?,
@@ -117,7 +118,8 @@ impl OrderRequest {
             return Ok(());
         };
         if self.action != Action::Place {
-            // The service gives ids like ~17 to orders that come without one.
+            // The service gives ids like ~17 to orders that come without one. A client may refer to such an
+            // id, but cannot choose it for a new order.
             id = id.strip_prefix('~').unwrap_or(id);
         }
 
@@ -150,7 +152,7 @@ impl OrderRequest {
 
 /// Reads the body of a request, which has to be a JSON object.
 pub(super) async fn json_body<T: DeserializeOwned>(request: HttpRequest) -> Result<T, Problem> {
-    // A form on another site cannot send this content type.
+    // A form on another site cannot send this content type, so requiring it prevents forged requests.
     if !has_type(request.headers(), "application/json") {
         return Err(Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,

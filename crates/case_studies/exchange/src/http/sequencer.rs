@@ -149,7 +149,8 @@ impl Sequencer {
         result.await.map_err(|_| closed())
     }
 
-    /// Waits until the journal cannot be written.
+    /// Waits until the worker ends because the journal cannot be written, and returns that error. Never
+    /// returns if the worker ends normally.
     pub(super) async fn failed(&self) -> Error {
         let mut failure = self.failure.clone();
         loop {
@@ -168,6 +169,7 @@ impl Sequencer {
     pub(super) async fn close(&self) {
         let (reply, closed) = oneshot::channel();
         if self.send(Job::Close(reply)).await.is_ok() {
+            // An error means that the worker has ended without a reply, so there is nothing more to wait for.
             let _ = closed.await;
         }
     }

@@ -210,6 +210,7 @@ impl Worker {
                 self.notifications
                     .push(Notification::Subscribed { trader, outbox });
             }
+            // `set_paused` waits for the disk itself, so the reply need not wait for the commit.
             Job::SetPaused { is_paused, reply } => drop(reply.send(self.set_paused(is_paused))),
             Job::Read(read) => batch.reads.push(read),
             Job::Tick => batch.has_tick = true,
@@ -225,6 +226,8 @@ impl Worker {
             problem,
         });
 
+        // A request may change several orders: its own, and each one that it has matched. The owners of all
+        // of them are notified if they have subscribed.
         self.market.take_changes(&mut self.changes);
         for change in self.changes.drain(..) {
             self.publisher.mark_changed(change.order.symbol);
@@ -300,6 +303,7 @@ impl Worker {
     fn check_new_order(&self, trader: Option<u32>, id: Option<&str>, order: &Order) -> Result<(), Problem> {
         let max = self.max_open_orders.load(Ordering::Relaxed);
         let open = trader.map_or(0, |trader| self.market.open_orders(trader));
+        // Only these two kinds can stay open in the book.
         let exceeds_limit = open >= max && matches!(order.kind, Kind::Limit | Kind::PostOnly);
         if !self.is_paused && !exceeds_limit {
             return Ok(());
@@ -369,7 +373,7 @@ impl Worker {
                 Notification::Subscribed { trader, outbox } => {
                     outbox.push_open_orders(open_orders(&self.market, &trader));
 
-                    // A socket that has fallen behind subscribes a second time.
+                    // A socket that has fallen behind subscribes a second time, and must not be listed twice.
                     let outboxes = self.subscribers.entry(trader).or_default();
                     outboxes.retain(|other| !Arc::ptr_eq(other, &outbox));
                     outboxes.push(outbox);

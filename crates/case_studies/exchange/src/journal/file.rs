@@ -3,6 +3,10 @@
 //! The file has a header with the setup, optionally a snapshot or plain commands, a marker, and then the
 //! records. Each write is one *record*: a frame with a length and a checksum. Opening the file replays all
 //! complete records, and cuts off an incomplete one at the end.
+//!
+//! A *compaction* (`file/snapshot.rs`) replaces a long journal by a new file that begins with a snapshot of
+//! the market. `Replay` parses the bytes and rebuilds the market; its `part` says which section it has
+//! reached.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -95,6 +99,7 @@ impl JournalFile {
 
         // A snapshot has to be written beside the file itself, not beside a link to it.
         let real_path = path.canonicalize().map_err(open_error)?;
+        // A crash during a compaction may have left its unfinished file.
         snapshot::remove_temporary(&real_path).map_err(open_error)?;
 
         let mut journal = Self {
@@ -251,6 +256,7 @@ impl JournalFile {
         let written = without_trailing_zeros(&bytes);
 
         let mut replay = Replay::default();
+        // A file that cannot be parsed is never overwritten. `recover` reads it next.
         let Ok(unparsed) = replay.read(written, |_| {}) else {
             return Ok(false);
         };
@@ -308,6 +314,7 @@ impl JournalFile {
             self.needs_directory_sync = false;
         }
 
+        // The buffer is reused. It is moved out meanwhile, because `append` borrows all of `self`.
         let mut frame = std::mem::take(&mut self.frame);
         frame.clear();
         write_frame(content, bytes, &mut frame);

@@ -161,6 +161,8 @@ enum IfMissing {
 async fn save(service: &Service, name: &str, request: Request, if_missing: IfMissing) -> HandlerResult {
     let changes = Changes::parse(&request::body(request, MAX_BODY_BYTES).await?)?;
 
+    // The changes apply to the stored settings. The lock keeps two requests from undoing each other, and
+    // `catch_up` waits until this process has read what other processes have changed.
     let _settings_guard = service.settings_lock.lock().await;
     service.catch_up().await?;
 
@@ -200,7 +202,8 @@ pub(super) async fn remove(
     Ok(no_content())
 }
 
-/// `DELETE /boards/NAME/seasons/NUMBER`
+/// `DELETE /boards/NAME/seasons/NUMBER`. It first catches up with other processes, so that it checks the
+/// number against the current settings.
 pub(super) async fn remove_season(
     State(service): State<Arc<Service>>,
     Names((name, season)): Names<(String, u32)>,
@@ -233,6 +236,7 @@ pub(super) async fn report(
 ) -> Response {
     let mut result = receive_points(&service, &name, &headers, request).await;
     if wants_page(&headers) {
+        // A browser has sent the form, and returns to the board instead of seeing JSON.
         result = result.map(|_| pages::redirect_to_board(&service, &name));
     }
 
@@ -302,6 +306,8 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }
         Ok(Reported::NoBoard) => return Err(no_board(board)),
+        // The store may have counted the points. Without a key, a repetition could count them twice, so the
+        // client must not get the usual advice to try again.
         Err(error) if error.retry() == Retry::Ambiguous && upload.idempotency_key.is_none() => {
             return Err(Problem::unavailable(
                 "the store does not answer, and the points may or may not have been counted; a report with an \
@@ -359,6 +365,7 @@ async fn read_participant(
         .around(name, season, &id, neighbours)
         .await
         .map_err(from_store)?;
+    // `around` returns the participant among its neighbours, and no rows if it has no points.
     let index = rows
         .iter()
         .position(|row| *row.id == *id)
@@ -398,7 +405,8 @@ pub(super) async fn remove_participant(
     Ok(no_content())
 }
 
-/// `DELETE /participants/ID`, from all seasons of all boards.
+/// `DELETE /participants/ID`, from all seasons of all boards. It first catches up with other processes, so
+/// that it misses no board that they have just created.
 pub(super) async fn remove_everywhere(
     State(service): State<Arc<Service>>,
     Names(id): Names<String>,

@@ -158,6 +158,7 @@ pub(super) fn report_form(board: &BoardDetails) -> String {
          <label for=\"shown\">Name</label><input id=\"shown\" name=\"name\" maxlength=\"100\" autocomplete=\"off\">\
          <p><button>Report</button></p></form>\n",
         board.info.name,
+        // The `step` of the input: the smallest amount that the board stores, such as 0.01.
         plain_points(1, board.options.decimals),
     )
 }

@@ -1,4 +1,5 @@
-//! The records of the topic, and the boards that follow from them.
+//! The records of the Kafka topic that stores the leaderboards, and the boards that follow from them. Each
+//! process reads all records in order, and applies them to its own copy of the boards.
 //!
 //! The key of a record says what it is, and its value has a command or a part of a snapshot.
 //!
@@ -106,8 +107,8 @@ pub(super) struct Progress {
     pub(super) gap: Option<u64>,
 }
 
-/// A snapshot is made each time when this many bytes of commands have been added, if it is smaller than the
-/// commands.
+/// A snapshot is due whenever this many more bytes of commands have been added. It is skipped unless the last
+/// snapshot is smaller than the commands since then.
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 /// The approximate overhead of a record in the topic.
 const RECORD_OVERHEAD_BYTES: u64 = 40;
@@ -181,6 +182,7 @@ impl Log {
                     command_bytes: self.command_bytes,
                 });
 
+                // Only the process that wrote the mark has a call waiting for it, and makes the snapshot.
                 if let Some(caller) = self.waiting.remove(&call) {
                     let _ = caller.send(Response::Snapshot {
                         mark: offset,
@@ -188,6 +190,7 @@ impl Log {
                     });
                 }
             }
+            // Without a gap, the boards are up to date, so only the size of the snapshot is of interest.
             Key::Part { number, .. } => {
                 if number == 0 {
                     self.snapshot_bytes = 0;

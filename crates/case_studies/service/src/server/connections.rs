@@ -71,7 +71,7 @@ impl Connections {
         })
     }
 
-    /// Closes the connection that has waited longest. Returns whether there was one.
+    /// Tells the task of the connection that has waited longest to close it. Returns whether there was one.
     pub(super) fn evict(&self) -> bool {
         let by_id = self.by_id.lock();
         let waiting = by_id.values().filter_map(|connection| {
@@ -89,6 +89,7 @@ impl Connections {
     /// Evicts a connection, and waits for its permit. `None` if none waits for its client, or it is not
     /// closed in time.
     async fn evict_for_permit(&self) -> Option<OwnedSemaphorePermit> {
+        // `overload_log` limits how often this warning is logged.
         if let Some(connections) = self.overload_log.record_event() {
             tracing::warn!(
                 target: SERVER_TARGET,

@@ -157,6 +157,7 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
+            // No data has come. `ready!` returns `Pending` until the budget is used up.
             ready!(self.poll_timeout(cx));
             return Poll::Ready(Some(Err("the body of the request arrives too slowly".into())));
         };

@@ -80,8 +80,8 @@ pub(super) struct NumberFormat {
     /// Whether a cell is valid only with a decimal point, or only with a decimal comma.
     requires_point: bool,
     requires_comma: bool,
-    /// Whether a number does not end in `.000` or `,000`. If all do, they may be whole numbers that were
-    /// written with three decimals.
+    /// Whether any number of the column ends in something other than `.000` or `,000`. If none does, the
+    /// column may hold whole numbers that were written with three decimals.
     has_other_ending: bool,
     /// Whether commas separate the cells. Programs that write a decimal comma use another separator.
     is_comma_separated: bool,
@@ -97,6 +97,8 @@ impl NumberFormat {
         }
     }
 
+    /// Collects the evidence from all cells of a column. `separator` is the character between cells in the
+    /// file.
     pub(super) fn detect(cells: impl Iterator<Item = String>, separator: u8) -> Self {
         let mut format = Self {
             is_comma_separated: separator == b',',
@@ -155,7 +157,8 @@ impl NumberFormat {
         }
     }
 
-    /// `fallback` decides between two readings if no cell of the column does.
+    /// Reads a cell. If it has two readings, the declared mark decides, or else the other cells of the
+    /// column, or else `fallback`. Without any of these, the cell is an error.
     fn read(self, cell: &str, fallback: Option<DecimalMark>) -> Result<Decimal, String> {
         let not_a_number = || format!("{} is not a number like 1234 or 1234.5", quote(cell));
         if is_rounded_by_spreadsheet(cell) {
@@ -224,6 +227,7 @@ fn parse(text: &str, mark: DecimalMark) -> Option<Decimal> {
         return None;
     }
 
+    // Join all digits into one integer. `to_digit` skips the marks between groups.
     let fraction = fraction.trim_end_matches('0');
     let mut digits: i128 = 0;
     for digit in whole

@@ -181,6 +181,7 @@ impl Retries {
 
     /// Notes that `taken` new entries were delivered, and that `waiting` others could be.
     pub(super) fn count_new_entries(&mut self, taken: usize, waiting: usize) {
+        // Owe no more than are waiting, or retries would wait for new entries that may never come.
         self.new_entries_owed = self.new_entries_owed.saturating_sub(taken).min(waiting);
     }
 
@@ -191,7 +192,8 @@ impl Retries {
         }
     }
 
-    /// Removes the matching entries. Returns those whose next attempt may be stored, and the others.
+    /// Removes the matching entries. Returns first those whose next attempt may have been stored already, and
+    /// then the others.
     pub(super) fn remove(
         &mut self,
         is_removed: impl Fn(&QueuedEntry) -> bool,

@@ -115,6 +115,7 @@ impl Progress {
             due_units = due_units.wrapping_add_signed(due_difference);
 
             let entry_count = self.attempts.len() as u64 + (run.end - run.start);
+            // No encoder writes that many, so the data is damaged.
             if entry_count > 2 * MAX_ATTEMPTS as u64 {
                 return None;
             }
@@ -179,7 +180,9 @@ impl Progress {
         runs.sort_by_key(|run| run.attempts.status == Status::Waiting);
 
         while !runs.is_empty() && bytes.len() > max_bytes {
+            // Each run takes several bytes, so more than `max_bytes` runs never fit.
             runs.truncate((runs.len() * 7 / 8).min(max_bytes));
+            // The encoding needs the runs by offset, while `runs` stays in the order of importance.
             let mut kept = runs.clone();
             kept.sort_unstable_by_key(|run| run.first);
             bytes = encode_attempt_runs(self.base, DUE_UNITS_MILLIS[DUE_UNITS_MILLIS.len() - 1], &kept);

@@ -10,6 +10,9 @@
 //! Release 0.1.0 reads that much, and ignores runs of length 0. The other 12 bytes of such runs carry the
 //! [extension](super::extension). A *suspect* is an entry that a crashed consumer may have passed to a
 //! handler.
+//!
+//! The *low watermark* is the first offset that is not done. Entries before `delivered_end` may have been
+//! delivered, and those before `suspect_end` are suspects.
 
 use super::{Progress, WORD_BITS};
 use crate::algorithm::attempts::Attempts;
@@ -97,8 +100,9 @@ impl Progress {
             return full_form;
         }
 
-        // A run of done entries takes about 3 bytes, and a word of the bitmap 8.
-        // Keep the form that is shorter for the done entries. The runs for release 0.1.0 are left out.
+        // Done entries can be stored as words of the bitmap, at 8 bytes each, or as runs in the extension, at
+        // about 3 bytes each. Choose the shorter form. The runs of deliveries for release 0.1.0 are left out,
+        // since the extension has the attempts too.
         let bytes_as_runs = self.done_runs(0, MAX_WORDS).len() * 3;
         let bytes_as_bitmap = self.words.len().min(MAX_WORDS) * 8;
         let max_words = if bytes_as_runs > bytes_as_bitmap {
@@ -112,6 +116,7 @@ impl Progress {
     /// Encodes up to `max_words` of the bitmap and `max_runs` runs, and then an extension within `max_bytes`
     /// in total.
     fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> Vec<u8> {
+        // Clean means that no consumer is active, and no open entry may have been delivered.
         let is_clean = !self.is_active && self.delivered_end <= self.low_watermark();
         let words = self.words.len().min(max_words);
 
@@ -133,6 +138,7 @@ impl Progress {
             return bytes;
         }
 
+        // Of each 16 bytes that are left, the extension can use 12.
         let capacity = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
         let extension = self.encode_extension(words, capacity);
         for part in extension.chunks(EXTENSION_BYTES_PER_RUN) {
@@ -211,6 +217,7 @@ impl Progress {
             progress.delivered_end = progress.delivered_end.saturating_add(MAX_SUSPECTS);
         }
 
+        // The reader is the new owner, so all entries that may have been delivered become suspects.
         progress.take_over();
         Some(progress)
     }
@@ -233,6 +240,7 @@ impl Progress {
 
             let attempts = Attempts::from_deliveries(big_endian(deliveries_field) as u32);
             let first = big_endian(offset_field);
+            // The limit keeps a damaged length from taking all memory.
             let end = first.checked_add(length.min(MAX_SUSPECTS))?;
             for offset in first..end {
                 self.set_attempts(offset, attempts);

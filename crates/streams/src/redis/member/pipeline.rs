@@ -74,6 +74,8 @@ impl Chunk {
 impl RedisMember {
     /// Sends the pipeline for a request, and adds the new entries to the response.
     pub(super) async fn run_pipeline(&mut self, request: &FetchRequest) -> Result<()> {
+        // The notifier counts the signs of new entries. Read it before the pipeline is sent, so that one
+        // which comes meanwhile still wakes `wait`.
         let notifications = self.shared.notifier.count();
         let reads = self.plan_reads(request, notifications);
 
@@ -97,6 +99,7 @@ impl RedisMember {
             self.schedule_poll(was_read_empty);
         }
 
+        // Another program has deleted the group or the stream in these partitions.
         if !failures.without_group.is_empty() {
             self.recreate_group(&failures.without_group).await?;
         }
@@ -120,6 +123,8 @@ impl RedisMember {
             return Vec::new();
         }
 
+        // A partition with `first_unclaimed` has older pending entries, which must be claimed before new ones
+        // are read.
         let mut readable: Vec<u32> = self
             .assigned
             .iter()
@@ -149,6 +154,7 @@ impl RedisMember {
         reads
     }
 
+    /// Sets when to read again without a notification. The interval doubles while reads stay empty.
     fn schedule_poll(&mut self, was_read_empty: bool) {
         self.was_last_read_empty = was_read_empty;
         self.poll_interval = if was_read_empty {
@@ -229,6 +235,7 @@ impl RedisMember {
         let mut text = String::with_capacity(48);
         for id in ids {
             text.clear();
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{}", id.position);
             command.arg(&text);
         }
@@ -263,6 +270,8 @@ impl RedisMember {
                 Some(Ok(replies)) => replies.into_iter(),
                 Some(Err(error)) => {
                     failures.last_error = Some(error);
+                    // The whole chunk has failed, so each of its commands is handled below as one without a
+                    // reply.
                     Vec::new().into_iter()
                 }
                 None => break,
@@ -290,6 +299,7 @@ impl RedisMember {
                 if let Some((last, _)) = records.last()
                     && let Some(assigned) = self.partition_mut(partition)
                 {
+                    // If a later reply is lost, its recovery starts behind this entry.
                     assigned.mark_received(*last);
                 }
 
@@ -327,6 +337,7 @@ impl RedisMember {
         }
 
         match purpose {
+            // The next request repeats the acknowledgements in `unsettled`.
             Purpose::Ack(ids) => self.response.unsettled.extend(ids),
             Purpose::CountRetry { .. } => failures.has_unstored_retry = true,
             // A server that is out of memory refuses the attempts, but still counts deliveries. Retries go

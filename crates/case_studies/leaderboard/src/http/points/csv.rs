@@ -118,6 +118,7 @@ pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Error
         return Err(errors);
     };
 
+    // In a file without any comma, no number can have been split at one.
     let has_commas = file.contains(&b',');
     for (index, row) in table.rows().enumerate() {
         if index == Batch::MAX_LEN {
