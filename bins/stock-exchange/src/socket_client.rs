@@ -177,11 +177,11 @@ async fn open(
     }
 
     let connect = async {
-        let address = (
-            service.host_str().unwrap_or_default(),
-            service.port_or_known_default().unwrap_or(80),
-        );
-        let stream = TcpStream::connect(address).await?;
+        // An IPv6 address has brackets in a URL, but not for connecting.
+        let host = service.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let port = service.port_or_known_default().unwrap_or(80);
+
+        let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         let (socket, _response) = client_async(request, stream).await?;
         anyhow::Ok(socket)
