@@ -34,6 +34,17 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     /// If the store cannot be read.
     fn contains(&self, id: Id) -> impl Future<Output = Result<bool>> + Send;
 
+    /// Refuses a message that [`insert`](Self::insert) would refuse for its id. [`Inbox::once`] calls this
+    /// before the handler, so that such a message takes no effect. The default accepts every id.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot hold the id.
+    fn validate_id(&self, id: Id) -> Result<()> {
+        let _ = id;
+        Ok(())
+    }
+
     /// Notes that a message is handled. If this writes the effect of the message in the same transaction, no
     /// message takes effect twice, whenever the process ends.
     ///
@@ -144,6 +155,7 @@ impl<Store: InboxStore> Inbox<Store> {
             self.false_positives.fetch_add(1, Ordering::Relaxed);
         }
 
+        self.store.validate_id(id)?;
         let output = handle.await?;
         self.store.insert(id).await?;
         self.filter.insert_hash(hash);
@@ -222,14 +234,21 @@ impl InboxStore for Sequences {
             .is_some_and(|progress| progress.is_done(id.sequence)))
     }
 
+    fn validate_id(&self, id: Id) -> Result<()> {
+        // Most ids are too small for any gap, and need no lock.
+        if id.sequence <= MAX_GAP {
+            return Ok(());
+        }
+
+        let shard = self.shard(id.publisher).lock();
+        let low_watermark = shard.get(&id.publisher).map_or(0, Progress::low_watermark);
+        check_gap(id, low_watermark)
+    }
+
     async fn insert(&self, id: Id) -> Result<()> {
         let mut shard = self.shard(id.publisher).lock();
         let progress = shard.entry(id.publisher).or_insert_with(|| Progress::new(0));
-        // Each number above the lowest unhandled one takes a bit, so the limit bounds the memory.
-        if id.sequence.saturating_sub(progress.low_watermark()) > MAX_GAP {
-            let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);
-            return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));
-        }
+        check_gap(id, progress.low_watermark())?;
 
         progress.mark_done(id.sequence);
         Ok(())
@@ -246,4 +265,13 @@ impl InboxStore for Sequences {
 
         Ok(())
     }
+}
+
+/// Each number above the lowest unhandled one takes a bit, so `MAX_GAP` bounds the memory.
+fn check_gap(id: Id, low_watermark: u64) -> Result<()> {
+    if id.sequence.saturating_sub(low_watermark) > MAX_GAP {
+        let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);
+        return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));
+    }
+    Ok(())
 }

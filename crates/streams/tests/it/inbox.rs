@@ -88,15 +88,17 @@ async fn what_was_handled_before_is_known() {
         Some(())
     );
 
-    let far = inbox
-        .once(
-            Id {
-                sequence: u64::MAX,
-                ..id
-            },
-            async { Ok(()) },
-        )
-        .await;
+    let far_id = Id {
+        sequence: u64::MAX,
+        ..id
+    };
+    let mut was_handled = false;
+    let handle = async {
+        was_handled = true;
+        Ok(())
+    };
+    let far = inbox.once(far_id, handle).await;
 
+    assert!(!was_handled, "a refused message took effect");
     assert_eq!(far.unwrap_err().kind(), ErrorKind::Invalid);
 }
