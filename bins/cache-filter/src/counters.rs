@@ -103,7 +103,8 @@ fn increment(count: &AtomicU64) {
 }
 
 impl WorkerCounters {
-    /// Counts a completed read. `answer` is that of the filter; `None` if there is none, or if it failed.
+    /// Counts a completed read. `answer` is that of the filter; `None` if the run has no filter, or if the
+    /// filter failed.
     pub(crate) fn count_read(
         &self,
         key: u64,
@@ -237,10 +238,12 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_row_breaks_the_run_and_so_does_one_that_is_not_found() {
+    fn a_denied_or_missing_row_fails_the_run() {
         let found = || Ok(Some(value(7, 20)));
         let failed = Err(Error::new(ErrorKind::Unavailable, "table", "load", "gone"));
 
+        // None of these breaks an invariant. A row that is being written may still be denied, a read may
+        // fail, and the last read is a false positive.
         let all_well = total(&[
             (7, Existence::Present, Answer::Maybe, found()),
             (7, Existence::BeingWritten, Answer::Absent, Ok(None)),
@@ -263,7 +266,7 @@ mod tests {
         );
 
         assert_eq!((all_well.reads(), all_well.failed, all_well.denied), (5, 1, 2));
-        // A fault that hides itself: the filter denies a key that is found nevertheless.
+        // A denial of an existing row fails the run even if the read has found the row.
         assert!(
             !total(&[(7, Existence::Present, Answer::Absent, found())])
                 .no_row_denied()
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_another_row_breaks_the_run_and_so_does_one_where_there_is_none() {
+    fn a_value_of_another_row_or_for_an_absent_key_fails_the_run() {
         let own = value(7, 20);
         let other = value(FIRST_ABSENT_KEY, 20);
 

@@ -184,8 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_so_much_memory_is_no_larger() {
+    fn a_table_stays_within_the_given_memory() {
         let bits = bits_per_key(95_000_000, 31_000_000).unwrap();
+        // The size in bytes, in whole 64-bit words.
         let table = Plan::for_bits(31_000_000, bits)
             .unwrap()
             .total_bits()
@@ -193,6 +194,7 @@ mod tests {
             * 8;
 
         assert!((94_999_980..=95_000_000).contains(&table), "{table}");
+        // These are 76 bits for each key. The error names the number of keys that has 64 bits each.
         let error = bits_per_key(95_000_000, 10_000_000).unwrap_err();
         assert!(error.contains("11875000"), "{error}");
     }

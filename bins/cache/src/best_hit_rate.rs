@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hottest_tenth_gets_its_share() {
+    fn hit_rates_match_each_distribution() {
         let zipf = hit_rate(1_000_000, 100_000, KeyDistribution::Zipf { exponent: 0.99 });
         let exact = |ranks: u32| (1..=ranks).map(|rank| f64::from(rank).powf(-0.99)).sum::<f64>();
         assert!((zipf - exact(100_000) / exact(1_000_000)).abs() < 1e-6, "{zipf}");

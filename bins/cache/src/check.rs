@@ -37,8 +37,10 @@ pub(crate) struct FinalCheck {
     pub(crate) entries: u64,
     /// Entries that are older than their row.
     pub(crate) stale: u64,
-    /// Stale entries that missed only writes whose invalidation was not acknowledged as requested.
+    /// Stale entries that are no failure: each write that they missed had reported that its invalidation was
+    /// less durable than requested.
     pub(crate) unacknowledged: u64,
+    /// Descriptions of the first `MAX_EXAMPLES` stale entries.
     pub(crate) examples: Vec<String>,
     /// The reason why the check could not be completed.
     pub(crate) error: Option<String>,
@@ -186,6 +188,7 @@ async fn compare<T: Store<u64, Value>>(
         }
 
         result.stale += 1;
+        // The entry is as new as the last acknowledged write, so it missed only unacknowledged ones.
         if cached >= min_version(key) {
             result.unacknowledged += 1;
         }

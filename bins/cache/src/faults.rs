@@ -92,6 +92,7 @@ impl Faults {
             // The evictions that are owed; a fraction carries over to the next tick.
             let mut pending_evictions = 0.0;
 
+            // Numbers the evictions, so that each one draws its key with a different generator.
             let mut index = 0;
             loop {
                 tokio::select! {

@@ -207,6 +207,7 @@ async fn open_store(
     prefix: &str,
 ) -> anyhow::Result<RedisStore<u64, Value, ValueCodec>> {
     let redis = Redis::connect(config).await?;
+    // During a failover, a replica may be gone, so invalidations wait only briefly for it.
     let ack_timeout = if args.fails_over() {
         FAULT_TIMEOUT
     } else {

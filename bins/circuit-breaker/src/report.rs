@@ -303,6 +303,7 @@ fn sample(index: usize, interval: &Interval) -> Sample {
 fn to_nanos(micros: &Histogram<u64>) -> Option<Histogram<u64>> {
     const MINUTE: u64 = 60_000_000_000;
 
+    // Three significant digits. Longer waits are recorded as a minute.
     let mut nanos = Histogram::new_with_bounds(1, MINUTE, 3).ok()?;
     for step in micros.iter_recorded() {
         let value = step.value_iterated_to() * 1_000;

@@ -145,6 +145,7 @@ impl LogReader {
         *last = event.version();
         self.logs.end.advance(event.position());
 
+        // An event that cannot be decoded adds to no sum.
         if is_account && let Ok(change) = event.decode::<AccountEvent>() {
             self.add_to_account(key as usize, change);
         } else if let Ok(OrderEvent { step, item }) = event.decode() {

@@ -153,6 +153,7 @@ impl RunState {
         }
 
         let center = builder.start()?;
+        // Only the first call starts the tasks.
         let was_started = self.center.set(center).is_err();
         if was_started {
             return Ok(());

@@ -75,6 +75,7 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         let topic_count = state.published().topics.names.len() as u64;
         let mut rng = Rng::new(*seed, 0);
 
+        // Only one in `timing_interval` operations sends its times along, for the latency of the delivery.
         let is_timed = rng.below(state.timing_interval) == 0;
         let times = is_timed.then(|| SendTimes {
             scheduled: worker.due.unwrap_or_default(),

@@ -150,6 +150,7 @@ fn admitted(groups: &[KeyGroup], requests: f64, allowance: f64) -> f64 {
 fn allowance_for_half(groups: &[KeyGroup], requests: f64) -> f64 {
     let mut low = 0.0;
     let mut high = requests;
+    // Each step halves the interval, so 100 steps are more than the precision of an `f64` needs.
     for _ in 0..100 {
         let middle = f64::midpoint(low, high);
         if admitted(groups, requests, middle) < requests / 2.0 {

@@ -88,6 +88,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
         Backend::Scylla => scylla(config).await?,
         Backend::Postgres => postgres(config, &name).await?,
         _ => {
+            // `Redis` and `RedisCluster`.
             let store = RedisStore::builder()
                 .prefix(format!("{name}:"))
                 .build(Redis::connect(config).await?);

@@ -1,7 +1,8 @@
 //! A run with its saga log on a server, and the saga logs that an operator opens there.
 //!
 //! A run creates two logs: one for the orders, and one whose bare writes are measured for comparison (the
-//! *ceiling*). A *parked* saga is one that cannot continue until an operator decides.
+//! *ceiling*; its name ends in `.floor`). A *parked* saga is one that cannot continue until an operator
+//! decides.
 
 use std::{sync::Arc, time::Duration};
 
@@ -132,6 +133,7 @@ impl Server {
                 let postgres = backends::Postgres::connect(&servers::config("--url", url)?).await?;
                 Ok(Self::Postgres(Box::new(postgres)))
             }
+            // `Redis` and `RedisCluster`: one client serves both.
             _ => Ok(Self::Redis(Arc::new(
                 Redis::connect(&servers::config("--url", url)?).await?,
             ))),

@@ -80,6 +80,7 @@ fn heading(report: &Report) -> String {
 
     match variant.as_str() {
         "" => name,
+        // A variant without an algorithm, such as `on redis`, needs no colon.
         backend if backend.starts_with("on ") || backend.starts_with("in ") => format!("{name} {backend}"),
         _ => format!("{name}: {variant}"),
     }
@@ -154,6 +155,7 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
     }
 
     let mean_service_ns = report.service.as_ref().map_or(0.0, |service| service.mean_ns);
+    // Warn if reading the clock takes more than a tenth of an operation.
     if report.harness.clock_ns > 0.1 * mean_service_ns && mean_service_ns > 0.0 {
         notes.push(format!(
             "Reading the clock takes {} of the mean service time: the operation itself is faster than it looks.",

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_help_shows() {
+    fn documented_thresholds_are_parsed() {
         for text in [
             "p99<5ms",
             "p99.9 <= 1s",
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn parse_errors_name_the_mistake() {
         for (text, reason) in [
             ("p99", "no < or >"),
             ("p98<5ms", "unknown metric; known: p50"),

@@ -107,6 +107,7 @@ impl Zipf {
 fn alias_table(weights: Vec<f64>) -> Vec<(u64, u32)> {
     let mean = weights.iter().sum::<f64>() / weights.len() as f64;
     let mut shares: Vec<f64> = weights.into_iter().map(|weight| weight / mean).collect();
+    // An entry that is never filled up keeps everything, and is its own alias.
     let mut table: Vec<(u64, u32)> = (0..shares.len() as u32).map(|index| (u64::MAX, index)).collect();
 
     let (mut underfull, mut overfull): (Vec<usize>, Vec<usize>) =
@@ -162,7 +163,8 @@ mod tests {
                 }
             }
 
-            // Mean and deviation of a chi-squared of as many degrees of freedom.
+            // The statistic has a chi-squared distribution, with a mean of about `cells` and a variance of
+            // twice that. `deviation` is its distance from the mean in standard deviations.
             let deviation = (squares - cells) / f64::sqrt(2.0 * cells);
             assert!(deviation < 4.0, "exponent {exponent}: {deviation} deviations off");
         }

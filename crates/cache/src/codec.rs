@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_is_what_it_was() {
+    fn raw_values_round_trip() {
         for text in ["", "text"] {
             assert_eq!(round_trip(&Raw, &text.to_owned()).as_deref(), Some(text));
             assert_eq!(
@@ -169,7 +169,7 @@ mod tests {
 
     #[cfg(feature = "json")]
     #[test]
-    fn json_is_known_by_its_name_and_version() {
+    fn json_round_trips_has_distinct_fingerprints_and_refuses_lossy_values() {
         let value = vec![(1_u32, "one".to_owned())];
         assert_eq!(round_trip(&Json::new(), &value), Some(value));
         assert_eq!(
@@ -177,12 +177,14 @@ mod tests {
             None
         );
 
+        // The fingerprint depends on the name and the version, or else on the type.
         let of = |codec: Json| Codec::<u8>::fingerprint(&codec);
         assert_eq!(of(Json::named("user", 1)), of(Json::named("user", 1)));
         assert_ne!(of(Json::named("user", 1)), of(Json::named("user", 2)));
         assert_ne!(of(Json::named("user", 1)), of(Json::named("users", 1)));
         assert_ne!(of(Json::new()), Codec::<u16>::fingerprint(&Json::new()));
 
+        // JSON would turn non-finite numbers and `Some(None)` into `null`, which reads back as `None`.
         let refused = |value: &Option<f64>| Json::new().encode(value, &mut Vec::new()).is_err();
         assert!(
             refused(&Some(f64::INFINITY))
@@ -199,6 +201,7 @@ mod tests {
                 .is_ok()
         );
 
+        // A list cannot be the key of a JSON object.
         let keys = std::collections::HashMap::from([(vec![1], 1)]);
         let error =
             Codec::<std::collections::HashMap<Vec<u8>, u8>>::encode(&Json::new(), &keys, &mut Vec::new());

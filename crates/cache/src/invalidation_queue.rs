@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_cannot_be_delivered_lets_the_others_pass() {
+    fn a_failed_invalidation_does_not_block_the_others() {
         let queue: InvalidationQueue<u64> = InvalidationQueue::new(10);
         for key in 1..4 {
             queue.push(&key, Floor::UNKNOWN);
@@ -199,6 +199,7 @@ mod tests {
         assert_eq!(key, 2);
         queue.remove_delivered(&2, queued);
 
+        // The two that are left keep failing, and take turns.
         let mut turns = Vec::new();
         for _ in 0..3 {
             let (key, _) = queue.next_to_deliver().unwrap();

@@ -194,6 +194,7 @@ END $changes$;
 
     /// Refuses a spelling that would give a row a second entry, which no write of the row invalidates.
     async fn check_spelling(&self, op: &'static str, key: &str) -> Result<()> {
+        // The server returns the key as it spells it.
         let rows = self
             .postgres
             .query(op, &self.table.select_spelling(), &[(&key, Type::TEXT)])

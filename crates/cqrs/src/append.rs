@@ -47,7 +47,8 @@ impl CommandId {
         Self(source << 96 | u128::from(index) << 80 | event)
     }
 
-    /// The id under which the first event of this command is found, if it has several.
+    /// A second id, derived from this one, under which the first event of a command with several events is
+    /// stored. The id itself leads to the last event.
     pub(crate) fn of_first_event(self) -> Self {
         Self(xxh3_128(&self.0.to_be_bytes()))
     }
@@ -137,6 +138,7 @@ impl NewEvents {
 
         self.metadata.extend_from_slice(metadata);
 
+        // The id of a command without events is not stored.
         if let Some(command) = command
             && !events.is_empty()
         {

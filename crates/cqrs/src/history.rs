@@ -63,7 +63,7 @@ impl History {
         result
     }
 
-    /// The reason, if the reader has seen events that are lost.
+    /// The message of the `Corrupt` error, if the last read of some shard has found that events are lost.
     pub(crate) fn loss(&self) -> Option<String> {
         self.shards.lock().values().find_map(|tail| tail.loss.clone())
     }
@@ -153,6 +153,7 @@ impl Tail {
         let first = batch.len().saturating_sub(WINDOW);
         for event in (first..batch.len()).filter_map(|index| batch.get(index)) {
             let number = event.position().number;
+            // The event was seen before.
             if number <= self.end {
                 continue;
             }

@@ -149,6 +149,8 @@ mod tests {
     #[test]
     fn other_bytes_are_an_error() {
         for bytes in [
+            // In this order: an unknown format, a format without entries, a name without a value, a value
+            // without its terminator, and invalid UTF-8.
             &b"\x02a\xffb\xff"[..],
             b"\x01",
             b"\x01a\xff",

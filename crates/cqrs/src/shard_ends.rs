@@ -111,15 +111,17 @@ mod tests {
     fn a_reader_that_has_seen_lost_events_is_notified() {
         let ends = ShardEnds::new(2);
         let seen = |number| Checkpoint::from(Position { shard: 1, number });
+        // The end is 5. A reader that is ahead of it has no news, as long as the log has not shrunk.
         ends.apply_reply(1, 0, 5);
         assert!(
             ends.has_new_events(&seen(4)) && !ends.has_new_events(&seen(5)) && !ends.has_new_events(&seen(6))
         );
 
-        // A reply that was sent before the sixth event.
+        // A stale reply, sent before the sixth event, does not move the end back.
         ends.observe(1, 6);
         ends.apply_reply(1, 5, 5);
         assert!(ends.has_new_events(&seen(5)) && !ends.has_new_events(&seen(6)));
+        // A current reply with a lower end: events 4 to 6 are lost, so a reader at 6 is notified too.
         ends.apply_reply(1, 6, 3);
         assert!(
             ends.has_new_events(&seen(6)) && ends.has_new_events(&seen(2)) && !ends.has_new_events(&seen(3))

@@ -120,7 +120,8 @@ impl Bloom {
             return new_keys;
         }
 
-        // A large table: prefetch the words of a whole batch of keys, then set their bits.
+        // A large table: prefetch the words of a whole batch of keys, then set their bits. `words_of_batch`
+        // overwrites this for each batch with the index of the word of each position, key by key.
         let mut indices = [0; BATCH * MAX_POSITIONS as usize];
         prefetch::batches(hashes, |batch| {
             prefetch::words_of_batch(words, batch, positions, &mut indices);

@@ -159,6 +159,7 @@ fuse! {
 
 /// Reads the shape at the start of a stored table.
 fn decode_shape(table: &[u8]) -> Shape {
+    // The caller has checked the length of the table, so the word exists.
     let first_word = format::words(table).next().unwrap_or_default();
     Shape {
         segment_len: first_word as u32,
@@ -171,9 +172,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_hashes_and_none_make_a_filter() {
+    fn small_and_empty_filters_are_built_and_round_trip() {
         let plan = Plan::for_bits(10, 10.0).unwrap();
         for count in [0, 1, 2, 3, 5, 9, 17, 100] {
+            // Each hash is given twice, and must count once.
             let hashes: Vec<u64> = (0..count).flat_map(|key| [key << 40, key << 40]).collect();
             let small = Fuse8::build(plan, &hashes).unwrap();
             let large = Fuse16::build(plan, &hashes).unwrap();

@@ -168,7 +168,7 @@ mod tests {
     use crate::{Algorithm, Limit, Rule};
 
     #[test]
-    fn every_state_comes_back() {
+    fn every_state_round_trips() {
         let limits: Vec<Limit> = Algorithm::ALL
             .into_iter()
             .map(|algorithm| Limit::new(algorithm, "9999/7s".parse().unwrap()).unwrap())
@@ -185,6 +185,7 @@ mod tests {
                     assert_eq!(decode(&bytes[..cut]), None);
                 }
 
+                // Take more tokens every 0.3 s, so that each step encodes another state.
                 let now = 1_700_000_000_000_000 + u64::from(step) * 300_001;
                 limit.change_stored(&mut state, now, |state| limit.take(state, now, 1 + step * 20));
             }
@@ -195,10 +196,13 @@ mod tests {
     fn foreign_bytes_are_no_state() {
         for bytes in [
             &b""[..],
+            // A later version.
             b"\x02b",
+            // An unknown letter.
             b"\x01x",
             // An entry of a log without tokens.
             b"\x01l\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x05\0\0\0\0",
+            // A list and a log whose counts exceed the bytes that follow.
             b"\x01a\xff\xff\xff\xff\xff\xff\xff\xff",
             b"\x01l\0\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff",
         ] {

@@ -1,4 +1,7 @@
-//! Waiting for tokens. The callers of one key take turns through a semaphore, which is fair.
+//! Waiting for tokens. The callers of one key form a *queue*, and take turns through a fair semaphore.
+//!
+//! That is unrelated to the algorithm *leaky bucket as a queue*, which admits a request with a `delay` that
+//! the caller has to wait out.
 
 #![expect(
     clippy::manual_async_fn,
@@ -74,7 +77,8 @@ impl<S: Store> RateLimiter<S> {
                             return Ok(Decision::Denied { retry_after: delay });
                         }
 
-                        // The next requests in the queue can get their delay meanwhile.
+                        // Give up the turn, so that the next callers of the key get their decisions during
+                        // this delay.
                         drop(turn);
                         sleep(delay).await;
                         let reset_after = reset_after.saturating_sub(delay);
@@ -94,6 +98,8 @@ impl<S: Store> RateLimiter<S> {
     /// The denial of a request whose turn did not come in time. A peek finds out when to try again.
     async fn deny_after_timeout(&self, key: &[u8], cost: u32) -> Result<Decision> {
         Ok(match self.peek(key, cost).await? {
+            // The tokens are there, but earlier callers come first. Suggest the time when the quota is full
+            // again.
             Decision::Allowed { reset_after, .. } => Decision::Denied {
                 retry_after: reset_after,
             },

@@ -124,6 +124,7 @@ impl<R: Clone> Barrier<R> {
             (Admission::Repeat, Some(Some(response))) => Ok(response.clone()),
             (Admission::Late, _) => Err(StepError::refused(LATE_STEP)),
             _ => {
+                // `Run`: this is the first call of the step.
                 let response = effect()?;
                 results.insert(id, Some(response.clone()), self.capacity);
                 Ok(response)

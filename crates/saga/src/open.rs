@@ -80,7 +80,8 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
     let name = checked_name?;
     Ok(match storage {
         Storage::Memory => {
-            // The backend keeps one log for each name, so opening a name again finds the same sagas.
+            // The backend keeps one log for each name, so opening a name again finds the same sagas. It uses
+            // `health` to replace a log that was closed.
             let health = async |log: Arc<dyn DynSagaLog>| log.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))

@@ -225,7 +225,7 @@ fn truncate_reason(text: &str) -> &str {
 }
 
 #[test]
-fn records_come_back_and_damaged_ones_are_found() {
+fn records_round_trip_and_truncated_ones_are_damaged() {
     let long = "ü".repeat(900);
     let events = [
         Event::Begun {
@@ -281,10 +281,12 @@ fn records_come_back_and_damaged_ones_are_found() {
             );
         }
 
+        // The first byte is the version.
         record[0] = 9;
         assert_eq!(Event::read(&record), Err(Unreadable::Newer(9)));
     }
 
+    // A reason that is too long is cut.
     Event::Refused { step: 0, why: &long }.write(1, &mut record);
     let (_, event) = Event::read(&record).unwrap();
 

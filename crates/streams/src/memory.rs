@@ -142,6 +142,7 @@ impl Inner {
     }
 
     fn append(&self, record: Record) -> Result<EntryId> {
+        // Reserve a place first, so that concurrent appends cannot exceed the capacity together.
         if self.record_count.fetch_add(1, Ordering::Relaxed) >= self.capacity {
             self.record_count.fetch_sub(1, Ordering::Relaxed);
             let text = format!(
@@ -315,6 +316,7 @@ impl Stream for Memory {
         self.0.check_open("waiting")?;
         let index = group_index(&self.0.groups.lock(), group);
 
+        // `waiting` records the count as a metric, and returns it.
         Ok(telemetry::waiting(
             BACKEND,
             &self.0.name,
@@ -458,6 +460,7 @@ impl MemoryMember {
                 .record_redelivery(id.offset(), *tries);
         }
 
+        // Acknowledgements may have completed the oldest records, which frees capacity.
         if !request.done.is_empty() {
             let trimmed: usize = self
                 .assigned

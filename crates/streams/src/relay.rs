@@ -74,6 +74,7 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
             _ = &mut stop => break,
             taken = consumer.take(MAX_BATCH), if ambiguous.len() < MAX_BATCH => match taken {
                 Ok(taken) => taken,
+                // The consumer or `from` is closed.
                 Err(_) => break,
             },
             () = pause => Vec::new(),

@@ -106,7 +106,8 @@ impl Progress {
         }
     }
 
-    /// Assumes that the remaining runs take as long as the ended ones.
+    /// The estimated time left, if the remaining runs take as long as the ended ones. Until the first run has
+    /// ended, it is the elapsed time instead.
     fn time_left(&self) -> String {
         let elapsed = self.elapsed().as_secs_f64();
         if self.ended_runs == 0 {

@@ -143,7 +143,8 @@ impl Storage {
     }
 }
 
-/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
+/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace. Empty for a
+/// kind that `binkit` does not know.
 pub(super) fn script_url(kind: Kind) -> String {
     let ignore_case = false;
     let url = binkit::Backend::from_str(kind.name(), ignore_case).map_or("", binkit::Backend::url);

@@ -137,7 +137,7 @@ impl OwnKeyspace {
 }
 
 #[test]
-fn a_keyspace_is_apart_from_its_server() {
+fn split_separates_the_keyspace_from_the_url() {
     for (url, server, keyspace) in [
         ("scylla://h:1,i", "scylla://h:1,i", None),
         ("scylla://h/?timeout=1s", "scylla://h?timeout=1s", None),

@@ -255,6 +255,7 @@ mod tests {
     async fn a_driver_that_failed_for_good_is_reported_and_replaced() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
+        // An idempotent producer needs an id. The brokers refuse only the first request for one.
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
         brokers.request_errors(RDKafkaApiKey::InitProducerId, &refused);
 
@@ -269,9 +270,11 @@ mod tests {
             has_failed(&producer.driver("send").unwrap())
         });
 
-        // A client that only reads may lack the permission to send.
+        // The producer was not used yet, so it is healthy: a client that only reads may lack the permission
+        // to send.
         producer.health().unwrap();
 
+        // The clock is paused, so the failed driver is too young to be replaced.
         let record = || FutureRecord::<[u8], [u8]>::to("orders").payload(b"7");
         let refused = producer.send("send", record()).await.err().unwrap();
         assert_eq!(refused.kind(), ErrorKind::Config);
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_handle_is_closed_by_itself() {
+    async fn closing_a_producer_leaves_its_clones_open() {
         let producer = Producer::new(ClientConfig::new()).unwrap();
         let other = producer.clone();
         assert!(producer.close().is_some());

@@ -155,6 +155,7 @@ impl Node {
         deadline: Instant,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Vec<Reply>, Failure> {
+        // The usual case needs no waiting, and so skips the subscription that `connection` makes first.
         let connection = match self.try_connection()? {
             Some(connection) => connection,
             None => self.connection(deadline).await?,
@@ -163,6 +164,7 @@ impl Node {
         let pending = connection.send(reply_count, encode)?;
         let replies = connection.wait(pending, deadline).await?;
 
+        // A `READONLY` error shows that the server has become a replica.
         if self.settings.is_single && replies.iter().any(is_read_only) {
             self.replace_connection(&connection);
         }
@@ -301,6 +303,7 @@ impl Node {
             });
         }
 
+        // The permit is held until the connection is in the pool, so that the next caller finds it there.
         drop(permit);
         Ok(replies)
     }

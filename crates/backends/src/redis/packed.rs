@@ -291,13 +291,14 @@ mod tests {
                 words[..5],
                 [&b"EVALSHA"[..], b"hash", b"1", key.as_bytes(), value.as_bytes()]
             );
+            // The last of the five numbers.
             assert_eq!(words[9], u64::MAX.to_string().as_bytes());
             assert_eq!(ours.words(1).collect::<Vec<_>>(), [b"GET", &b"k"[..]]);
         }
     }
 
     #[test]
-    fn commands_can_be_sent_again() {
+    fn select_copies_commands_in_the_given_order() {
         let mut batch = Batch::with_capacity(3);
         for key in ["a", "bb", "ccc"] {
             batch.push_keyed(&KeyedCommand::new(["GET"]), key.as_bytes());

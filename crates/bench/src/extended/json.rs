@@ -1,7 +1,8 @@
 //! The JSON form of an [`ExtendedReport`]: that of a [`Report`], with more members.
 //!
-//! The top level gains `work` and `measures`. Invariants, facts and ceilings gain `id` and `label`, ceilings
-//! also `per_s`, and classes `label`. Reports of version 0.1.0 lack all of these, and are still read.
+//! The top level gains `work` and `measures`. Invariants, facts and ceilings gain `id` and `label`. Ceilings
+//! also gain `per_s`, and classes gain only `label`. Reports of version 0.1.0 lack all of these, and are
+//! still read.
 
 use std::collections::BTreeMap;
 

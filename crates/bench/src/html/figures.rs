@@ -31,6 +31,7 @@ pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
 
     let work = report.work();
     let unit = escape(&work.unit);
+    // The unit is a plural, such as `requests`.
     let unit_of_count = if work.count == 1 {
         unit.strip_suffix('s').unwrap_or(&unit)
     } else {

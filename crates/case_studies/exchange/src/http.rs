@@ -105,8 +105,9 @@ impl Service {
         let access = &self.context.access;
         let routes = self.page.service_router(access).merge(api::routes(&self.context));
 
-        // The guard checks tokens only for `routes`. The operator's handlers check theirs themselves, and the
-        // description needs none.
+        // The guard checks tokens only for `routes`: `GET` and `HEAD` need the role `Read`, and other methods
+        // `Write`. The operator's handlers check their tokens themselves, and the OpenAPI description needs
+        // none.
         let router = access
             .guard(routes, Role::Read, Role::Write)
             .merge(operator::routes(&self.context))

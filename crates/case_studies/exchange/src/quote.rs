@@ -100,12 +100,14 @@ impl Prices {
         loop {
             match self.quotes.next().await? {
                 Event::Message(message) => {
+                    // A message that is not exactly one quote is skipped.
                     if let Some([quote]) = topics::decode::<Quote>(&message).as_deref() {
                         return Some(*quote);
                     }
                 }
-                // The venue publishes all prices regularly, which replaces the missed ones.
+                // Newer quotes have replaced this many unread ones.
                 Event::Lagged(skipped) => self.skipped += skipped,
+                // The venue publishes all prices regularly, which replaces the missed ones.
                 Event::Gap(_) => {}
                 Event::Closed => return None,
             }

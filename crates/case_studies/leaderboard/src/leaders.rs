@@ -22,6 +22,7 @@ impl Leaders {
     pub(super) fn new(max_len: usize) -> Self {
         Self {
             max_len,
+            // `insert` adds a score before it drops the last one.
             best: Mutex::new(Vec::with_capacity(max_len + 1)),
             threshold: AtomicU64::new(0),
         }

@@ -38,6 +38,7 @@ impl Backoff {
         /// The limit for what providers request, as some request centuries.
         const HOUR: Duration = Duration::from_secs(3_600);
 
+        // The limit keeps the shift within a `u32`.
         let units = 1 << failures.min(30);
         let max_pause = self.unit.saturating_mul(units).min(self.most);
 

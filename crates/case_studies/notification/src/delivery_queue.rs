@@ -305,6 +305,8 @@ impl DeliveryQueue {
             return None;
         }
 
+        // The old entry leaves the counts here, and `admit` adds the new one. A version above 0 keeps it from
+        // being counted as accepted again.
         let version = old.version + 1;
         self.content_bytes -= old.content_bytes();
         self.counts.open -= 1;
@@ -328,6 +330,7 @@ impl DeliveryQueue {
             .and_then(|digest_id| self.find_report(*digest_id));
         let mut report = digest_report.or_else(|| self.find_report(id))?;
 
+        // The report of a digest has the id of the digest, but the caller has asked for `id`.
         report.status.id = id;
         Some(report)
     }

@@ -280,7 +280,8 @@ impl Recipients {
         Ok(())
     }
 
-    /// The name of a recipient; `None` if the service assigned the number itself.
+    /// The name of a recipient; `None` if the application has assigned the number itself, without
+    /// [`find_or_add`](Self::find_or_add).
     #[must_use]
     pub fn name(&self, recipient: RecipientId) -> Option<Arc<str>> {
         Some(Arc::clone(&self.directory.read().get(recipient)?.name))

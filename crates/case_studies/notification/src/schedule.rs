@@ -167,7 +167,8 @@ impl Plan {
         }
     }
 
-    /// The plan for a recipient who has moved to `zone`, and what becomes of its `due` time there.
+    /// The plan for a recipient who has moved to `zone`, and what becomes of its `due` time there. `None` for
+    /// a plan without a zone, or if the time cannot be computed there.
     pub(crate) fn moved_to(self, zone: Zone, due: Time) -> Option<(Self, Time)> {
         let new = PlanZone {
             zone,

@@ -297,6 +297,7 @@ impl From<CreateError> for Problem {
                 return Self::new(StatusCode::NOT_IMPLEMENTED, error.to_string());
             }
             CreateError::Store(error) => return error.into(),
+            // Only a taken alias is a conflict. The other errors are mistakes in the request.
             CreateError::AliasTaken => StatusCode::CONFLICT,
             _ => StatusCode::UNPROCESSABLE_ENTITY,
         };

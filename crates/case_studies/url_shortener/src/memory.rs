@@ -230,6 +230,7 @@ impl Memory {
 
         // The lock is held until the new link is in the table, so that concurrent requests for one URL get
         // one link.
+        // The low bits of the hash choose the shard, and the high half finds the entry in it.
         let mut shard = self.shared[full_hash as usize % SHARDS].0.lock();
         let is_same_link =
             |entry: &SharedEntry| entry.hash == hash && self.is_plain_link_to(entry.number, owner, url);
@@ -246,6 +247,7 @@ impl Memory {
 
         let (number, code) = self.take_number()?;
         self.fill_slot(number, owner, new, now);
+        // This also replaces the entry of a removed link.
         entry.insert(SharedEntry { hash, number });
         drop(shard);
 
@@ -275,9 +277,11 @@ impl Memory {
         }
 
         // The slot is filled before the alias leads to it. If the claim fails, the slot stays unused.
+        // The alias replaces the generated code, so only the number is needed.
         let (number, _) = self.take_number()?;
         self.fill_slot(number, owner, new, now);
 
+        // `claim` repeats the check, since another thread may have taken that number by now.
         match self.aliases.claim(alias, number, is_assigned_code) {
             Ok(()) => {
                 self.owners.push_link(owner, number, &self.list_entries);

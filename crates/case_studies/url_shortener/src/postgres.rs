@@ -415,8 +415,10 @@ impl ClickStore for PostgresStore {
             .collect();
         let counts: Vec<i64> = rows.iter().map(|(_, count)| count.cast_signed()).collect();
 
-        // The writer and the number identify the batch, so that a repeated batch counts once. The last two
-        // values limit the referrers of an hour: clicks beyond the maximum count under `other`.
+        // The writer and the number identify the batch, so that a repeated batch counts once. The store
+        // remembers the last `REMEMBERED` batches of each writer for that. The last two values limit the
+        // referrers of an hour: clicks beyond the maximum count under `other`. That applies only to the rows
+        // marked in `limited`.
         let values: [Value<'_>; 12] = [
             (&batch.writer.cast_signed(), Type::INT8),
             (&batch.number.cast_signed(), Type::INT8),
@@ -446,6 +448,7 @@ impl ClickStore for PostgresStore {
     }
 
     async fn totals(&self) -> Result<ClickTotals> {
+        // The fourth column counts the writers that have not sent their last batch.
         let sql = "SELECT offered, counted, dropped,
                 (SELECT count(DISTINCT writer) FROM patterns.short_batches1 WHERE store = $1 AND NOT is_last)
              FROM patterns.short_totals1 WHERE store = $1";

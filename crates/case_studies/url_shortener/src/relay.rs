@@ -409,6 +409,7 @@ const fn has_newer_format(bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
 
+    /// A batch of `kinds` distinct clicks with the counts 1 to `kinds`, and 3 dropped ones.
     fn batch(kinds: u64) -> Batch {
         let click = |hour: u64| Click {
             code: Code::new("an-alias").unwrap(),
@@ -430,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_back_as_it_was_and_nothing_else_is_one() {
+    fn batches_round_trip_and_malformed_ones_are_refused() {
         let mut batch = batch(3);
         batch.clicks[1].0.referrer = Referrer::direct();
         assert_eq!(decode(encode(&batch).as_bytes()), Some(batch));
@@ -438,6 +439,8 @@ mod tests {
         for text in [
             "",
             "clicks1",
+            // In this order: a missing number, an `is_last` of 2, an empty line, a negative count, an hour
+            // that is no number, totals that do not match, and a number beyond 2^53.
             "clicks1 1 1 0 0",
             "clicks1 1 1 2 0 0",
             "clicks1 1 1 0 0 0\n",
@@ -474,6 +477,7 @@ mod tests {
             );
         }
 
+        // The numbers of the parts keep rising in the next batch.
         let next = Batch {
             number: large.number + 1,
             ..large.clone()

@@ -262,7 +262,8 @@ mod tests {
         };
 
         assert_eq!(member.next_request(SECOND, false), Some(ended));
-        // Other probes have to succeed, too.
+        // The fleet stays half-open, because it needs more successful probes. The local circuit waits for
+        // them.
         let more = response(State::HalfOpen, 2, SECOND);
         assert_eq!(
             member.apply_response(SECOND, ended, more),
@@ -277,6 +278,7 @@ mod tests {
     #[test]
     fn a_probe_that_was_not_made_in_time_is_reassigned() {
         let mut member = MemberState::new();
+        // This process is granted the probe of epoch 2, and never reports a result.
         member.apply_response(0, SyncRequest::Look, response(State::Open, 1, 0));
 
         member.apply_response(
@@ -288,6 +290,7 @@ mod tests {
             },
         );
 
+        // The fleet has moved on to epoch 3, in which this process has no probe.
         let others = response(State::HalfOpen, 3, SECOND);
         assert_eq!(
             member.apply_response(SECOND, SyncRequest::Look, others),

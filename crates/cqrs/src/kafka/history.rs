@@ -155,8 +155,9 @@ impl Cursor {
                 None => self.end,
             };
 
-            // A gap, or the end of the partition: the cursor has followed repeated records, which end here.
-            // The first copy of the wanted event is at an earlier offset.
+            // The next record skips the wanted event, or the partition ends. So the cursor has been reading a
+            // relay's repetition of older events, which stops here. The first copy of the wanted event is at
+            // an earlier offset.
             let is_found = self.partition.seek_to_event_before(wanted, gap_offset)?;
             if !is_found {
                 return Ok(None);
@@ -194,6 +195,7 @@ mod tests {
 
         let producer: BaseProducer = config.create().unwrap();
         let mut end = 0;
+        // The first and the last event of each record. Where the numbers go back, a relay repeats events.
         for (first, last) in [
             (1, 10),
             (11, 15),
@@ -225,6 +227,7 @@ mod tests {
         }
 
         let history = Arc::new(History::new(config, "bank", TIMEOUT));
+        // Read from every position to the end. `end + 1` says that none of the events is in memory.
         for (start, limit) in (0..end).zip([1, 7, 100].into_iter().cycle()) {
             let mut after = start;
             while after < end {

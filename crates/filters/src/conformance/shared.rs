@@ -3,7 +3,7 @@
 //!
 //! A key is *announced* before its row is written, and *settled* once the database has responded.
 //! `keys(seed, count)` returns a set of hashes, and `absent_keys()` some that are never added. A
-//! [`ScriptedScan`] runs steps in the middle of a rebuild.
+//! [`ScriptedScan`] runs steps in the middle of a rebuild; each step returns further keys for the scan.
 //!
 //! `rebuild(capacity, scan)` replaces the filter by one with the keys of the scan, and raises its `epoch`.
 //! `assert_maybe` asserts that all keys are found, and `assert_absent` that nearly none is.
@@ -91,6 +91,7 @@ async fn a_handle_works_while_another_resizes_the_filter(fixture: Fixture) {
     fixture.rebuild(500, keys(1, 500)).await;
     other.assert_maybe(&keys(1, 500)).await;
 
+    // Grow the filter, then shrink it. The capacity also serves as the seed of each round's new keys.
     for capacity in [20_000, 800] {
         let in_scan = other.clone();
         let scan = ScriptedScan::from(keys(1, 500)).then(move || async move {
@@ -115,7 +116,7 @@ async fn a_key_announced_by_another_during_a_rebuild_is_found(fixture: Fixture) 
     let other = fixture.other_handle();
     fixture.rebuild(1_000, keys(1, 100)).await;
 
-    // This handle knows the old filter, but not that a new one is being built.
+    // `other` gets to know the old filter. It is not told when the build of the new one begins.
     other.announce(&keys(2, 100)).await.settle();
     let in_scan = other.clone();
 
@@ -139,12 +140,11 @@ async fn a_key_announced_by_another_during_a_rebuild_is_found(fixture: Fixture) 
 async fn a_key_announced_by_another_right_after_a_rebuild_is_found(fixture: Fixture) {
     let other = fixture.other_handle();
     for seed in 1..5 {
-        // This handle is used before the rebuild, and not during it.
+        // `other` is used before the rebuild, and not during it.
         other.check(&[]).await;
         fixture.rebuild(1_000, keys(1, 100)).await;
 
-        // This handle still believes that the old filter is in use, and never learned of the finished
-        // rebuild.
+        // `other` has not learned of the rebuild, and still takes the old filter for the current one.
         other.announce(&keys(10 + seed, 100)).await.settle();
         fixture.assert_maybe(&keys(10 + seed, 100)).await;
         other.assert_maybe(&keys(10 + seed, 100)).await;
@@ -155,6 +155,7 @@ async fn an_unsettled_write_of_another_is_carried_over(fixture: Fixture) {
     let other = fixture.other_handle();
     fixture.rebuild(1_000, keys(1, 100)).await;
     let announced = other.announce(&keys(2, 10)).await;
+    // The scan lacks the ten unsettled keys, so the rebuild has to carry them over.
     assert_eq!(fixture.rebuild(1_000, keys(1, 100)).await.carried, 10);
     fixture.assert_maybe(&keys(2, 10)).await;
     other.assert_maybe(&keys(2, 10)).await;

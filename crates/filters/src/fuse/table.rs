@@ -249,7 +249,8 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
         return Ok(false);
     }
 
-    // A stack of the slots that have exactly one key.
+    // A stack of the slots that have exactly one key. It has one spare entry, because each step below writes
+    // behind its top.
     let mut stack: Box<[u32]> = format::zeros(size + 1)?;
     let mut stack_len = 0;
     for (slot, tally) in (0..).zip(&tallies) {
@@ -269,6 +270,7 @@ fn peel(keys: &mut [u64], ranks: &mut [u8], shape: Shape) -> Result<bool> {
 
         let mixed = key_xors[slot];
         let rank = tallies[slot] & RANK_MASK;
+        // `key_xors` has all keys by now, so `keys` can be overwritten in the order of peeling.
         keys[peeled] = mixed;
         ranks[peeled] = rank;
         peeled += 1;
@@ -302,6 +304,9 @@ mod tests {
         };
         assert!(is_valid(4, 8, 16) && is_valid(1, 1, 3));
 
+        // The columns are `segment_len`, `start_slots` and the size. In this order: an empty segment, a table
+        // that is too short or too long, a partial segment, a length that is no power of two, no start slots,
+        // and a length above `MAX_SEGMENT`.
         for (length, count, size) in [
             (0, 8, 8),
             (4, 8, 15),
@@ -314,6 +319,7 @@ mod tests {
             assert!(!is_valid(length, count, size), "{length} {count} {size}");
         }
 
+        // The size does not fit into 32 bits.
         let max = u32::MAX - 3;
         assert!(!is_valid(4, max, u64::from(max) + 8));
     }

@@ -402,7 +402,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_are_where_a_server_counts_them() {
+    fn bit_offsets_follow_the_bit_order_of_redis() {
         let table = Table {
             epoch: 1,
             token: 1,
@@ -413,11 +413,13 @@ mod tests {
 
         for hash in (1..100_u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
             let block = table.block(hash);
+            // Set the bits as Redis does, from the highest bit of each byte, in 10 blocks of 64 bytes.
             let mut string = vec![0_u8; 640];
             for bit in bit_offsets(&table, &[hash]) {
                 string[bit as usize / 8] |= 0x80 >> (bit % 8);
             }
 
+            // The result must be the words of the block in little-endian order.
             let mut expected = vec![0_u8; 640];
             for (word, bits) in block.bits.iter().enumerate() {
                 let offset = block.index as usize * 64 + word * 8;

@@ -95,6 +95,8 @@ async fn a_group_goes_on_where_it_stopped(fixture: Fixture) {
     next_message(&mut member).await.ack();
     next_message(&mut member).await.ack();
     drop(member);
+    // "2" was not acknowledged, and "3" is published while the group has no member. The next member gets
+    // both.
     fixture.publish("a", "3").await;
 
     let mut member = fixture.subscribe_with("a", options()).await;

@@ -118,6 +118,7 @@ impl Queue {
     /// readers are moved to `wakers`, so that the caller can wake them once for a whole batch.
     pub(super) fn push(&self, message: Message, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
+        // Nobody could receive the message, so it is discarded.
         if state.is_closed || state.reader_count == 0 {
             return;
         }

@@ -305,6 +305,7 @@ mod tests {
         conflict.add_partition("orders", 0);
         poller.consumer.incremental_assign(&conflict).unwrap();
         poller.on_topics_listed(&orders());
+        // Without the conflict nothing is assigned, which shows that the poller's assignment has failed.
         poller.consumer.incremental_unassign(&conflict).unwrap();
         assert_eq!(poller.consumer.assignment().unwrap().count(), 0);
 
@@ -321,6 +322,7 @@ mod tests {
         poller.on_topics_listed(&orders());
         assert_eq!(poller.consumer.subscription().unwrap().count(), 0);
 
+        // Without the invalid topic, the next listing subscribes.
         if let Role::Member(group) = &mut poller.role {
             group.topics.remove(invalid);
         }

@@ -130,8 +130,9 @@ impl Readers {
             self.shared_reader().await?
         };
 
-        // The topics are announced before this subscription joins. The other subscriptions of the reader then
-        // read topics that are new to them from the beginning, while this one starts at its own offsets.
+        // Tell the reader that these topics exist before this subscription joins. The other subscriptions of
+        // the reader then read topics that are new to them from the beginning, while this one starts at its
+        // own offsets.
         reader.announce_topics(topics.clone().into());
         let start_offsets = self.start_offsets(&reader, &options.start, &topics).await?;
         reader.join(pattern, options, start_offsets).await
@@ -171,9 +172,10 @@ impl Readers {
         let state = GroupState::new(topic_names, self.drain_timeout, options.capacity);
         let reader = self.start_reader(config, Role::Member(state)).await?;
 
+        // Tell the reader that these topics exist.
         reader.announce_topics(topics.into());
         let starts = self.new_group_offsets(&reader, &options.start, topics).await?;
-        // Only a new group has start offsets.
+        // `new_group_offsets` returns no offsets for a group that exists.
         let is_new_group = !starts.is_empty();
         // A member gets no gap for requested messages that no longer exist.
         let subscription = reader
@@ -334,6 +336,7 @@ impl fmt::Debug for Readers {
 
 /// Queries whether the group of the consumer has committed an offset in any of these topics. This blocks.
 fn has_committed_offsets(consumer: &Consumer, topics: &[KafkaTopic], timeout: Duration) -> KafkaResult<bool> {
+    // `Offset::Invalid` stands for "no offset", both in the request and in the response.
     let committed = consumer.committed_offsets(all_partitions(topics, Offset::Invalid)?, timeout)?;
     let elements = committed.elements();
     for element in &elements {

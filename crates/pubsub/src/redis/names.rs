@@ -276,11 +276,13 @@ mod tests {
                 .on_database(database)
         };
         let message = Message::new(&"orders".parse().unwrap(), "7").with_key("ann");
+        // A frame without a tag, as release 0.1.0 writes it.
         let mut earlier = Vec::new();
         frame::encode(&message, &mut earlier);
 
         for database in 0..=MAX_DATABASE {
             let mut sent = Vec::new();
+            // The epoch, 9, is ignored on a single server.
             on(database).encode(&message, 9, &mut sent);
 
             for other in 0..=MAX_DATABASE {

@@ -62,6 +62,7 @@ impl Reroutes {
 
     /// Notes a message, and returns whether messages of its publisher may be missing before it.
     pub(super) fn observe(&mut self, slot: u64, origin: Origin, epoch: u8, now: Instant) -> bool {
+        // All watches have ended, so nothing needs to be remembered.
         if self.last_watch_end.is_some_and(|end| now >= end) {
             *self = Self::default();
         }
@@ -125,12 +126,15 @@ mod tests {
     fn only_a_jump_between_two_epochs_is_a_loss() {
         let now = Instant::now();
         for (messages, expected) in [
+            // The numbers jump where the epoch changes.
             (&[(109, 0), (136, 1), (137, 1)][..], &[136][..]),
             (
                 &[(109, 0), (136, 1), (110, 0), (137, 1), (111, 0), (140, 1)],
                 &[136],
             ),
+            // The epoch changes without a jump.
             (&[(109, 0), (110, 1)], &[]),
+            // The late 109 is ignored, so the jump from 136 to 150 is within one epoch.
             (&[(136, 1), (109, 0), (150, 1)], &[]),
         ] {
             let mut reroutes = Reroutes::default();
@@ -143,10 +147,12 @@ mod tests {
     fn only_slots_with_a_recent_gap_are_watched() {
         let now = Instant::now();
         let mut reroutes = Reroutes::default();
+        // `losses` uses slot 7, which is not watched at first.
         reroutes.watch(&[8], now);
         assert!(losses(&mut reroutes, now, &[(1, 0), (3, 1)]).is_empty());
 
         reroutes.watch(&[7], now);
+        // Slot 7 is watched now, but these messages come when its watch has ended.
         assert!(losses(&mut reroutes, now + WATCH_DURATION, &[(5, 2), (7, 3)]).is_empty());
         assert!(!reroutes.is_watching());
     }

@@ -118,6 +118,7 @@ async fn resend_with_script(
 fn encode(client: &Client, limit: &Limit, calls: &[Call<'_>], send_script: SendScript) -> Result<Batch> {
     let script = client.scripts.for_many(limit);
     let mut batch = Batch::with_capacity(calls.len());
+    // One buffer for all keys: `write_redis_key` replaces its content.
     let mut redis_key = Vec::new();
 
     for (index, call) in calls.iter().enumerate() {

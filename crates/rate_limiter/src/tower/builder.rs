@@ -176,7 +176,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         })
     }
 
-    /// Replaces the key function by one that wraps it.
+    /// Replaces the key function by one that wraps it. The wrappers add the tier, the plan or the cost of a
+    /// request to its key.
     fn with_key<N>(self, wrap: impl FnOnce(F) -> N) -> RateLimitBuilder<L, N, R> {
         let Self {
             tiers,

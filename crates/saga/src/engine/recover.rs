@@ -124,6 +124,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             // Every lease has ended by `FAR_FUTURE`, so that filter lists all running sagas.
             let filter = ListFilter::Due(if ignore_leases { FAR_FUTURE } else { engine.now() });
             let heads = with_retries(|| engine.log.list(filter, after.as_ref(), PAGE_SIZE)).await?;
+            // A *head* is the summary of a saga in the log, with its id, its lease and its length.
             let Some(last) = heads.last() else { break };
             after = Some(last.saga.clone());
 

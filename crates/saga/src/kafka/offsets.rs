@@ -1,4 +1,5 @@
-//! Finds the end of the topic. Any record before it may have been acknowledged, so a read has to see it.
+//! Finds the end of the Kafka topic of a saga log, which has one partition. Any record before that end may
+//! have been acknowledged to its writer, so a read has to see it. "The driver" is librdkafka.
 
 use std::{
     sync::{

@@ -112,6 +112,7 @@ fn script_call<'a>(
 ) -> (Vec<&'a str>, Vec<String>) {
     let keys = cursor.keys;
     let (ids, max_scanned, expired_by) = match filter {
+        // Only here does the script skip ids, so it may have to examine more than it returns.
         ListFilter::Due(expired_by) => (&keys.running, MAX_SCANNED, expired_by.to_string()),
         ListFilter::Parked => (&keys.parked, quota, String::new()),
         ListFilter::All => (&keys.all, quota, String::new()),

@@ -198,7 +198,8 @@ impl Inner {
         self.finish_idle_parts(&context, &mut parts).await;
     }
 
-    /// Marks the entry of a saga that has ended. If that fails, the next list does it.
+    /// Marks the entry of a saga that has ended. Errors are ignored, because the next listing of the sagas
+    /// marks it too.
     pub(super) async fn mark_ended(&self, context: &CallContext<'_>, saga: &SagaId) {
         // The head (the current state of the saga) is read again, because by now the id may belong to a new
         // saga.

@@ -68,6 +68,7 @@ impl RedisPermits {
     pub fn new(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name(redis.backend(), "rate", name)?;
+        // The braces are a hash tag, which puts both keys of the script into one slot of a cluster.
         let key = format!("{{{name}}}:permits1");
         let time_key = format!("{key}:time");
         let script = Script::new("lease", include_str!("lua/permits.lua"));
@@ -95,7 +96,8 @@ impl Permits for RedisPermits {
             .await?;
         let received_at = clock.now();
 
-        // The reply has the server's time and the start of the window.
+        // The reply has the server's time and the start of the window. Any other reply fails the pattern
+        // below.
         let numbers = kit::numbers(&reply).unwrap_or_default();
         let [server_micros, start_micros] = numbers[..] else {
             return Err(Error::unexpected_reply(self.redis.backend(), "lease"));
@@ -188,6 +190,8 @@ mod tests {
 
     #[test]
     fn windows_do_not_overlap_where_clocks_are_compared_anew() {
+        // The offset shrinks or grows between the first two of three adjacent windows. The second measurement
+        // is adopted, because its round trip is faster.
         for (first, second) in [(5_000, 2_000), (2_000, 5_000)] {
             let mut converter = WindowConverter::new(measurement(9_000, first));
             let early = converter.local_window(100, 20);
@@ -217,6 +221,8 @@ mod tests {
 
         // The server's time was five hours when the local one was zero.
         let offset = |hours: u64| -i128::from(hours * HOUR) * 1_000;
+        // The server's clock is set back or forward by an hour. The new offset is adopted although its round
+        // trip is slower.
         for hours in [4, 6] {
             let mut converter = WindowConverter::new(measurement(1_000, offset(5)));
             let start = hours * HOUR + 20;

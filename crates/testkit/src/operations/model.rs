@@ -442,6 +442,7 @@ mod tests {
                 },
             };
 
+            // Later events belong to the successor of the process.
             process += usize::from(matches!(word, "kill" | "stop"));
             events.push((at, event));
         }
@@ -458,6 +459,7 @@ mod tests {
             ("a1 a+ b1 b+", "ok"),
             ("a1 a- . stop . a2 a- b1 b+ a!", "ok"),
             ("a1 a+ kill a2 a+ b1 b+", "ok"),
+            // The crash may have lost both the count and the pause.
             ("a1 a- kill a1 a+ b1 b+", "ok"),
             ("a1 a+", "lost"),
             ("b1", "out of order"),
@@ -466,6 +468,7 @@ mod tests {
             ("stop a2", "wrong attempt"),
             ("a1 a- . stop . a1", "wrong attempt"),
             ("a1 a- . stop a2", "early retry"),
+            // The crash comes more than `STORE_TIME` after the failure, so the pause must survive it.
             ("a1 a- . kill a2", "early retry"),
             ("a1 a- a!", "early dead letter"),
             ("kill kill a!", "early dead letter"),

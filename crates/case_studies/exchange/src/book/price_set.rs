@@ -168,6 +168,7 @@ mod tests {
                 prices.insert(price);
             }
 
+            // Keep the set small, so that searches have to cross empty words.
             if random.below(2) == 0 || set.len() > 20 {
                 let gone = *set.iter().nth(random.below(set.len() as u64) as usize).unwrap();
                 set.remove(&gone);

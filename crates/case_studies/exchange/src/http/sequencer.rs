@@ -144,6 +144,7 @@ impl Sequencer {
         read: impl FnOnce(&Committed<'_>) -> T + Send + 'static,
     ) -> Result<T> {
         let (reply, result) = oneshot::channel();
+        // Sending the reply fails only if the caller has stopped waiting.
         let job = Job::Read(Box::new(move |state| drop(reply.send(read(state)))));
         self.send(job).await?;
         result.await.map_err(|_| closed())

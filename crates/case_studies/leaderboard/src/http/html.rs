@@ -1,7 +1,8 @@
 //! The pieces of HTML of which the pages consist. Links are relative to the public URL of the service.
 //!
 //! The name of a board has no characters that need escaping; all other text goes through [`Text`], which
-//! escapes it. A *place* is the position of a row in a table, from 1.
+//! escapes it. A *place* is the position of a row in a table, from 1. The results of `write!` are ignored,
+//! because writing to a `String` cannot fail.
 
 use std::fmt::Write;
 
@@ -120,6 +121,7 @@ pub(super) fn paging(board: &BoardDetails, season: u32, after: u64, rows: &[Row]
             };
             let _ = write!(html, "<p class=\"soft\">No points{yet}.</p>");
         }
+        // The last page has no link to a next one.
         _ => {}
     }
 

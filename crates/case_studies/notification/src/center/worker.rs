@@ -168,6 +168,7 @@ impl Worker {
         let gate = self.gate.get();
 
         loop {
+            // `has_changed` fails once the sender is dropped. The message then goes back to the queue.
             let is_shut_down = self.shutdown.has_changed().is_err();
             if is_shut_down {
                 return Verdict::postponed(*now);
@@ -189,6 +190,8 @@ impl Worker {
                 }
             }
 
+            // No provider has taken the message. If one has tried and failed, that failure decides the
+            // verdict. Otherwise all of them have deferred it.
             if let Some(outcome) = last_failure {
                 return dispatcher.verdict(message, outcome, *now).await;
             }

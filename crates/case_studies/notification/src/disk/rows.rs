@@ -30,9 +30,9 @@ use crate::{
     stored_profile,
 };
 
-/// The migrations; each runs once in a directory. Ids are never reused, since the names of messages are made
-/// from them. Since the second step, the values of `legs` and `content` begin with the
-/// [version](VERSION) of their format.
+/// The migrations; each runs once in a directory. `AUTOINCREMENT` keeps ids from being reused, since the
+/// names of messages are made from them. Since the second step, the values of `legs` and `content` begin with
+/// the [version](VERSION) of their format, which is unrelated to the column `version`.
 pub(super) const STEPS: &[&str] = &["
     CREATE TABLE notification_queue (
         id INTEGER PRIMARY KEY AUTOINCREMENT, version INTEGER NOT NULL, tenant INTEGER NOT NULL,
@@ -201,7 +201,7 @@ pub(super) fn replace(connection: &Connection, entry: &Entry) -> Result<()> {
     write_entry(&mut replace, entry)
 }
 
-/// Stores a whole entry, unless a later change is stored already, which may have ended it.
+/// Stores a whole entry, unless its row has the same or a later version, or the notification has ended.
 fn upsert(connection: &Connection, entry: &Entry) -> Result<()> {
     let mut upsert = connection.prepare_cached(
         "INSERT INTO notification_queue
@@ -217,7 +217,9 @@ fn upsert(connection: &Connection, entry: &Entry) -> Result<()> {
     write_entry(&mut upsert, entry)
 }
 
-/// Runs a statement whose parameters are the columns of `notification_queue`, in their order.
+/// Runs a statement whose parameters are the columns of `notification_queue`: 1 `id`, 2 `version`, 3
+/// `tenant`, 4 `person`, 5 `category`, 6 `priority`, 7 `route`, 8 `at`, 9 `expires`, 10 `wall`, 11 `zone`, 12
+/// `legs`, 13 `content`.
 fn write_entry(statement: &mut Statement<'_>, entry: &Entry) -> Result<()> {
     let plan = StoredPlan::of(entry);
     let content = entry
@@ -352,6 +354,7 @@ pub(super) fn load_recipients(
 }
 
 fn read_recipient(row: &Row<'_>) -> Result<RecipientRecord> {
+    // The profile is the columns from `zone` to `auth`.
     const FIRST_PROFILE_COLUMN: usize = 3;
 
     let mut texts = stored_profile::Texts::default();

@@ -136,7 +136,7 @@ pub(super) fn decode_key_claim(bytes: &[u8]) -> Option<(u64, Time)> {
 }
 
 pub(super) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
-    // `choices` are the opt-outs.
+    // `choices` has the opt-outs and the addresses that are gone, as bits.
     let mut bytes = record.choices.to_le_bytes().to_vec();
     push_text(&mut bytes, Some(&record.name));
     for text in stored_profile::encode(&record.profile) {

@@ -128,6 +128,7 @@ impl LeasedWriter {
                 Ok(status) if status.last_written >= number => Ok(()),
                 // The ownership has ended first. Its last write may have succeeded all the same.
                 Ok(status) => Err(closed_error(backend, op, status.end).with_retry(Retry::Ambiguous)),
+                // The writer is gone without having reported an end.
                 Err(_) => Err(closed_error(backend, op, None).with_retry(Retry::Ambiguous)),
             }
         })

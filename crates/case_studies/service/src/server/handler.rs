@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_path_of_the_public_url_is_removed_where_it_stands() {
+    fn the_public_path_is_stripped_only_as_whole_leading_segments() {
         for (uri, expected) in [
             ("/go/abc?x=1", "/abc?x=1"),
             ("/go", "/"),

@@ -138,6 +138,7 @@ impl Service {
         report.dry_run = options.dry_run;
         report.refused |= report.error_count > 0 && !options.skip_invalid;
         if report.refused {
+            // A refused file imports nothing, so its report counts no links.
             report.existing = 0;
             return Ok(report);
         }
@@ -216,6 +217,7 @@ impl Service {
         for owner in owners {
             let mut after = None;
             loop {
+                // Go through all links of the owner, in pages of 1,000.
                 let page = self.shortener.list(&owner, after.as_ref(), 1_000).await?;
                 let Some(last) = page.last() else { break };
                 after = Some(last.code);

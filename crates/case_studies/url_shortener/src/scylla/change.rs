@@ -37,6 +37,7 @@ impl Client {
         }
 
         if change.title.is_some() || change.passes_query.is_some() {
+            // The statements for details exist only if their table does.
             let Some(details) = &self.statements.details else {
                 let text = "the table short1_details is missing, and this user may not create it";
                 return Err(Error::new(ErrorKind::Unsupported, BACKEND, "change", text));
@@ -74,6 +75,7 @@ impl Client {
 
         // The rest applies to a removed link too: the process that removed it may have died before these
         // steps.
+        // The list of an owner is divided into parts by the numbers of its links.
         let entry = (name, owner, part_of(number), number.cast_signed());
         self.cql
             .write("remove", &self.statements.delete_list_entry, entry)

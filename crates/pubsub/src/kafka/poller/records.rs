@@ -206,6 +206,7 @@ impl Poller {
     /// [`MAX_STALL`].
     fn deliver_blocking(&mut self, message: Message) -> bool {
         let stalled_since = *self.stalled_since.get_or_insert_with(Instant::now);
+        // After the pause, `MAX_STALL` has passed, so each call gets a deadline of its own.
         let deadline = if self.is_paused {
             Instant::now() + IDLE_TIMEOUT
         } else {
@@ -229,6 +230,7 @@ impl Poller {
         }
 
         if !self.is_paused && stalled_since.elapsed() >= MAX_STALL {
+            // If the pause fails, the next call tries it again.
             self.is_paused = self.consumer.pause(&self.all_partitions()).is_ok();
         }
         false

@@ -257,6 +257,8 @@ impl InFlight {
                 continue;
             }
 
+            // `must_restart` makes the time of such a batch start at the first check in which it is the
+            // oldest.
             let waits_for_earlier_batch = in_order && Some(batch.number) != oldest;
             if waits_for_earlier_batch {
                 batch.must_restart = true;

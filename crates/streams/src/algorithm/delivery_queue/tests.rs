@@ -1,9 +1,15 @@
 //! Tests of the queue of a consumer, on a clock that the tests set.
 //!
-//! The tests also act as the consumer's background task. `tick` ends the pauses that are over, and returns
-//! how many entries have timed out. `start_retries` lists the entries to deliver again, each with the number
-//! of its attempt. They can be taken only after `retries_stored`. `fail` returns whether the entry is given
-//! up.
+//! The tests also act as the consumer's background task, the *driver*:
+//!
+//! - `tick` ends the pauses that are over, and returns how many entries have timed out.
+//! - `start_retries` lists the entries to deliver again, each with the number of its attempt. They can be
+//!   taken only after `retries_stored`.
+//! - `fail` returns whether the entry is given up. Such an entry stays in `dead` until `finish_dead`.
+//!
+//! An entry is *in flight* from `take` until its `ack` or `fail`. It is delivered *early* if an earlier entry
+//! of its key is still in flight. A *last chance* is an attempt in which a crash of the consumer would make
+//! the entry a dead letter. `buffered` counts all entries in the queue, and `lanes` has the keys in progress.
 
 use super::*;
 
@@ -62,7 +68,7 @@ fn numbers(taken: &[Delivery]) -> Vec<u64> {
 }
 
 #[test]
-fn one_of_each_key_is_out_and_keys_take_turns() {
+fn one_entry_per_key_is_in_flight_and_keys_take_turns() {
     let mut queue = queue(0);
     [("a", 1), ("a", 2), ("a", 3), ("b", 4), ("", 5), ("", 6)]
         .into_iter()
@@ -74,6 +80,7 @@ fn one_of_each_key_is_out_and_keys_take_turns() {
     assert!(queue.ack(first[0].ticket) && !queue.ack(first[0].ticket));
 
     let next = take(&mut queue, at(0), 10);
+    // The acknowledgement has put entry 2 at the end of the queue, behind entry 7.
     assert_eq!(numbers(&next), [7, 2]);
     assert_eq!(
         (queue.take_acks(), queue.unstored_acks()),
@@ -82,7 +89,7 @@ fn one_of_each_key_is_out_and_keys_take_turns() {
 }
 
 #[test]
-fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
+fn a_failing_entry_backs_off_and_blocks_only_its_key() {
     let mut queue = queue(3);
     [("a", 1), ("a", 2), ("b", 3)]
         .into_iter()
@@ -104,6 +111,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
             Some(attempt == 3)
         );
 
+        // Measure the pause: advance the clock until the retry starts.
         if attempt < 3 {
             let before = now;
             while queue.start_retries().is_empty() {
@@ -111,6 +119,7 @@ fn what_fails_waits_longer_each_time_and_holds_up_its_own_key_alone() {
                 queue.tick(at(now));
             }
 
+            // A second call lists the same retry, because it is not stored yet.
             assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 1), attempt + 1)]);
             pauses.push(now - before);
             assert!(!queue.is_ready());
@@ -136,6 +145,7 @@ fn a_handler_that_exceeds_its_time_loses_the_entry_unless_it_extends_it() {
 
     let taken = [take(&mut queue, at(0), 1), take(&mut queue, at(0), 1)].concat();
     assert!(queue.extend(taken[1].ticket, at(900)));
+    // The queue looks for timeouts every 125 ms. The second check finds only the entry that was not extended.
     assert_eq!((queue.tick(at(999)), queue.tick(at(1_124))), (0, 1));
     assert!(!queue.ack(taken[0].ticket) && queue.ack(taken[1].ticket));
     queue.tick(at(1_200));
@@ -148,12 +158,14 @@ fn tick_until(queue: &mut DeliveryQueue, from: u32, to: u32) -> u64 {
 }
 
 #[test]
-fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
+fn each_entry_of_a_batch_gets_the_full_timeout_in_any_order() {
     for (max_in_flight_per_key, is_backwards) in [(1, false), (1, true), (50, false)] {
         let mut queue = queue(5);
         queue.rules.max_in_flight_per_key = max_in_flight_per_key;
 
-        // Entries of one key are handled in turn, also if several calls have taken them.
+        // Either one key, taken by two calls, or 50 different keys, taken by one. `key` is the modulus that
+        // maps numbers to keys. Entries of one key are handled in turn, also if several calls have taken
+        // them.
         let (key, batches) = if max_in_flight_per_key > 1 {
             (1, [30, 20])
         } else {
@@ -170,6 +182,7 @@ fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
             taken.reverse();
         }
 
+        // Each entry takes 900 ms of its 1 s, so the whole batch takes far longer than one timeout.
         for (number, delivery) in (0..).zip(&taken) {
             assert_eq!(
                 tick_until(&mut queue, number * 900, number * 900 + 900),
@@ -188,7 +201,7 @@ fn each_of_those_that_are_taken_together_has_the_whole_time_in_any_order() {
 }
 
 #[test]
-fn one_that_takes_too_long_costs_the_others_no_time() {
+fn a_slow_entry_does_not_shorten_the_timeouts_of_its_batch() {
     let mut queue = queue(5);
     (0..3).for_each(|number| push(&mut queue, &number.to_string(), number, 0));
     let taken = take(&mut queue, at(0), 3);
@@ -200,7 +213,7 @@ fn one_that_takes_too_long_costs_the_others_no_time() {
 }
 
 #[test]
-fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts() {
+fn a_dropped_batch_is_retried_and_only_its_first_open_entry_uses_an_attempt() {
     let mut queue = queue(5);
     (0..4).for_each(|number| push(&mut queue, &number.to_string(), number, 0));
     let taken = take(&mut queue, at(0), 4);
@@ -218,10 +231,11 @@ fn those_that_were_dropped_unanswered_come_again_at_once_and_one_of_them_counts(
 }
 
 #[test]
-fn what_another_consumer_has_by_now_cannot_be_answered() {
+fn an_entry_of_a_lost_partition_cannot_be_acknowledged() {
     let mut queue = queue(0);
     push(&mut queue, "a", 1, 0);
     let taken = take(&mut queue, at(0), 1);
+    // Partition 0 is revoked. Its entry in flight stays valid until `drop_lost_partitions` no longer lists 0.
     queue.set_assigned(&[1]);
     queue.drop_lost_partitions(&[0, 1]);
     assert!(queue.extend(taken[0].ticket, at(1)), "it is waited for");
@@ -230,10 +244,11 @@ fn what_another_consumer_has_by_now_cannot_be_answered() {
 }
 
 #[test]
-fn those_with_a_last_chance_have_it_alone() {
+fn last_chances_run_one_at_a_time() {
     let mut queue = queue(5);
     // These three have one attempt left. Only one of them is retried at a time.
     (0..3).for_each(|number| push(&mut queue, &number.to_string(), number, 4));
+    // `x` is an ordinary retry, and `y` has used up all five attempts.
     push(&mut queue, "x", 3, 1);
     push(&mut queue, "y", 4, 5);
     assert_eq!(queue.dead().len(), 1, "its consumer has died five times");
@@ -259,6 +274,8 @@ fn a_last_chance_is_stored_only_for_a_free_handler() {
     assert!(queue.start_retries().is_empty() && queue.is_ready());
 
     assert!(take(&mut queue, at(0), 1).is_empty() && !queue.is_ready());
+    // The empty `take` has shown that a handler is free. That handler gets no new entry, such as `b`, until
+    // the last chance of `a` is stored.
     assert_eq!(queue.start_retries(), [(EntryId::at_offset(0, 0), 2)]);
     assert!(
         take(&mut queue, at(0), 1).is_empty(),
@@ -270,13 +287,15 @@ fn a_last_chance_is_stored_only_for_a_free_handler() {
 }
 
 #[test]
-fn what_is_taken_away_is_dropped_and_what_is_out_is_waited_for() {
+fn a_revoked_partition_drops_waiting_entries_and_awaits_those_in_flight() {
     let mut queue = queue(0);
     (0..4).for_each(|number| push(&mut queue, "a", number, 0));
     let record = Record::new("").with_key("b");
     queue.push(EntryId::at_offset(1, 9), record, Attempts::default());
 
     let taken = take(&mut queue, at(0), 1);
+    // Revoking partition 0 drops its three waiting entries. The partition is idle only once the entry in
+    // flight is acknowledged, and the driver has taken that acknowledgement.
     assert_eq!(queue.set_assigned(&[1]), 3);
     assert!(!queue.is_partition_idle(0) && queue.is_partition_idle(1) && !queue.is_idle());
     assert!(queue.ack(taken[0].ticket) && queue.is_idle() && !queue.is_partition_idle(0));
@@ -311,6 +330,8 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
     queue.take_changed_attempts();
     queue.retries_stored();
 
+    // The second attempts of both entries are stored, but a handler gets only the first entry. So the count
+    // of the other one goes back to 1.
     let _held = take(&mut queue, at(0), 1);
     queue.set_assigned(&[]);
     assert!(queue.interrupt(|_| true));
@@ -326,16 +347,18 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
 }
 
 #[test]
-fn room_is_asked_for_in_large_batches() {
+fn fetches_wait_until_a_quarter_of_the_prefetch_is_free() {
     let mut queue = queue(0);
     assert_eq!(queue.fetch_capacity(), 100);
+    // 20 of the 100 are free, which is less than a quarter. After the `take`, 30 are.
     (0..80).for_each(|number| push(&mut queue, "", number, 0));
     assert_eq!(queue.fetch_capacity(), 0);
 
     let _ = take(&mut queue, at(0), 10);
     assert_eq!(queue.fetch_capacity(), 30);
 
-    // There can be many entries behind one key.
+    // Entries that wait behind their key do not count towards the prefetch, but towards `max_buffered`. Only
+    // 5 of those 1,000 are free now.
     (0..915).for_each(|number| push(&mut queue, "a", number, 0));
     assert_eq!(queue.fetch_capacity(), 0);
 }
@@ -349,7 +372,7 @@ fn run(max_in_flight_per_key: usize, numbers: std::ops::Range<u64>) -> DeliveryQ
 }
 
 #[test]
-fn a_key_that_is_alone_has_several_out_and_no_more_than_others_have() {
+fn early_delivery_is_limited_per_key_and_shared_among_keys() {
     let mut queue = run(4, 0..10);
     let first = take(&mut queue, at(0), 3);
     assert_eq!(numbers(&first), [0, 1, 2]);
@@ -370,7 +393,7 @@ fn a_key_that_is_alone_has_several_out_and_no_more_than_others_have() {
 }
 
 #[test]
-fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
+fn a_failed_entry_is_redelivered_before_later_ones_of_its_key() {
     let mut queue = run(8, 0..6);
     let first = take(&mut queue, at(0), 5);
     assert_eq!(numbers(&first), [0, 1, 2, 3, 4]);
@@ -378,6 +401,7 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
         queue.fail(first[2].ticket, at(0), Outcome::Failed, "no"),
         Some(false)
     );
+    // The failure has taken back the later entries of the key.
     assert!(!queue.extend(first[3].ticket, at(0)) && !queue.ack(first[4].ticket));
 
     // The earlier entries are not handled yet, and one of them fails as well.
@@ -401,6 +425,7 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
         }
     }
 
+    // The pairs are offset and attempt. Entries 3 and 4 were only taken back, which uses no attempt.
     assert_eq!(order, [(1, 2), (2, 2), (3, 1), (4, 1), (5, 1)]);
     assert_eq!(
         (queue.buffered, queue.lanes.len(), queue.unstored_acks()),
@@ -409,7 +434,7 @@ fn what_fails_in_the_middle_comes_again_before_those_behind_it() {
 }
 
 #[test]
-fn keys_that_may_go_on_are_not_collected_for_ever() {
+fn the_list_of_early_keys_stays_bounded() {
     let mut queue = queue(0);
     queue.rules.max_in_flight_per_key = 2;
 
@@ -419,7 +444,8 @@ fn keys_that_may_go_on_are_not_collected_for_ever() {
         push(&mut queue, &key, 2 * number + 1, 0);
         push(&mut queue, "", 3 * number, 0);
 
-        // As many as are ready, so that none has to follow early.
+        // Take only as many as are ready, so that none is delivered early, and the key stays in `early_keys`.
+        // The second `take` gets the second entry of the key.
         let ready = queue.ready.len();
         take(&mut queue, at(0), ready)
             .iter()

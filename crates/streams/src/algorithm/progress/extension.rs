@@ -1,7 +1,8 @@
 //! The part of a group's stored progress in a partition that release 0.1.0 does not have: attempts with their
 //! times, and done entries beyond its bitmap.
 //!
-//! It is a sequence of LEB128 numbers:
+//! The *bitmap* has one bit for each offset, which is set if the entry is *done*: the group has handled it.
+//! The extension is a sequence of LEB128 numbers:
 //!
 //! 1. The version.
 //! 2. 1 if a consumer was active, otherwise 0.

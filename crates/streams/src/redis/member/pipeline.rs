@@ -84,8 +84,8 @@ impl RedisMember {
             .iter()
             .all(|partition| request.leaving.contains(&partition.number));
         if is_revoking_all {
-            // The notification was for other members. Unless it counts as seen, `wait` returns again and
-            // again.
+            // The member is giving up all its partitions, so it reads nothing, and the notification is for
+            // other members. Unless it counts as seen, `wait` returns again and again.
             self.seen_notifications = notifications;
         }
 

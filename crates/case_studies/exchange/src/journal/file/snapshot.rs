@@ -73,6 +73,8 @@ impl JournalFile {
     /// written to the journal meanwhile.
     pub(crate) fn snapshot(&mut self, market: &Market) -> impl FnOnce() -> Result<Snapshot> + Send + 'static {
         let state = market.state();
+        // The state does not say why orders were cancelled. The reasons go into the frame that ends the
+        // snapshot.
         let cancel_reasons = market.cancel_reasons();
         let header_len = header(market.exchange().setup()).len();
         let path = sibling(&self.path, SUFFIX);
@@ -119,9 +121,10 @@ impl JournalFile {
         new.file.sync_data().map_err(write_error)?;
         fs::rename(&new.path, &self.path).map_err(write_error)?;
 
-        // `write_frame` syncs the directory before the next record. If a crash undoes the rename before that,
-        // the old file still has everything.
+        // This flag makes the journal sync its directory before it writes the next record. If a crash undoes
+        // the rename before that, the old file still has everything.
         self.needs_directory_sync = true;
+        // The new file has the snapshot and the copied records.
         self.len = new.len + self.len - new.old_len;
         self.snapshot_len = new.state_len;
         self.len_at_compaction_attempt = 0;

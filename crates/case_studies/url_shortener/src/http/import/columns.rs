@@ -113,7 +113,7 @@ pub(super) fn usual_width(table: &Table<'_>) -> Option<usize> {
 
 /// Assigns the columns named `url`, `link` and `name`.
 fn assign_ambiguous_names(table: &mut Table<'_>) {
-    // Some files have a short link and its target, others the target alone.
+    // `url` or `link` is the target if no other column is. Beside a target, `link` is the short URL.
     for name in ["url", "link"] {
         let Some(position) = table.position(name) else {
             continue;
@@ -181,12 +181,14 @@ fn assign_beside_target(table: &mut Table<'_>, target: usize) {
             assign_code_or_title(table, neighbour);
         }
     } else if is_yourls_table(table, target) {
+        // The columns of YOURLS: keyword, URL, title, time, IP address, clicks.
         for (position, role) in [(0, CODE), (2, TITLE), (3, CREATED), (5, CLICKS)] {
             table.assign(position, role);
         }
     } else if table.width() >= 2 {
         // `url,keyword,title`, as the bulk import of YOURLS takes it, or `keyword,url,title`.
         assign_code_or_title(table, neighbour);
+        // In both layouts, the title is the third column.
         if table.position(TITLE).is_none() && is_mostly(table, 2, is_text) {
             table.assign(2, TITLE);
         }
