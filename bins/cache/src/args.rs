@@ -162,6 +162,7 @@ impl crate::Args {
 
         let has_scylla = cfg!(feature = "scylla");
         let has_postgres = cfg!(feature = "postgres");
+        // Refuses a database whose feature this program was built without.
         self.db.check("cache", has_scylla, Some(has_postgres))?;
 
         check_run(&self.run)?;
@@ -328,7 +329,7 @@ impl crate::Args {
         self.cache.entries.capacity(self.workload.rows)
     }
 
-    /// Lists the flags that decide what is measured in the report.
+    /// Adds the flags that affect the measurement to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         self.cache.entries.describe(report);
         self.workload.size.describe(report);

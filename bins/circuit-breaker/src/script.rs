@@ -1,5 +1,5 @@
-//! The *script*: how the simulated service behind the circuit responds, as a function of time and a random
-//! number. Times are microseconds.
+//! The *script*: how the *dependency*, the simulated service behind the circuit, responds as a function of
+//! time and a random number. Times are microseconds.
 
 const SECOND: u64 = 1_000_000;
 
@@ -136,13 +136,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_phases_are_the_whole_script() {
+    fn the_phases_cover_the_script_without_gaps() {
         assert_eq!((PHASES[0].from, PHASES[PHASES.len() - 1].to), (0, SCRIPT_MICROS));
         assert!(PHASES.windows(2).all(|pair| pair[0].to == pair[1].from));
     }
 
     #[test]
-    fn the_dependency_is_as_its_phases_say() {
+    fn failure_and_slow_rates_match_the_phase() {
         let percent_of = |second: u64, matches: fn(Response) -> bool| {
             let mut rng = bench::Rng::new(1, second);
             let count = (0..1_000)
@@ -151,6 +151,8 @@ mod tests {
             count / 10
         };
 
+        // A time, and the expected percentages of failed and of slow calls. Half of all failures time out,
+        // and so are slow too.
         for (second, failures, slow) in [
             (5, 0, 0),
             (20, 0, 100),

@@ -24,6 +24,7 @@ pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
     let memory = || runtime.block_on(servers::memory(&config));
     let status = settings.measure_stored(store.clone(), ceiling, &memory);
 
+    // The store is removed after a failed run, too.
     runtime.block_on(store.remove())?;
     status
 }

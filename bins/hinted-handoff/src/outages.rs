@@ -111,6 +111,7 @@ impl Outages {
         let mut timers = std::mem::take(&mut *self.timers.lock());
         while timers.join_next().await.is_some() {}
 
+        // An outage that began during the wait has its timer in the new set, so it is ended here.
         for is_down in &self.down_flags {
             is_down.store(false, Ordering::Release);
         }

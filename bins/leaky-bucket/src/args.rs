@@ -161,8 +161,8 @@ impl Args {
         let default = match self.backend {
             Backend::Memory => 1,
             Backend::Redis | Backend::Postgres => 64,
-            // With fewer, the nodes of a Redis Cluster get small batches, and Kafka takes in less than may
-            // depart.
+            // Redis Cluster and Kafka. With fewer publishers at once, the nodes of a cluster get small
+            // batches, and entries reach Kafka more slowly than `--rate` lets them depart.
             _ => 1_024,
         };
         let concurrency = self.concurrency.unwrap_or(default).min(self.publishers);

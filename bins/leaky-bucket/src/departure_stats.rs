@@ -42,16 +42,17 @@ pub(crate) struct DepartureStats {
     pub(crate) spacing: Mutex<Spacing>,
     /// For each publisher, the sequence number of its last departed entry, from 1; 0 if none has departed.
     last_sequences: Box<[AtomicU32]>,
-    /// For all publishers except the first: how many entries have arrived, and how many have departed.
+    /// How many entries of the others have arrived, and how many have departed.
     others_arrived: AtomicU64,
     others_departed: AtomicU64,
-    /// How many entries these publishers send in total.
+    /// How many entries the others send in total.
     others_total: u64,
     /// Departures of the flood while others waited.
     contested_flood: AtomicU64,
     others_done: Snapshot,
     /// How long entries could not depart because a thread waited for a CPU, in nanoseconds.
     cpu_wait_nanos: AtomicU64,
+    /// Counts the arrivals that were within the rate already.
     arrival_meter: Mutex<CountingMeter>,
     /// When a consumer was killed; 0 if none was.
     pub(crate) kill_time: AtomicU64,
@@ -108,6 +109,7 @@ impl DepartureStats {
                 last_time: 0,
                 too_close: 0,
                 min_gap: u64::MAX,
+                // Gaps from a nanosecond to an hour, with three significant digits.
                 gaps: Histogram::new_with_bounds(1, HOUR_NANOS, 3)?,
                 meter: CountingMeter::new(args),
             }),
@@ -231,8 +233,8 @@ impl DepartureStats {
     }
 
     /// Jain's fairness index (Jain, Chiu and Hawe, 1984) of the departures of each publisher, at the time
-    /// when only the first one had entries left: 1 if all are equal. Departures of the first publisher while
-    /// no other waited do not count.
+    /// when only the flood had entries left: 1 if all are equal. Departures of the flood count only if they
+    /// were *contested*: other entries were waiting.
     pub(crate) fn fairness(&self, burst: u64) -> f64 {
         let publishers = self.last_sequences.len() as f64;
         let others = publishers - 1.0;

@@ -137,6 +137,7 @@ fn read_command(key: &str) -> Cmd {
 
 /// The ids in a reply to `XREADGROUP` for one stream, which is `[[key, [[id, fields], ..]]]`.
 fn entry_ids(reply: Value) -> Vec<Vec<u8>> {
+    // Each `pop` takes the last element: the only stream, and then its entries.
     let key_and_entries = elements(Some(reply)).pop();
     let entries = elements(key_and_entries).pop();
     elements(entries).into_iter().filter_map(entry_id).collect()

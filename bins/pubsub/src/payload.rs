@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_and_what_is_damaged_is_not() {
+    fn a_payload_round_trips_and_damage_is_detected() {
         let payloads = Payloads::new(100);
         let times = Some(SendTimes {
             scheduled: Time::from_nanos(5),

@@ -41,7 +41,8 @@ impl Part for BareCounters {
             return false;
         };
 
-        // Retries after lost races are part of the cost.
+        // Retries after lost races are part of the cost. The closure always returns `Some`, so this cannot
+        // fail.
         let _ = counter.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
         true
     }

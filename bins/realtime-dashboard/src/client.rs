@@ -16,7 +16,7 @@ use tokio::{
 pub(crate) struct Target {
     /// Host and port.
     address: String,
-    /// The path below which the service is, which precedes that of each request.
+    /// The base path of the service, which precedes the path of each request.
     path: String,
     /// The whole header line with its line break; empty without a token.
     authorization: String,

@@ -59,6 +59,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Backend::Redis | Backend::RedisCluster => run_on_redis(args, &runtime, url),
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => run_on_kafka(args, &runtime, url),
+        // `args.check` has refused all other backends.
         _ => unreachable!("checked before"),
     }
 }
@@ -86,7 +87,8 @@ fn run_on_kafka(args: &Args, runtime: &Runtime, url: &str) -> anyhow::Result<Exi
     Ok(status)
 }
 
-/// Opens the exchange on `bus`, and runs the traders. `backend_facts` is called at the end, for the report.
+/// Opens the exchange on `bus`, and runs the traders. `backend_facts` is called at the end, for the report;
+/// a backend without any passes `Vec::new`.
 fn run_on_bus<B: Bus + Clone + 'static>(
     args: &Args,
     runtime: &Runtime,
@@ -113,6 +115,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     }
 
     let symbols = setup.symbols.len();
+    // `starts` counts this first start of the engine, and later its restarts.
     let counts = Arc::new(Mutex::new(Counts {
         starts: 1,
         ..Counts::default()

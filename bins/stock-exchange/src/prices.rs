@@ -59,6 +59,7 @@ impl Values {
         let mut timer = interval(DRIFT_INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
+        // The second argument is the index of an operation. No operation has this one.
         let mut rng = Rng::new(seed, u64::MAX);
         loop {
             timer.tick().await;
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_symbol_without_trades_keeps_its_value_and_the_others_move_once_until_followed() {
+    fn a_value_changes_only_after_enough_decisions() {
         let values = Values::new(2);
         let mut rng = Rng::new(1, 0);
         let ticks = |symbol: usize| values.0[symbol].ticks.load(Ordering::Relaxed);
@@ -145,8 +146,10 @@ mod tests {
         }
         values.change(&mut rng);
 
+        // Symbol 1 began at 5,700, so its largest step is 5,700 / 500 + 2 = 13.
         let moved = ticks(1);
         assert!(moved != 5_700 && moved.abs_diff(5_700) <= 13, "{moved}");
+        // Symbol 0 has had no decisions, and symbol 1 none since its change, so neither moves.
         for _ in 0..100 {
             values.change(&mut rng);
         }

@@ -46,8 +46,9 @@ pub(crate) struct RunState {
     /// Set when all subscribers have the final prices.
     pub(crate) prices_delivered: watch::Sender<bool>,
     pub(crate) exchange_task: Mutex<Option<JoinHandle<FinalExchange>>>,
-    /// The subscribers of the prices, and what they have returned.
+    /// The tasks that subscribe to the prices.
     pub(crate) subscribers: Mutex<Vec<JoinHandle<ReadCounts>>>,
+    /// What those tasks have returned.
     pub(crate) read_counts: Mutex<Vec<ReadCounts>>,
 }
 
@@ -97,6 +98,8 @@ impl RunState {
             return (symbol, replace);
         }
 
+        // Of all commands, 7 % are market orders, 5 % immediate-or-cancel, 3 % fill-or-kill and 7 %
+        // post-only.
         let kind = match percentile {
             30..37 => Kind::Market,
             37..42 => Kind::ImmediateOrCancel,
@@ -195,7 +198,8 @@ impl RunState {
 }
 
 /// A price that is mostly a little below `value` for a buyer and above it for a seller, so that the order
-/// rests in the book. It is up to 0.02 % on the other side, where orders match, and up to 0.36 % on this one.
+/// rests in the book. It starts 0.02 % beyond `value`, where orders match (`overlap`), and moves back by up
+/// to 0.36 % (`distance`).
 fn price_near(rng: &mut Rng, value: u32, side: Side) -> u32 {
     let overlap = value / 5_000;
     // The product of two draws is usually small.
@@ -262,6 +266,7 @@ impl Workload for TradeWorkload {
     async fn op(&self, trader_state: &mut TraderState, seed: &u64) -> Result<Response> {
         let (symbol, action) = self.0.decide(trader_state, &mut Rng::new(*seed, 0));
         let response = trader_state.trader.send(symbol, action).await?;
+        // A new order that rests in the book is remembered, to be cancelled or replaced later.
         if let CommandOutcome::Placed(placed) = response.outcome
             && let (Action::Place(_), Some(order)) = (action, placed.resting)
         {

@@ -26,7 +26,7 @@ pub(crate) struct ResolveWorkload {
     /// The seed from which the URLs of the links were derived.
     pub(crate) seed: u64,
     pub(crate) now: Time,
-    /// Counts the clicks, if requested.
+    /// A shortener in memory that only counts the clicks, if that was requested.
     pub(crate) clicks: Option<Shortener>,
 }
 
@@ -90,7 +90,8 @@ impl Workload for ResolveWorkload {
 
         for _ in 0..self.batch {
             let number = self.keys.choose(rng);
-            // If the link was not created, use a code that does not exist.
+            // If the link was not created, use a code that does not exist, so that the visit counts as wrong.
+            // "-" is a valid code, so `codes` and `suffixes` stay aligned.
             let code = self.ledger.get(number).or_else(|| Code::new("-"));
             visits.codes.extend(code);
             visits.suffixes.push(suffix_of(self.seed, number));

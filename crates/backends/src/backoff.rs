@@ -79,6 +79,8 @@ mod tests {
     fn pauses_double_up_to_the_longest() {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(10), ms(50));
+        // The full lengths are 10, 20, 40, 50 and 50 ms. A random number of 0 gives half of each, and
+        // `1 << 63` three quarters.
         assert_eq!(pauses(&mut backoff, 0), [5, 10, 20, 25, 25]);
         backoff = Backoff::new(ms(10), ms(50));
         assert_eq!(pauses(&mut backoff, 1 << 63), [7, 15, 30, 37, 37]);

@@ -209,7 +209,7 @@ impl Measure {
         }
     }
 
-    /// The finding if the levels are [`OBVIOUS_FACTOR`] apart, and beyond the noise band.
+    /// The finding if the levels are [`OBVIOUS_FACTOR`] apart, and beyond the noise band. Otherwise `None`.
     fn obvious_finding(self, a: &[Report], b: &[Report], criterion: &Criterion) -> Option<Finding> {
         let ratio = self.mean(b)? / self.mean(a)?;
         let is_beyond_noise = (ratio - 1.0).abs() > criterion.noise;
@@ -280,6 +280,7 @@ fn weighted_rates(operations: impl Iterator<Item = f64>, seconds: &[f64]) -> Vec
         if seconds > 0.0 {
             rates.push((count / seconds, seconds));
         } else {
+            // An interval without time has no rate, and gets no weight.
             rates.push((0.0, 0.0));
         }
     }
@@ -462,6 +463,8 @@ impl Shown<'_> {
         )?;
 
         match result.difference.estimate {
+            // There is no estimate if the test could not run, or if an obvious finding has replaced its
+            // result.
             None if result.verdict() == Verdict::Unclear => writeln!(f, "{:>9}   cannot tell", "-"),
             None => {
                 let [a, b] = [self.a, self.b].map(|reports| result.measure.mean(reports).unwrap_or(f64::NAN));

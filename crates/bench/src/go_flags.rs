@@ -48,6 +48,7 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
     line.arguments.extend(arguments.next());
 
     while let Some(argument) = arguments.next() {
+        // An argument that is not UTF-8 becomes "", which is no flag, so it is copied unchanged.
         let text = argument.to_str().unwrap_or_default();
         if text == "--" {
             line.arguments.push(argument);
@@ -105,6 +106,7 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
 
 /// The name and the value of `text`, if it is a flag in the style of Go and `command` is a load test.
 fn parse_go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Option<&'a str>)> {
+    // A load test is recognized by its flag `--requests`.
     let is_load_test = find_flag(command, "requests").is_some();
     if !is_load_test {
         return None;
@@ -185,6 +187,8 @@ impl Translated {
         }
     }
 
+    /// Translates the size of a semaphore to `--concurrency`. A value that is no count is left for clap to
+    /// refuse.
     fn add_semaphore(&mut self, name: &str, value: &str) {
         match parse_count(value) {
             Ok(size) if size > MAX_SEMAPHORE => {
@@ -262,6 +266,7 @@ impl Translated {
     }
 }
 
+/// The value of `--filter` for a value of Go's `-algorithm`.
 fn filter_name(algorithm: &str) -> &str {
     match algorithm {
         "bloom_filter" => "bloom",
@@ -276,6 +281,8 @@ mod tests {
 
     use super::*;
 
+    /// Translates `line`, which begins with a subcommand. Returns the arguments after the subcommand, and the
+    /// number of notes.
     fn translated(line: &str) -> (String, usize) {
         let load_test = |name: &'static str, flags: &[&'static str]| {
             let flags = flags

@@ -47,6 +47,7 @@ async fn handle_signals(installed: mpsc::SyncSender<()>) {
         _ = &mut first_ctrl_c => INTERRUPTED.store(true, Ordering::Relaxed),
         () = std::future::ready(()) => {}
     }
+    // This cannot fail: `spawn_listener` waits for the message.
     let _ = installed.send(());
 
     // If the flag is set, the poll above has completed the future, which must not be polled again.

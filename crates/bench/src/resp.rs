@@ -28,7 +28,8 @@ pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option
     let server = Server::first_in(url)?;
     let mut connection = Connection::open(server.address).ok()?;
 
-    // Finding the key also stores the value.
+    // `send_to_local_name` tries `SET` on one key after the other, so the value is stored under the key that
+    // it returns.
     let value = "x".repeat(payload);
     let set = |key: &str| encode(&["SET", key, &value, "EX", "60"]);
     let key = connection.send_to_local_name(set).ok()?;

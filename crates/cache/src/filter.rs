@@ -107,7 +107,8 @@ mod enabled {
                 static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
             }
 
-            // If encoding a key reads the cache, the inner call needs a buffer of its own.
+            // The buffer is already borrowed if `Key::encode` itself reads a cache. That nested call gets a
+            // new one.
             BUFFER.with(|buffer| match buffer.try_borrow_mut() {
                 Ok(mut buffer) => self.hash_with_buffer(key, &mut buffer),
                 Err(_) => self.hash_with_buffer(key, &mut Vec::new()),
@@ -161,7 +162,8 @@ mod enabled {
                 .collect())
         }
 
-        /// Returns whether `key` certainly has no row, or `None` if that takes a round trip.
+        /// Returns whether `key` certainly has no row. Returns `None` if that takes a round trip, or if there
+        /// is no filter.
         #[inline]
         pub(crate) fn is_absent_now<K: Key>(&self, key: &K) -> Option<bool> {
             let filter = self.filter.as_ref()?;

@@ -116,8 +116,9 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         self.join_during(key, None)
     }
 
-    /// Joins the flight for `key`, or begins one. `period` runs from now to the deadline for a new flight. An
-    /// existing flight whose own deadline has passed is replaced. Without a `period`, deadlines are ignored.
+    /// Joins the flight for `key`, or begins one. `period.start` is the current time, and `period.end` the
+    /// deadline for a new flight. An existing flight whose own deadline has passed is replaced. Without a
+    /// `period`, deadlines are ignored.
     pub(crate) fn join_during(&self, key: &K, period: Option<&Range<Instant>>) -> Role<K, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
@@ -171,7 +172,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     }
 
     fn shard(&self, key: &K) -> &Arc<Shard<K, V>> {
-        // The low bits select the bucket within the shard.
+        // The high bits of the hash select the shard; hash tables use the low ones for their buckets.
         let high_bits = (self.hasher.hash_one(key) >> 32) as usize;
         let mask = self.shards.len() - 1;
         &self.shards[high_bits & mask]

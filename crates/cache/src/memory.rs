@@ -196,7 +196,8 @@ where
         match shard.get(lookup, key, idle_ms) {
             Ok(entry) => Some(entry),
             Err(Miss { node_index }) => {
-                // The key may have an expired entry, which this removes.
+                // `node_index` is the node of the key, if it has one. This counts the miss, and removes an
+                // expired entry.
                 let evicted = shard.record_miss(lookup, node_index);
                 drop(shard);
                 drop(evicted);
@@ -223,6 +224,7 @@ where
         let lookup = self.lookup(key);
 
         let mut shard = self.shard(lookup).lock();
+        // With the other lease revoked, the request below cannot return `Held`.
         shard.revoke(lookup, key);
         let (leased, evicted) = shard.lease(lookup, key, token, MAX_MS, None);
         drop(shard);

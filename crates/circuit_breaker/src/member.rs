@@ -110,6 +110,7 @@ async fn synchronize<C: Clock>(
     is_connected: Arc<AtomicBool>,
 ) {
     let local = &breaker.circuit;
+    // The random id of this process in the store.
     let process = seed() >> (u64::BITS - PROCESS_ID_BITS);
     let started_at = Instant::now();
     let now = || started_at.elapsed().as_micros() as u64;

@@ -1,7 +1,7 @@
 //! The cases that every implementation of [`EventStore`](crate::EventStore) must pass.
 //!
-//! A case gets a [`Fixture`]: an empty store, and a second handle on it. It panics if the store breaks the
-//! [contract](crate::EventStore). Each step may take up to 30 s.
+//! A case gets a [`Fixture`]: an empty store, and a second handle on it. The case panics if the store breaks
+//! the [contract](crate::EventStore). Each step may take up to 30 s.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,6 +30,7 @@ pub struct Fixture {
     store: Arc<dyn DynStore>,
     /// A second handle, as another process would have it.
     other: Arc<dyn DynStore>,
+    /// The store's `CheckpointStore`.
     registers: Arc<dyn DynCheckpointStore>,
     hold: Arc<Hold>,
 }

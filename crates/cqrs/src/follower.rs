@@ -7,7 +7,10 @@
 //! retried in *rounds*: once after the start, and at each [`Follower::replay`].
 //!
 //! Callers wait by `progress_changed.until`, which calls one of the `poll_` methods after each notification.
-//! `Pass` tells the sink whether a batch has new events, or is offered again in a round.
+//!
+//! A *pass* is one turn of the background task: parked streams first, then a batch of each shard. The type
+//! `Pass` is something else: it tells the sink whether a batch has new events, or is offered again in a
+//! round.
 
 use std::{
     future::{pending, ready},
@@ -49,7 +52,7 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     /// Passes the progress to `inspect`.
     fn read_progress(&self, inspect: &mut dyn FnMut(&Progress));
 
-    /// Applies the events that `Progress::admits` accepts in this pass, and stores the progress with the
+    /// Applies the events that `Progress::admits` accepts for `pass`, and stores the progress with the
     /// results, atomically.
     fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
 
@@ -86,7 +89,7 @@ struct Inner {
     name: Box<str>,
     feed: Arc<dyn DynFeed>,
     sink: Arc<dyn EventSink>,
-    /// Hold this lock to change the sink.
+    /// Held for every change of the sink, so whoever holds it pauses the background task.
     pause_lock: AsyncMutex<()>,
     /// Notifies callers of the progress of the sink.
     progress_changed: Notifier,
@@ -419,6 +422,7 @@ impl Inner {
         // Read each shard again from its first parked event up to the checkpoint. The sink picks the events
         // of the parked streams.
         for Position { shard, number } in first_parked {
+            // `read_shard` starts after the given number.
             let mut after = number - 1;
             while after < seen.at(shard) {
                 let batch = self.feed.read_shard(shard, after, BATCH_SIZE).await?;
@@ -447,7 +451,8 @@ impl Inner {
         let is_first_round = !self.has_retried_parked.load(Ordering::Acquire)
             && (!has_parked || Instant::now() >= self.retry_parked_at);
 
-        // This release may be able to apply events that an earlier one has parked.
+        // The program may have been upgraded since the streams were parked, and now be able to apply their
+        // events. A reactor retries them by itself; any other sink is offered the events again.
         if is_first_round && has_parked {
             let reactor_round = self.sink.request_round();
             if reactor_round.is_none() {
@@ -514,6 +519,7 @@ impl Inner {
     /// Waits for more events: waking once for many costs writers less than waking for each.
     async fn linger(&self, applied: usize) {
         if applied < BATCH_SIZE && !self.progress_changed.is_awaited() {
+            // The pause ends after `LINGER`, or when a caller begins to wait. Neither is an error.
             let _ = timeout(LINGER, self.caller_waits.notified()).await;
         }
     }

@@ -30,14 +30,15 @@ mod tests {
 
     use super::*;
 
+    /// An encoded progress with the checkpoint `0:12,3:7`, and the parked stream `s-1`.
     const STORED: &[u8] = b"\x01\x02\0\0\0\0\0\0\0\x08\0\0\x000:12,3:7\
         \x03\0\0\0s-1\x03\0\0\0bad\x03\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0";
 
     #[test]
-    fn bytes_that_are_no_progress_are_refused() {
+    fn a_truncated_or_damaged_progress_is_refused() {
         assert_eq!(Progress::decode(STORED).unwrap().encode(), STORED);
 
-        // Without its parked stream, it is the progress of another reader.
+        // Only one prefix is valid: the 21 bytes before the parked stream, which are a progress without any.
         let without_parked = 21;
         for len in 0..STORED.len() {
             assert_eq!(

@@ -90,6 +90,7 @@ impl<P: Projection> View<P> {
     #[must_use]
     pub fn follow(store: &(impl Feed + Clone + 'static), projection: P) -> Self {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
+        // The name of the type, without its path, identifies the view in errors and metrics.
         let name = type_name::<P>().rsplit("::").next().unwrap_or("view");
 
         let inner = Arc::new(Inner {
@@ -159,6 +160,7 @@ impl<P: Projection> View<P> {
         let pause_guard = self.follower.pause().await;
         while new_model.lag(&inner.model.read().progress) > 0 {
             let has_events = inner.apply_next_batches(&mut new_model, &history).await?;
+            // Without further events, the store has lost some that the old model has seen, and the lag stays.
             if !has_events {
                 break;
             }

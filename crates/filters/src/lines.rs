@@ -82,6 +82,7 @@ impl Lines {
         /// How many hashes ahead lines are prefetched. This is more than a CPU fetches at once.
         const DISTANCE: usize = 32;
 
+        /// A smaller table is assumed to stay in the second-level cache.
         const PREFETCH_MIN_BYTES: usize = 256 << 10;
 
         // While a hash of `head` is visited, the one `DISTANCE` later is prefetched. For the hashes of
@@ -93,6 +94,7 @@ impl Lines {
             hashes.len().saturating_sub(DISTANCE)
         };
         let (head, tail) = hashes.split_at(head_len);
+        // The hashes from index `DISTANCE` on, one for each of `head`.
         let upcoming = &hashes[hashes.len() - head_len..];
 
         // The loop below prefetches from index `DISTANCE` on, so the lines before that are prefetched here.

@@ -76,7 +76,9 @@ pub struct Ribbon {
     layers: Vec<Layer>,
     bits: u32,
     seed: u64,
+    /// The number of keys that the plan was made for, or `len` if that is more.
     planned: u64,
+    /// The number of distinct hashes.
     len: u64,
 }
 
@@ -128,7 +130,7 @@ impl Ribbon {
         // The build finds the duplicates: their equations follow from others, and are counted as `redundant`.
         let distinct = hashes.len() - built.redundant;
         if distinct < hashes.len() / 100 * 95 {
-            // Many hashes were duplicates, so the layer is far too large.
+            // More than 5 % were duplicates, so the layer is too large, and is built again.
             built = Layer::build(hashes, mix, groups_for(distinct), bits)?;
         }
 
@@ -232,9 +234,11 @@ impl Ribbon {
         )
     }
 
-    /// Checks a key by its mixed hash for the first layer. `holds` evaluates its equation: it is
-    /// `parity::holds` or the AVX2 version of it. It takes the values of two adjacent blocks of slots, the
-    /// mask that selects slots in each block, and the mixed hash.
+    /// Checks a key by its mixed hash for the first layer.
+    ///
+    /// `holds` evaluates the equation of the key; it is `parity::holds` or its AVX2 version. Its arguments
+    /// are the values of two adjacent blocks of slots, a mask for each block that selects slots, and the
+    /// mixed hash.
     #[inline(always)]
     fn contains_mixed<const BITS: usize>(
         &self,

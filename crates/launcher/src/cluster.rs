@@ -4,9 +4,10 @@ use std::{io, path::PathBuf, time::Duration};
 
 use crate::{RedisBuilder, RedisServer, Reply, poll};
 
-/// How long the nodes may take to form a cluster.
+/// How long the nodes may take to agree: on a new cluster, or on a moved slot.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// The node timeout while the cluster forms. A short one speeds up the gossip.
+/// The node timeout, after which a silent node counts as failed, while the cluster forms. A short one speeds
+/// up the gossip.
 const NODE_TIMEOUT_WHILE_FORMING: Duration = Duration::from_secs(3);
 /// The node timeout afterwards, so that a slow machine does not cause a failover.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -262,6 +263,7 @@ impl RedisCluster {
             // Introduce all pairs of nodes, since gossip is slow.
             for other in &self.nodes[..n] {
                 let addr = other.addr();
+                // The port on which nodes talk to each other. Every cluster node has one.
                 let bus = other.bus_port().unwrap_or_default().to_string();
 
                 node.command(&[
@@ -343,6 +345,7 @@ fn migrate_keys(source: &RedisServer, target: &RedisServer, slot: &str) -> io::R
         let mut command = arguments.map(str::as_bytes).to_vec();
         command.extend(keys.items().iter().map(|key| match key {
             Reply::Bytes(key) => &key[..],
+            // `GETKEYSINSLOT` returns only strings, so this does not occur.
             Reply::Nothing | Reply::Integer(_) | Reply::List(_) => b"",
         }));
         source.command(&command)?;

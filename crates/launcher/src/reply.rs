@@ -60,6 +60,7 @@ impl Reply {
         };
 
         let (kind, rest) = line.split_at_checked(1).unwrap_or_default();
+        // An error here counts only for the types that have a number.
         let number = rest
             .parse::<i64>()
             .map_err(|_| io::Error::other(format!("no number: {line}")));

@@ -180,6 +180,7 @@ impl Server {
     /// Starts the supervisor, reads the pid of the server from it, and waits until the server is ready.
     fn launch(&mut self) -> io::Result<()> {
         let mut supervisor = Command::new("/bin/sh")
+            // "supervisor" becomes `$0`, the name of the script.
             .args(["-c", SUPERVISOR, "supervisor"])
             .args([&self.log(), self.scratch.path(), &self.program])
             .args(&self.arguments)
@@ -222,6 +223,8 @@ impl Server {
     }
 
     /// Whether the server is known to have ended.
+    ///
+    /// The supervisor ends with the server, and only the supervisor is a child that can be waited for.
     fn has_exited(&mut self) -> bool {
         match &mut self.running {
             Some(running) => matches!(running.supervisor.try_wait(), Ok(Some(_))),

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damaged_headers_are_none() {
+    fn truncated_headers_are_refused_or_fewer() {
         let mut headers = Headers::default();
         headers.push("a", b"1");
         headers.push("a", b"2");
@@ -124,6 +124,7 @@ mod tests {
         assert_eq!(Headers::decode(encoded.clone().into()), Some(headers.clone()));
         assert_eq!((headers.get("a"), headers.iter().count()), (Some(&b"1"[..]), 3));
 
+        // A cut between two headers leaves valid ones, but fewer. Any other cut is refused.
         for len in 1..encoded.len() {
             let cut = Headers::decode(encoded[..len].to_vec().into());
             assert!(cut.is_none_or(|cut| cut.iter().count() < 3), "{len}");

@@ -16,6 +16,7 @@ use crate::{Capability, Position};
 #[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) capacity: usize,
+    /// `None` until `check` chooses the default of the backend.
     pub(crate) overflow: Option<Overflow>,
     pub(crate) group: Option<Arc<str>>,
     pub(crate) start: Start,

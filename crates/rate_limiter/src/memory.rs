@@ -82,7 +82,7 @@ pub struct Memory<K = Vec<u8>, R: Rule = Limit, C = PreciseClock> {
     shard_capacity: usize,
     /// Buffer for the keys of a shard that is being rebuilt.
     rebuild_buffer: Mutex<Vec<(KeyHash, u64)>>,
-    /// The quota that new keys share while their shard is full.
+    /// The quota that new keys share while their shard is full. `None` with `OnFull::Deny`.
     overflow: Option<Mutex<R::State>>,
     hasher: HashBuilder,
     clock: C,
@@ -308,6 +308,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
                 };
                 self.decide(key, rule, &Timed { change, at })
             }
+            // A peek takes nothing, so `requested` stays 0.
             Request::Peek(cost) => {
                 let change = Peek { rule, clock, cost };
                 self.decide(key, rule, &Timed { change, at })
@@ -421,7 +422,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         let reading = ClockReading::BeforeLoad(change.read_clock());
         let changed = slot.change(location.hash, change, reading)?;
         if changed.expires_sooner {
-            // The earliest expiry of the shard is no longer known. With 0, it is rebuilt when it is full.
+            // The key may now expire before `next_expiry`. With 0, the shard tries a rebuild as soon as it is
+            // full.
             self.shards[location.shard]
                 .next_expiry
                 .store(0, Ordering::Relaxed);

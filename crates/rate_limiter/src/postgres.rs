@@ -121,7 +121,7 @@ enum Change {
 struct KeyState {
     /// The stored bytes; `None` without a row. The write succeeds only if the row still has them.
     stored_bytes: Option<Vec<u8>>,
-    /// When they were written, in microseconds.
+    /// When they were written, in microseconds; 0 without a row.
     stored_at: i64,
     state: LimitState,
     is_changed: bool,
@@ -254,6 +254,7 @@ impl Change {
             Self::Decide(request) => request.apply(limit, state, now),
             Self::Refund { cost, taken_at } => {
                 limit.refund(state, now, taken_at, cost);
+                // `Store::refund` discards this response. It exists because every job has one.
                 Response {
                     decision: limit.peek(state, now, 1),
                     taken: 0,
@@ -291,6 +292,7 @@ impl Inner {
                     stored_at: signed(*written_at),
                     state: state.clone(),
                     is_changed: false,
+                    // The time never goes back for a key.
                     now: now.max(*written_at),
                 };
                 states.insert(job.key.clone(), state);
@@ -416,6 +418,7 @@ impl Inner {
             cache.clear();
         }
 
+        // `written` counts from 1. A state that is missing there has lost to another process.
         for (position, (key, state)) in (1..).zip(changed) {
             if written.binary_search(&position).is_ok() {
                 if key.bytes.len() <= MAX_CACHED_KEY_LEN {
@@ -484,7 +487,8 @@ impl Inner {
             let values: [Value<'_>; 2] = [(&&*name, Type::TEXT), (&signed(now), Type::INT8)];
             let deleted = postgres.query("sweep", sql, &values).await;
 
-            // The next sweep removes them, unless the cause lasts, such as a missing privilege.
+            // An error is only logged: the next sweep removes the rows, unless the cause lasts, such as a
+            // missing privilege.
             #[cfg(feature = "tracing")]
             if let Err(error) = &deleted {
                 tracing::warn!(store = &*name, %error, "the rows of idle keys were not deleted");
@@ -568,6 +572,7 @@ impl Inner {
     }
 }
 
+/// Converts a time to PostgreSQL's `bigint`, saturating.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -222,6 +222,7 @@ impl Store for RedisStore {
         // The guard counts this request as in progress until it has its result, even if it shares no call.
         // That count decides whether later requests share one.
         let guard = self.coalescer.begin_request();
+        // Behind a proxy, the keys of one call could belong to different servers.
         let shares_call = guard.should_share(key)
             && self
                 .probe
@@ -264,8 +265,7 @@ impl BatchStore for RedisStore {
         let could_share = requests.len() > 1 && !self.client.is_cluster;
         let shares_calls = could_share && self.probe.is_one_server(&connection, &self.client.prefix).await;
 
-        // A batch either shares calls of the script or makes one for each key, and either waits for replicas
-        // or not.
+        // Two choices: whether keys share calls of the script, and whether decisions wait for replicas.
         match self.replication {
             None if shares_calls => many::decide(&self.client, &connection, limit, requests).await,
             None => self.client.decide_each(&connection, limit, requests).await,
@@ -377,6 +377,7 @@ impl RedisStore {
 
         match on_under_replicated {
             OnUnderReplicated::Allow => Ok(response),
+            // The caller is told to retry after the timeout of the wait.
             OnUnderReplicated::Deny => Ok(Response::denied(wait.timeout(), response.at)),
             OnUnderReplicated::Fail => {
                 let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());

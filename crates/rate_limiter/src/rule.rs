@@ -57,8 +57,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// themselves meanwhile.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
-    /// Corrects a state from before the clock was set back to `now`. Otherwise the state would stay in use
-    /// for as long as the clock was set back.
+    /// Corrects a state that was written before the clock was set back to `now`. Otherwise the key would stay
+    /// restricted until the clock has caught up.
     #[doc(alias = "repair")]
     fn mend(&self, state: &mut Self::State, now: u64);
 

@@ -131,6 +131,7 @@ impl SagaLog for DiskLog {
 
         self.disk
             .write("begin", move |connection| {
+                // A new saga is running (phase 0), in epoch 1, with one record, and not cancelled.
                 let mut insert = connection.prepare_cached(
                     "INSERT INTO saga_heads (log, id, phase, epoch, length, owner, until, cancelled, changed)
                      VALUES (?1, ?2, 0, 1, 1, ?3, ?4, 0, ?5) ON CONFLICT DO NOTHING",
@@ -302,7 +303,8 @@ struct UpdatedHead {
     is_cancelled: bool,
 }
 
-/// Returns whether a cancel was requested, or `None` if the append is rejected.
+/// Updates the head, and inserts the record if the append has one. Returns whether a cancel was requested,
+/// or `None` if the append is rejected.
 fn try_append(
     connection: &Connection,
     log: &str,
@@ -343,7 +345,8 @@ fn update_head(
     let new_records = i64::from(append.record.is_some());
     let now = sql_int(append.at);
 
-    // Most appends change neither the phase nor the lease, so this update touches no index.
+    // Most appends change neither the phase nor the lease, so this update touches no index. It does not match
+    // a parked saga, which is left to the general case.
     if append.phase == Phase::Running && append.until.is_none() {
         let mut update = connection.prepare_cached(
             "UPDATE saga_heads SET length = length + ?5, changed = ?6

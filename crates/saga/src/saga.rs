@@ -103,6 +103,7 @@ impl<T: Value> Saga<T> {
     /// [`Config`](crate::ErrorKind::Config) if the steps are not valid,
     /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be stored as JSON.
     pub async fn execute(&self, value: T) -> Result<SagaOutcome<T>> {
+        // The engine has no services and a log of its own, so the fixed id cannot collide.
         Engine::new(self.clone(), (), Memory::new())?
             .execute("once", value)
             .await

@@ -35,8 +35,8 @@ use crate::{
 /// call `take` from several tasks, or handle the entries that it returns concurrently. Dropping the consumer
 /// leaves the group at once; other members receive the entries that are not acknowledged.
 ///
-/// Each entry may be handled for as long as [`Options::ack_timeout`] says. Of the entries that one call
-/// returned, only the current one uses up time: the limit restarts with each outcome.
+/// Each entry may be handled for as long as [`Options::ack_timeout`] says. The entries that one call returns
+/// share one timer, which restarts whenever one of them is acknowledged or fails.
 ///
 /// ```
 /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -404,7 +404,8 @@ impl Consumer {
                 return result.as_ref().copied().map_err(Error::clone_without_source);
             }
 
-            // The driver's task may have been aborted, for example with its runtime.
+            // The driver's task may have been aborted, for example with its runtime, and would then never
+            // report the end. So this checks it once a second, and records the end in its place.
             let next_check = Instant::now() + Duration::from_secs(1);
             if timeout_at(next_check, acks_stored).await.is_err() && self.driver.is_finished() {
                 self.shared.mark_closed(Err(self.shared.unclean_close_error()));

@@ -104,7 +104,7 @@ impl Browser {
     pub fn with<T>(program: &str, trial: impl FnOnce(&mut Self) -> Result<T, Failed>) -> Result<T, Failed> {
         static SHARED: Mutex<Option<Browser>> = Mutex::new(None);
 
-        // A trial that panicked leaves nothing behind, so ignore the poisoning.
+        // The page of a trial that panicked was closed by its `Drop`, so the browser is still usable.
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         let browser = match shared.take() {
             Some(browser) => browser,
@@ -257,6 +257,7 @@ impl Page<'_> {
     pub fn go(&mut self, url: &str) -> Result<(), Failed> {
         let response = self.send_command("Page.navigate", &json!({"url": url}))?;
         match response["errorText"].as_str() {
+            // A new page starts at `about:blank`, which is complete at once.
             None => self.until("document.readyState === 'complete' && location.href !== 'about:blank'"),
             Some(error) => Err(format!("{url}: {error}").into()),
         }
@@ -371,6 +372,7 @@ impl Page<'_> {
     ///
     /// Describes the violation.
     pub fn check(&mut self) -> Result<(), Failed> {
+        // The round trip also collects the console output that is still in the pipe.
         let page_width = self.value("document.documentElement.scrollWidth")?;
         if page_width.as_u64() > Some(self.width.into()) {
             return Err(format!("a screen of {} pixels shows a page of {page_width}", self.width).into());

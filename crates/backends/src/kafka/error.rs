@@ -5,8 +5,8 @@ use rdkafka::{error::KafkaError, types::RDKafkaErrorCode as Code};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`: `Safe` if a broker refused the request or the driver never sent it,
-/// `Ambiguous` if a record may be stored.
+/// Converts a driver error of `op`. Its `Retry` is `Safe` if the failure is temporary and the request had no
+/// effect, `Ambiguous` if a record may be stored, and `Never` if a repetition would fail again.
 pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
     let code = match &error {
         KafkaError::AdminOp(code) => Some(*code),
@@ -16,7 +16,8 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
     let (kind, retry, text) = match (&error, code) {
         (_, Some(code)) => classify(code),
         (KafkaError::ClientConfig(_, reason, key, _), _) => {
-            // The value may be a password.
+            // The driver's error contains the value, which may be a password. So it does not become the
+            // source.
             let text = format!("the driver refused the setting {key}: {}", reason.to_lowercase());
             return Error::new(Kind::Config, BACKEND, op, text);
         }
@@ -32,6 +33,7 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
         .with_source(error)
 }
 
+/// The kind, the advice on retrying, and the message for an error code.
 fn classify(code: Code) -> (Kind, Retry, &'static str) {
     match code {
         Code::Inconsistent => (
@@ -118,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_refused_or_never_sent_is_safe() {
+    fn only_refused_or_unsent_requests_are_safe_to_retry() {
         let check = |code, kind, retry| {
             let error = kafka_error("publish", KafkaError::MessageProduction(code));
             assert_eq!((error.kind(), error.retry()), (kind, retry), "{code:?}");
@@ -144,6 +146,7 @@ mod tests {
 
     #[test]
     fn a_refused_setting_is_reported_without_its_value() {
+        // The name of the setting is misspelled on purpose, so that the driver refuses it.
         let refused = rdkafka::ClientConfig::new()
             .set("sasl.pasword", "s3cret")
             .create::<rdkafka::producer::BaseProducer>()

@@ -104,7 +104,8 @@ impl Connector {
     /// Tries each address of `host`, and returns the first session that ends the search. Errors and a
     /// fallback are recorded in `search`.
     async fn search_host(&self, op: &'static str, host: &Host, search: &mut Search) -> Option<Session> {
-        // Both look-ups may hang, so they share a timeout. The host is skipped after it.
+        // Resolving the name and reading the password file may both hang. After the timeout, the host is
+        // skipped.
         let lookups = async { (self.resolve(op, host).await, self.password_from_file(host).await) };
         let (peers, password) = timeout(self.config.effective_connect_timeout(), lookups)
             .await
@@ -125,7 +126,8 @@ impl Connector {
         self.search_peers(op, &driver, peers, search).await
     }
 
-    /// Gives each address the whole timeout, so that a silent one does not hide the others.
+    /// Logs in at each peer until one suits the target. Each gets the whole timeout, so that a silent one
+    /// does not hide the others.
     async fn search_peers(
         &self,
         op: &'static str,
@@ -134,7 +136,8 @@ impl Connector {
         search: &mut Search,
     ) -> Option<Session> {
         for peer in peers {
-            // The driver limits only the time until the host accepts the connection.
+            // The driver's own timeout would cover only the TCP connection, so this one covers the whole
+            // login.
             let Ok(login) = timeout(self.config.effective_connect_timeout(), self.log_in(driver, peer)).await
             else {
                 continue;
@@ -198,6 +201,7 @@ impl Connector {
         }
 
         let path = self.config.postgres().passfile.clone()?;
+        // A missing or unreadable file means that there is no password.
         let file = spawn_blocking(|| fs::read_to_string(path)).await.ok()?.ok()?;
 
         let port = host.port.to_string();
@@ -221,7 +225,7 @@ impl Connector {
                 driver.host(name).hostaddr(address.ip()).port(address.port());
                 self.tls.as_ref()
             }
-            // No server encrypts a socket.
+            // PostgreSQL has no TLS on a Unix socket.
             #[cfg(unix)]
             Peer::Unix { directory, port } => {
                 driver.host_path(directory).port(*port);
@@ -252,6 +256,7 @@ impl Connector {
             return Err(first_error);
         };
 
+        // If both attempts fail because of their encryption, the error of the preferred mode is reported.
         match Session::open(driver.ssl_mode(second_mode), &peer, tls).await {
             Err(error) if depends_on_encryption(&error) => Err(first_error),
             result => result,
@@ -365,6 +370,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_address_does_not_hide_the_next_one() {
+        // The system completes connections to these listeners, but nothing replies, so each login times out.
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let peers = listeners
             .iter()

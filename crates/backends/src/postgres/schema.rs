@@ -7,7 +7,8 @@ use crate::config::postgres::is_plain_name;
 /// The schema as the statements of this workspace have it.
 pub(super) const DEFAULT: &str = "patterns";
 
-/// The name of a schema in a statement. It may be a keyword, such as `order`.
+/// The name of a schema as a statement has it. A plain name is quoted, since it may be a keyword such as
+/// `order`.
 pub(super) fn quote(schema: &str) -> Cow<'_, str> {
     if schema != DEFAULT && is_plain_name(schema) {
         format!("\"{schema}\"").into()
@@ -34,6 +35,7 @@ pub(super) fn rewrite<'a>(sql: &'a str, schema: &str) -> Cow<'a, str> {
         }
         rewritten.push_str(&sql[copied..start]);
         rewritten.push_str(&schema);
+        // The dot stays, and is copied with the text that follows.
         copied = start + DEFAULT.len();
     }
 

@@ -71,6 +71,7 @@ const KEYS_AFTER_STREAMS: [&str; 2] = ["XREAD", "XREADGROUP"];
 pub(super) fn route(command: &Cmd) -> Route {
     route_of(command.args_iter().map(|argument| match argument {
         Arg::Simple(bytes) => bytes,
+        // The cursor of a scan, which is no key.
         _ => &[],
     }))
 }

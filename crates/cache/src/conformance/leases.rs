@@ -73,15 +73,18 @@ async fn a_renewed_lease_never_ends_sooner(f: Fixture) {
 }
 
 async fn a_lease_that_was_revoked_or_ran_out_is_not_renewed(f: Fixture) {
+    // No lease has been granted yet.
     assert!(!f.renew("k", 1, MINUTE).await);
     f.lease("k", 1).await;
     assert!(!f.renew("k", 2, MINUTE).await, "it is another's");
+    // An invalidation revokes the lease.
     f.invalidate("k", Floor::UNKNOWN, SECOND).await;
     assert!(!f.renew("k", 1, MINUTE).await);
     assert_eq!(
         f.fill("k", 1, row("old", 1)).await,
         FillResponse::Refused(Refusal::Revoked)
     );
+    // This lease runs out before its renewal.
     f.request_lease("late", 1, 20 * SECOND, None).await;
     f.advance(20 * SECOND).await;
     assert!(!f.renew("late", 1, MINUTE).await);
@@ -169,6 +172,7 @@ async fn a_reader_that_has_seen_a_fresh_entry_may_replace_it(f: Fixture) {
 async fn a_request_returns_an_entry_newer_than_the_one_seen(f: Fixture) {
     f.load("k", row("old", 1)).await;
     let seen = f.entry("k").await.fresh_until;
+    // Time passes, so that the new entry gets another `fresh_until`.
     f.advance(SECOND).await;
     f.load("k", row("new", 2)).await;
     assert_eq!(
@@ -257,6 +261,7 @@ async fn releasing_with_another_token_changes_nothing(f: Fixture) {
 }
 
 async fn releasing_what_is_not_held_is_no_error(f: Fixture) {
+    // Three cases: a lease that was never granted, one that is released twice, and one that has run out.
     f.release("never", 1).await;
     f.lease("k", 1).await;
     f.release("k", 1).await;

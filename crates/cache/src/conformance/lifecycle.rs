@@ -135,7 +135,8 @@ async fn random_operations_match_the_reference_rule(f: Fixture) {
         // Leases and fills are the most frequent operations.
         match rng.below(12) {
             0..=3 => {
-                // A caller that has seen the current entry may replace it.
+                // Two of three requests are refreshes, which name the current entry by its `fresh_until`.
+                // That time differs between the store and the model, because their clocks start differently.
                 let mut seen_in_store = None;
                 let mut seen_in_model = None;
                 if !rng.one_in(3) {

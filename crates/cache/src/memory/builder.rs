@@ -66,6 +66,7 @@ fn shared_clock() -> Result<CoarseClock> {
         .with_source(error)
     })?;
 
+    // If another thread has started a clock meanwhile, that one is used, and this one is dropped.
     Ok(SHARED.get_or_init(|| started).clone())
 }
 

@@ -157,6 +157,7 @@ mod tests {
 
     use super::*;
 
+    /// A clock that returns these times in turn, and then repeats the last one.
     fn times(times: &'static [u64]) -> impl Fn() -> u64 + Send + Sync {
         let calls = AtomicUsize::new(0);
         move || times[calls.fetch_add(1, Ordering::Relaxed).min(times.len() - 1)]
@@ -167,25 +168,27 @@ mod tests {
     }
 
     #[test]
-    fn grow_while_the_clock_stands_still_or_goes_back() {
+    fn timestamps_grow_while_the_clock_stands_still_or_goes_back() {
         let timestamps = Timestamps::new().time(times(&[100, 100, 200, 50, 202, 300]));
         assert_eq!(next_timestamps(&timestamps, 6), [100, 101, 200, 201, 202, 300]);
         assert_eq!(next_timestamps(&Timestamps::new().time(|| 0), 2), [1, 2]);
     }
 
     #[test]
-    fn of_several_writers_never_meet() {
+    fn timestamps_of_different_writers_never_collide() {
         let writer = |index| {
             Timestamps::of_writer(index, 3)
                 .unwrap()
                 .time(times(&[100, 100, 107]))
         };
 
+        // Each writer gets the next timestamps that equal its index modulo 3.
         assert_eq!(next_timestamps(&writer(0), 3), [102, 105, 108]);
         assert_eq!(next_timestamps(&writer(1), 3), [100, 103, 109]);
         assert_eq!(next_timestamps(&writer(2), 3), [101, 104, 107]);
 
         let version = |version| Version::new(version).unwrap();
+        // The floor below 103 is the same as the floor at 102.
         assert_eq!(writer(1).floor(version(103)), Floor::at(version(102)));
         assert_eq!(next_timestamps(&Timestamps::unique().time(|| 5), 3), [5, 6, 7]);
 
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn end_where_versions_end() {
+    fn a_timestamp_beyond_the_highest_version_is_refused() {
         for time in [Version::MAX.get() + 1, u64::MAX] {
             let timestamps = Timestamps::of_writer(1, 2).unwrap().time(move || time);
             assert_eq!(timestamps.next().unwrap_err().kind(), ErrorKind::Invalid);
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn differ_between_threads() {
+    fn timestamps_differ_between_threads() {
         let timestamps = Arc::new(Timestamps::new().time(|| 7));
         let threads: Vec<_> = (0..4)
             .map(|_| {
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn are_microseconds_of_the_wall_clock() {
+    fn timestamps_are_microseconds_of_the_wall_clock() {
         let now = Timestamps::new().next().unwrap().get();
 
         // Between the years 2025 and 2255.

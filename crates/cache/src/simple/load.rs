@@ -52,7 +52,8 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
             }
         };
 
-        // If the flight waits for this caller, waiting for it would deadlock.
+        // This caller may itself be a load that the flight waits for. Waiting would then deadlock, so it
+        // loads by itself below.
         let Ok(_wait_guard) = begin_wait(follower.flight_id()) else {
             break;
         };
@@ -67,6 +68,7 @@ pub(super) async fn get_or_load<K: Clone + Eq + Hash, V: Clone, E>(
             Ok(FlightResult::Value(Some(value), _)) => return Ok(value),
             // There is no value that this caller may use. Try again, without counting a failure.
             Ok(FlightResult::Value(None, _) | FlightResult::Retry) => {}
+            // `Err` means that the deadline of the flight has passed.
             Ok(FlightResult::Failed(_) | FlightResult::Panicked) | Err(_) => failures += 1,
         }
     }
@@ -117,6 +119,7 @@ async fn load_and_fill<K: Eq + Hash, V: Clone, E>(
     let before_load = leader.begin_step();
     let load = deadlock::run_as_load(leader.flight_id(), load);
 
+    // Without a lease, the value is returned but not cached.
     let Some(mut lease) = lease else {
         return Ok((load.await?, before_load));
     };

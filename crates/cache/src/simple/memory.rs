@@ -112,8 +112,8 @@ where
         let key = leader.key();
         // The token is the id of the flight plus 1, because a token cannot be 0.
         let token = LeaseToken(NonZeroU64::MIN.saturating_add(leader.flight_id()));
-        // The step begins before the read. An entry that the read finds is then current for all callers that
-        // have joined the flight so far.
+        // A step marks the start of a read, and callers accept a result only if they joined before its step.
+        // So it begins before `take_over_lease`, which may find an entry.
         let step = leader.begin_step();
 
         // Each key has one flight, so a lease that is held belongs to a detached flight, and may be taken
@@ -188,7 +188,8 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
         // The result is not needed: if the key has an entry now, no lease is taken, and the fill is refused.
         memory.take_over_lease(key, self.token);
 
-        // A change since the first check may have come too early to revoke the new lease.
+        // An insert or an invalidation since the first check may have run before the new lease was taken, and
+        // then has not revoked it.
         if !self.leader.is_attached() {
             memory.release_now(key, self.token);
         }

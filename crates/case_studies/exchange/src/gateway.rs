@@ -218,6 +218,8 @@ impl Trader {
             return Ok(None);
         };
 
+        // The receiver stays in `self` during the wait, so that the next call finds it if this one is
+        // dropped.
         let response = receiver.await;
         self.receiver = None;
         let response = response.map_err(|_| closed())?;
@@ -244,7 +246,8 @@ impl PendingCommands {
 
         let mut out = vec![VERSION];
         let header_len = out.len();
-        // A round adds no command if its traders are gone, or have their responses by now.
+        // A chunk of the queue adds no command if its traders are gone, or have their responses by now. The
+        // next chunk is taken then.
         while out.len() == header_len && !queue.is_empty() {
             for trader in queue.drain(..queue.len().min(MAX_BATCH)) {
                 if let Some(Some(pending)) = by_trader.get_mut(&trader) {

@@ -81,6 +81,7 @@ impl Requests {
 
         for (time, id) in &self.by_time {
             writer.number(time.as_nanos());
+            // Every id in `by_time` is in the map, so the default is never used.
             let content = self.content_by_id.get(id).copied().unwrap_or_default();
             RequestId { id: *id, content }.write(writer);
         }
@@ -111,6 +112,7 @@ mod tests {
             requests.has_same_content(&RequestId { id: 1, content: 8 }),
             Some(false)
         );
+        // Request 1 is now a day old, and is forgotten.
         requests.add(request(3), Time::from_nanos(DAY_NANOS));
         assert_eq!(
             [1, 2, 3].map(|id| requests.has_same_content(&request(id)).is_some()),

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_settings_again_change_no_season() {
+    fn rescheduling_with_the_same_settings_keeps_the_season() {
         let weekly = Schedule::Length(Duration::from_secs(WEEK));
         let new = Season::reschedule(None, None, &weekly, at(50));
 
@@ -177,6 +177,7 @@ mod tests {
         };
         let created = time("2027-03-26T12:00Z");
 
+        // Each row has the period, the zone and the current time, and then the expected season.
         for (period, zone, now, number, began, ends) in [
             // The day on which the clocks go forward has 23 hours.
             (
@@ -187,7 +188,7 @@ mod tests {
                 "2027-03-27T23:00Z",
                 "2027-03-28T22:00Z",
             ),
-            // This one has no midnight.
+            // In Beirut, the clocks go forward at midnight, so this day begins at 01:00.
             (
                 Day,
                 "Asia/Beirut",

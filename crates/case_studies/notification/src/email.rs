@@ -73,7 +73,7 @@ impl Email {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if one of the two is written differently.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if `url` or `from` is malformed.
     pub fn new(
         url: &str,
         from: &str,
@@ -136,6 +136,7 @@ impl Email {
         }
     }
 
+    /// Builds the mail. The error is the outcome to report: a refusal.
     fn compose(&self, message: &OutgoingMessage, address: Address) -> Result<Message, Outcome> {
         let super::Message {
             subject,
@@ -271,6 +272,7 @@ fn outcome_of(failure: Failure) -> Outcome {
     }
 
     // A refused login is a fault of the configuration, so the mail waits until that is corrected.
+    // Besides the status codes, this recognizes it by the text, except in the reply to the mail itself.
     let mentions_login = stage != Stage::Mail && reply_text.to_lowercase().contains("authenticat");
     if wants_login(code, enhanced_code) || mentions_login {
         return Outcome::Later { after: None, why };

@@ -101,6 +101,8 @@ pub(super) struct StoredQueue {
     pub(super) entries: Vec<Entry>,
     pub(super) dead_letters: Vec<StoredDeadLetter>,
     /// The last states of notifications that have ended, the oldest first.
+    ///
+    /// Each has its id, and a `Delivery` for each channel.
     pub(super) ended: Vec<(u64, [Delivery; 3])>,
 }
 
@@ -191,7 +193,8 @@ impl<J: Journal> JournaledQueue<J> {
         })
     }
 
-    /// Changes the queue, and returns when the changes are stored.
+    /// Changes the queue, and returns when the changes are stored. The queue records each change, and
+    /// `take_changes` hands these records over.
     async fn change<T>(
         &self,
         op: &'static str,

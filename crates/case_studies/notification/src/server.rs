@@ -286,8 +286,8 @@ impl ServerQueueOptions {
     }
 
     /// Sets how long the owner of the queue may be silent before another process can take over. The default
-    /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request timeout of the
-    /// connection, a slow reply can cost the queue.
+    /// is 10 seconds, and the minimum is 100 ms. If it is shorter than the request timeout of the connection,
+    /// one slow reply can make this process lose the queue.
     pub fn lease(self, lease: Duration) -> Self {
         /// A century, since a longer time could not be added to others.
         const MAX_LEASE: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -368,6 +368,7 @@ impl ServerQueueOptions {
             match self.try_open().await {
                 Ok(Some(queue)) => return Ok(queue),
                 Ok(None) => {
+                    // The holder is only for the log, so a failure to read it is ignored.
                     let holder = self.holder().await.ok().flatten();
                     if last_logged != LastLogged::Holder(holder.clone()) {
                         telemetry::standing_by(&self.name, holder.as_deref());
@@ -379,6 +380,7 @@ impl ServerQueueOptions {
                     telemetry::server_unreachable(&self.name, &error);
                     last_logged = LastLogged::Failure;
                 }
+                // The outage is logged already.
                 Err(_) => {}
             }
 

@@ -137,7 +137,7 @@ pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
     let _ = (queue, holder);
 }
 
-/// The server does not say which process owns the queue.
+/// The server cannot be reached, so it is unknown which process owns the queue.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
 pub(super) fn server_unreachable(queue: &str, error: &Error) {
     #[cfg(feature = "tracing")]

@@ -65,7 +65,7 @@ pub struct Message {
 pub struct Templates(Vec<Template>);
 
 impl Templates {
-    /// The templates in `more`, and the built-in one.
+    /// Creates the set of the templates in `more` and the built-in one.
     ///
     /// # Errors
     ///
@@ -259,6 +259,8 @@ fn text_to_html(text: &str) -> String {
 mod tests {
     use super::*;
 
+    /// Renders a template whose field `name` has this value. With an empty `html`, the HTML is made from the
+    /// text.
     fn render(html: &str, name: &str) -> Message {
         let template = Template {
             name: "t".into(),
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_users_wrote_stays_text() {
+    fn field_values_cannot_inject_html_or_templates() {
         let message = render("", "<b>Ada</b> & co");
         assert_eq!(message.text, "Dear <b>Ada</b> & co!\n\nYours");
         assert_eq!(
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn errors_name_a_missing_field_template_or_closing_brace() {
         let templates = Templates::new([]).unwrap();
         let error = |template: &str| {
             let content = Content {

@@ -106,6 +106,7 @@ impl Site {
 
     fn routes(self, access: Option<&Access>) -> Router {
         let app = AppState::new(self.center, self.templates, self.links, access.cloned());
+        // This task updates the live data. Its reference is weak, so it ends when the routes are dropped.
         tokio::spawn(feed::publish_until_dropped(
             Arc::downgrade(&app.center),
             app.feeds.clone(),

@@ -58,7 +58,8 @@ impl Referrer {
         Self("<".into())
     }
 
-    /// The stored forms that do not count towards [`MAX_PER_HOUR`](Self::MAX_PER_HOUR).
+    /// The stored forms of bots and of imported clicks, which do not count towards
+    /// [`MAX_PER_HOUR`](Self::MAX_PER_HOUR).
     pub(super) const UNLIMITED: [&str; 2] = ["!", "<"];
 
     /// Whether further clicks with such a referrer may count as [`other`](Self::other).
@@ -174,7 +175,8 @@ pub(super) struct ClickQueue {
     /// The id of this process in its batches.
     writer: u64,
     next_batch: AtomicU64,
-    /// Hold this lock to send or to count: a batch in flight is in neither the queue nor the store.
+    /// Held while batches are sent, and while totals are read. A batch in flight is in neither the queue nor
+    /// the store, so the totals would miss it.
     pub(super) flush_lock: tokio::sync::Mutex<()>,
 }
 
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_referrer_the_host_stays() {
+    fn a_referrer_is_reduced_to_its_host() {
         for (header, expected) in [
             ("https://www.Example.com/private?token=1", "example.com"),
             ("http://news.example:8080/", "news.example"),
@@ -372,9 +374,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_confirmed_is_sent_again_before_anything_new() {
+    fn an_unconfirmed_batch_is_sent_again_before_new_clicks() {
         let queue = ClickQueue::new(1_000);
         queue.offer(click("https://a.example/"));
+        // The `InFlight` is dropped without a confirmation, so its batch returns to the queue.
         let first = queue.take(false).first().unwrap().clone();
         queue.offer(click("https://b.example/"));
         assert_eq!(queue.waiting().waiting, 2);
@@ -384,6 +387,7 @@ mod tests {
         again.confirm();
         assert_eq!(again.first(), None);
         drop(again);
+        // Only now does the second click get a batch.
         assert_eq!(queue.take(false).first().unwrap().number, 1);
     }
 }

@@ -160,7 +160,7 @@ impl Shortener {
     /// fetched.
     ///
     /// Not cancel safe: a dropped call may have created the link. Repeating a request gives the same code.
-    /// With `unique` or `lifetime`, that requires a `request`.
+    /// With `unique` or `lifetime`, that requires an idempotency key in the field `request`.
     ///
     /// # Errors
     ///
@@ -350,8 +350,8 @@ impl Shortener {
         });
     }
 
-    /// Counts a request by a search engine, the preview of a messenger, or another program: apart from those
-    /// of people. Never waits.
+    /// Counts a request by a search engine, the preview of a messenger, or another program. These are kept
+    /// separate from the clicks of people. Never waits.
     pub fn fetched_by_bot(&self, code: &Code) {
         self.0.clicks.offer(Click {
             code: *code,
@@ -369,7 +369,7 @@ impl Shortener {
     ///
     /// Fails if the store is not available, or was closed.
     pub async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
-        // Clicks that wait must not count for the next link.
+        // Waiting clicks are stored first. Otherwise they would count for the next link with this alias.
         self.flush().await?;
         self.0.store.free(alias, owner).await
     }

@@ -149,8 +149,8 @@ backends::capability! {
 }
 
 // `contract!` declares a trait as it is written, and a macro of the same name. `DynStore` below uses that
-// macro to repeat the methods: `declared` with boxed futures, `boxed` to implement these, and `forwarded` to
-// call them through an `Arc`.
+// macro to repeat the methods: `declared` declares them with boxed futures, `boxed` implements those by
+// calling the trait, and `forwarded` implements the trait for `Arc<dyn DynStore>`.
 backends::contract! {
     /// Stores links.
     ///

@@ -3,7 +3,8 @@
 //! Only *bad* calls are stored here: those that failed or were slow. Timely successes are counted elsewhere,
 //! without a lock, so the methods get that count as the argument `successes`.
 //!
-//! A *bucket* is a tenth of a window of time. Its number is the time divided by its length.
+//! A window holds either the last calls (`CountWindow`), or those of the last period of time (`TimeWindow`).
+//! A *bucket* is a tenth of that period. Its number is the current time divided by the length of a bucket.
 
 use std::collections::VecDeque;
 
@@ -124,7 +125,7 @@ impl CountWindow {
         }
     }
 
-    /// Records a call after this many successes in total.
+    /// Records a bad call. `successes` is the total of timely successes so far.
     pub(crate) fn record(&mut self, successes: u64, bad_call: BadCall) {
         self.total_bad_calls += 1;
         let call_number = successes + self.total_bad_calls;
@@ -133,7 +134,8 @@ impl CountWindow {
         self.slow += u64::from(bad_call.slow);
     }
 
-    /// The calls in the window after this many successes in total. Removes those that have left it.
+    /// Counts the calls in the window, after removing the bad calls that have left it. `successes` is the
+    /// total of timely successes so far.
     pub(crate) fn counts(&mut self, successes: u64) -> Counts {
         let calls = successes + self.total_bad_calls;
         while let Some((number, bad_call)) = self.bad_calls.front()
@@ -187,7 +189,8 @@ impl TimeWindow {
         bucket.slow += u64::from(bad_call.slow);
     }
 
-    /// The calls in the window that ends with bucket `number`, in which there were this many successes.
+    /// Counts the calls in the window that ends with bucket `number`. Here, `successes` is the number of
+    /// timely successes within that window, not their total.
     pub(crate) fn counts(&self, number: u64, successes: u64) -> Counts {
         let mut counts = Counts {
             calls: successes,

@@ -48,7 +48,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                         }
                     }
                 }
-                // A refusal, or nothing to do. No append checks the id and the version, so reads have to.
+                // A refusal, or nothing to do. Without an append, nothing would notice a repeated id or an
+                // outdated state, so both are checked by reads. An outdated state is decided on again.
                 decision => {
                     if let Some(first) = self.find_earlier_execution(stream, id)? {
                         return Ok(CommandResult::repeated(first));

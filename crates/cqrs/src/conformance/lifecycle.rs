@@ -22,6 +22,7 @@ async fn a_store_is_well(fixture: Fixture) {
 
 async fn after_the_end_nothing_is_taken(fixture: Fixture) {
     fixture.append("a", 0, &["1"]).await;
+    // Closing twice is no error.
     expect_ok(fixture.store.close().await);
     expect_ok(fixture.store.close().await);
 

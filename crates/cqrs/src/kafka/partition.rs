@@ -119,7 +119,7 @@ impl Partition {
                 Err(error) => return Err(kafka_error("read", error).mark_idempotent()),
             };
 
-            // A record that was fetched before the last seek.
+            // Skips a record that was fetched before the last seek.
             if message.offset() < self.next_offset {
                 continue;
             }
@@ -153,7 +153,7 @@ impl Partition {
     /// the event was deleted.
     pub(super) fn seek_to_event(&mut self, number: u64) -> Result<bool> {
         let (low, high) = self.watermarks()?;
-        // Most readers begin with the first event.
+        // Most readers begin with the first event, so the first record is tried before any search.
         if self
             .read_at(low, high)?
             .is_some_and(|(_, batch)| contains(&batch, number))
@@ -175,6 +175,7 @@ impl Partition {
             }
         }
 
+        // The end is exclusive, so `from + 1` includes the record that the bisection has found.
         self.seek_to_event_before(number, high.min(from + 1))
     }
 

@@ -39,6 +39,7 @@ pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
         }
 
         encode_event(&mut record, &event);
+        // The metadata travels in the header, each with its length, and counts towards the size too.
         metadata_bytes += size_of::<u32>() + event.raw_metadata().len();
         count += 1;
     }
@@ -138,11 +139,12 @@ mod tests {
 
     /// Existing topics must be readable in every later release.
     #[test]
-    fn a_record_always_has_the_same_bytes() {
+    fn the_record_format_is_stable() {
         let mut batch = Batch::builder(3);
         assert!(batch.push(6, "account-a", 1, ("opened", 1), b""));
         assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz"));
 
+        // The record begins with the second event. `head` and `event` are the fixed fields of the format.
         let (record, count) = write(&batch.build_partial(), 1);
         let head = [1, 7, 0, 0, 0, 0, 0, 0, 0];
         let event = [2, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 3, 0, 0, 0, 9, 0, 9];
@@ -156,6 +158,7 @@ mod tests {
             shown.as_deref(),
             Some("[account-b@2 at 3:7: deposited of 3 bytes]")
         );
+        // Every truncated record is refused.
         assert!((0..record.len()).all(|end| parse(3, &record[..end], None).is_none()));
     }
 
@@ -173,7 +176,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_record_of_others_is_a_panic(number: u64, input: Vec<u8>, lengths in any::<[u8; 3]>()) {
+        fn arbitrary_records_do_not_cause_a_panic(number: u64, input: Vec<u8>, lengths in any::<[u8; 3]>()) {
+            // A valid start with arbitrary lengths, so that parsing gets past the first checks. Only a panic
+            // fails.
             let head = [&[FORMAT][..], &number.to_le_bytes(), &[0; 12], &[lengths[0], 0, 0, 0, lengths[1], 0, lengths[2]]];
             let _ = (parse(0, &input, None), parse(0, &[&head.concat()[..], &input].concat(), Some(&input)));
         }

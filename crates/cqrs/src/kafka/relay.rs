@@ -55,7 +55,7 @@ pub struct KafkaRelay {
     feed: Arc<dyn DynFeed>,
 }
 
-/// The end of a partition.
+/// Where a partition ends, in Kafka's offsets and in the event numbers of its shard.
 #[derive(Clone, Copy, Debug)]
 struct TopicEnd {
     /// The offset after the last record.
@@ -237,8 +237,9 @@ impl KafkaRelay {
                 // The record did not land at the known end. A higher offset means that another relay is
                 // writing, and a lower one that the brokers have lost records.
                 let mut actual = self.end(shard).await?;
-                // After records of another relay, the higher end counts. After a loss, the relay goes back to
-                // the end that the partition has now.
+                // If another relay is writing, the last record may be a duplicate of older events, so the
+                // higher event number is kept. After a loss, the relay goes back to the end that the
+                // partition has now.
                 if offset > expected {
                     actual.number = actual.number.max(end.number);
                 }
@@ -275,6 +276,7 @@ impl KafkaRelay {
         };
 
         let number = last.position().number;
+        // `read_shard` starts after the given number, so this reads the event `number` itself.
         let stored = self.feed.read_shard(shard, number.saturating_sub(1), 1).await?;
 
         let is_in_store = stored.last().is_some_and(|stored| is_same_event(&stored, &last));
@@ -307,7 +309,7 @@ fn is_same_event(left: &Recorded<'_>, right: &Recorded<'_>) -> bool {
     left.stream() == right.stream() && left.version() == right.version() && left.payload() == right.payload()
 }
 
-/// A producer that is dropped on another thread, because that blocks.
+/// A producer that is dropped on another thread, because dropping it blocks. It is `None` only in `drop`.
 struct Sender(Option<FutureProducer>);
 
 impl Sender {
@@ -317,6 +319,8 @@ impl Sender {
             .0
             .as_ref()
             .ok_or_else(|| kafka_error("relay", KafkaError::Canceled))?;
+        // `Timeout::Never` applies to the wait for room in the producer's queue. `message.timeout.ms` limits
+        // the delivery.
         let delivery = producer
             .send(record, Timeout::Never)
             .await

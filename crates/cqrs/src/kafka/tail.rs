@@ -39,10 +39,10 @@ struct Recent {
     is_damaged: bool,
 }
 
-/// The events after a number, if they are in memory.
+/// The result of a read from the cache.
 pub(super) enum Lookup {
     Cached(Batch),
-    /// The events are older than this one, which is the first in memory.
+    /// The requested events are no longer cached. This is the number of the first event that is.
     Before(u64),
 }
 
@@ -116,6 +116,7 @@ impl Tail {
 
         let metadata_bytes: usize = batch.iter().map(|event| event.raw_metadata().len()).sum();
         let bytes = message.payload_len() + metadata_bytes;
+        // The record may begin with events that are known already.
         let new_events = batch.after(recent.end);
 
         recent.batches.push_back((new_events, bytes));

@@ -1,11 +1,12 @@
 //! One shard of the in-memory store: its log, and the indexes of its streams and commands.
 //!
-//! The events are stored only in the log. Each links back to the previous event of its stream, so a
-//! stream is read backwards, from its last event or from a *mark*. `tag` identifies the store: a
-//! `StreamId` caches its index in `streams` under that tag, which saves a lookup.
+//! The events are stored only in the log. An event has a *number* in the log, and a *version* in its stream.
+//! Both count from 1. Each event links back to the previous one of its stream, so a stream is read backwards:
+//! from its last event, or from a *mark*, which is the number of every `MARK_INTERVAL`-th event of the
+//! stream.
 //!
-//! An event has a *number* in the log, and a *version* in its stream. Both count from 1. A mark is the number
-//! of every `MARK_INTERVAL`-th event of a stream. A `u32` named `stream` is an index into `streams`.
+//! A `u32` named `stream` is an index into `streams`. A `StreamId` caches that index, which saves a lookup.
+//! The argument `tag` identifies the store, so that an index that was cached for another store is not used.
 
 use backends::{Error, ErrorKind, Result, Retry};
 use hashbrown::{HashMap, HashTable};
@@ -206,6 +207,7 @@ impl Shard {
         }
 
         let mut batch = Batch::builder(self.number);
+        // The version of the last event in the batch.
         let mut last_read = after;
 
         // Copy the events oldest first, until the batch is full.

@@ -96,6 +96,7 @@ mod tests {
 
     #[test]
     fn no_key_belongs_to_two_stores() {
+        // The name `bank:3` looks like the shard 3 of `bank`, which makes a collision most likely.
         let (bank, third) = (Keys::new("bank", 16), Keys::new("bank:3", 16));
         for key in [
             Keys::shard_count("bank:3"),

@@ -1,9 +1,10 @@
 //! Writes and reads the index of a `CqlStore`, and reads its logs.
 //!
-//! The log of a shard is a sequence of *batches*, each with the appends of one transaction. An event has
-//! a *number* in its log, and a *version* in its stream. The index finds events by stream and version,
-//! and commands by id. Its entries follow from the log, so they can be written repeatedly. Both tables
-//! are split into partitions of [`SEGMENT_LEN`] events.
+//! The log of a shard is a sequence of stored *batches*, each with the appends of one transaction. (The type
+//! `Batch` is something else: the events that a read returns.) An event has a *number* in its log, and a
+//! *version* in its stream. The index finds events by stream and version, and commands by id. Its entries
+//! follow from the log, so they can be written repeatedly. Both tables are split into partitions, or
+//! *segments*, of [`SEGMENT_LEN`] events.
 //!
 //! An index entry for events is in the partition of its stream and segment (0 for the first `SEGMENT_LEN`
 //! versions). It has the version and the number of its last event, and the encoded append. An entry for a
@@ -80,7 +81,9 @@ impl Tables {
         try_join_all(writes).await.map(drop)
     }
 
-    /// Reads events of a stream after the version `after`, up to the number `end` in the log.
+    /// Reads events of a stream after the version `after`, up to the number `end` in the log. Each `row` is
+    /// an index entry: `row.last` is the version of its last event, and `row.number` the number of that
+    /// event.
     pub(super) async fn read_stream(
         &self,
         shard: u32,
@@ -123,7 +126,7 @@ impl Tables {
                 }
             }
 
-            // The batch must contain all the versions that its entry promises.
+            // The stored batch must contain all the versions that its entry promises.
             if last_read != row.last {
                 return Err(damaged());
             }
@@ -246,6 +249,7 @@ impl Tables {
                 }
             }
 
+            // The stored batch must have as many events as its row says.
             if number != last {
                 return Err(damaged());
             }

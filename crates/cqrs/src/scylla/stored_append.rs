@@ -39,6 +39,7 @@ pub(super) struct StoredAppend<'a> {
 /// A stored event.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct StoredEvent<'a> {
+    /// The name and the version of its kind.
     pub(super) kind: (&'a str, u32),
     pub(super) payload: &'a [u8],
     pub(super) metadata: &'a [u8],

@@ -1,7 +1,8 @@
 //! Computes the [`State`] of the Bloom filter on Redis. The number of keys is not stored, and is estimated
 //! from the number of set bits.
 //!
-//! The filter is split into segments, each with a *head* that names its table of bits.
+//! The filter is split into segments, each with a *head* that names its *serving* table: the bits that answer
+//! checks. A key is *unsettled* from when it is added until the write of its row has ended.
 
 use ::redis::{Cmd, Value};
 use backends::{
@@ -197,6 +198,7 @@ mod tests {
         let blocks = 2_000;
         let positions = 7;
 
+        // A table in memory, filled with 100,000 keys by the same rule as on the server.
         let mut table = vec![[0_u64; rule::WORDS]; blocks];
         for hash in (1..=100_000_u64).map(|n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes())) {
             let block = rule::block(hash, blocks as u64, positions);
@@ -216,6 +218,7 @@ mod tests {
         let found = estimate_keys(set, blocks as u64 * rule::BITS, positions) * blocks as f64;
         assert!((found / 100_000.0 - 1.0).abs() < 0.01, "{found}");
 
+        // The predicted false-positive rate must also match the one that absent keys show.
         let absent_keys = (1..=400_000_u64).map(|n| xxhash_rust::xxh3::xxh3_64(&(n << 32).to_le_bytes()));
         let is_there = |hash: &u64| {
             let block = rule::block(*hash, blocks as u64, positions);
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_and_the_full_have_a_number_of_keys() {
+    fn the_estimate_is_finite_for_an_empty_and_a_full_table() {
         assert_eq!(estimate_keys(0, 512, 7), 0.0);
         let full = estimate_keys(512, 512, 7);
         assert!(

@@ -145,6 +145,8 @@ fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
         new_keys += u64::from(!all_set(words, lane_positions));
 
         let address: *mut u32 = line.0.as_ptr().cast_mut().cast();
+        // `words` has the four quarters of the line. Four lanes have their first words in `quarter`, which is
+        // 0 or 1, and their second words in `quarter + 2`.
         for (quarter, (is_high, bit_numbers)) in lane_positions.into_iter().enumerate() {
             // A shift to the left by a negative count shifts to the right.
             let masks = vshlq_u32(vdupq_n_u32(1 << 31), vnegq_s32(bit_numbers));

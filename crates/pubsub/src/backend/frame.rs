@@ -148,7 +148,7 @@ mod tests {
 
     /// Other releases read this format, so existing bytes must not change.
     #[test]
-    fn the_bytes_of_a_frame_stay() {
+    fn the_frame_format_is_stable() {
         let mut frame = Vec::new();
         encode(&message_with_all_parts(), &mut frame);
         assert_eq!(frame.len(), len(&message_with_all_parts()));
@@ -182,11 +182,13 @@ mod tests {
         encode(&message_with_all_parts(), &mut frame);
         let payload = message_with_all_parts().payload().len();
 
+        // The payload has no length of its own, so a frame that is cut within it is still valid.
         for len in 0..frame.len() {
             let is_whole = frame.len() - len <= payload;
             assert_eq!(decode(frame[..len].to_vec().into()).is_some(), is_whole, "{len}");
         }
 
+        // A changed byte may give another valid frame, so this only checks that decoding does not panic.
         for at in 0..frame.len() {
             for value in [0, 1, 0x20, 0x7f, 0xff] {
                 let mut damaged = frame.clone();
@@ -195,6 +197,7 @@ mod tests {
             }
         }
 
+        // An unknown version.
         frame[0] = 2;
         assert!(decode(frame.into()).is_none());
     }

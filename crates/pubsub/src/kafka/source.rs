@@ -24,7 +24,7 @@ use crate::{
 /// How many topics are cached for each Kafka topic.
 const MAX_CACHED_TOPICS: usize = 10_000;
 
-/// The leader epoch, which counts the leaders that a partition has had, before the first record has arrived.
+/// The leader epoch before the first record has arrived. That epoch counts the leaders of a partition.
 const NO_EPOCH: i32 = -1;
 
 /// The id of a topic that was not listed yet, or whose brokers have no topic ids.
@@ -70,7 +70,7 @@ pub(super) struct Partition {
     pub(super) deferred_from: Option<i64>,
     /// The next offset at the last check for partitions without progress.
     pub(super) last_checked_offset: i64,
-    /// Whether the next record does not exist.
+    /// Whether the next offset is out of the range that the broker has.
     pub(super) is_out_of_range: bool,
     /// Nonzero after the driver has restarted the partition of a re-created topic. It counts down with each
     /// listing of topics. Until it is 0, a new topic id does not restart the partition again.

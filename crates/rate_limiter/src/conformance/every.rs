@@ -121,6 +121,7 @@ async fn retry_after_covers_the_cost_that_was_asked(f: Fixture) {
     let limit = f.limit("20/3s");
     for cost in [1, 13, 20, 7] {
         f.drain("k", &limit).await;
+        // Draining again within the period leaves tokens that were taken at two different times.
         f.advance(Duration::from_millis(700)).await;
         f.drain("k", &limit).await;
 
@@ -149,6 +150,7 @@ async fn reset_after_is_when_the_quota_is_whole(f: Fixture) {
         assert!(reset_after <= Duration::from_secs(4), "{reset_after:?}");
         f.advance(reset_after).await;
         assert!(f.allows("k", &limit, 8).await, "after cost {cost}");
+        // The next round starts with a full quota.
         f.advance(Duration::from_secs(60)).await;
     }
 }
@@ -177,6 +179,7 @@ async fn peeking_takes_nothing_and_foretells(f: Fixture) {
         );
 
         let decision = f.take("k", &limit, cost).await;
+        // Of two grants, only `remaining` is compared. Any other decisions must be equal.
         match (peeked.decision, decision) {
             (Decision::Allowed { remaining: a, .. }, Decision::Allowed { remaining: b, .. }) => {
                 assert_eq!(a, b);
@@ -224,6 +227,7 @@ async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
     let burst = f.full_or_brief(100, 20);
     let small = f.limit("10/s");
     let large = f.limit(&format!("{burst}/s"));
+    // Each key is named for the change of its limit: to a larger, a smaller or a slower one.
     assert_eq!(f.drain("up", &small).await, 10);
     assert!(f.drain("up", &large).await <= burst);
     assert_eq!(f.drain("down", &large).await, burst);

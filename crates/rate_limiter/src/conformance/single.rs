@@ -91,6 +91,7 @@ async fn a_slow_quota_is_counted_exactly(f: Fixture) {
 }
 
 async fn a_fast_quota_is_counted_exactly(f: Fixture) {
+    // After the burst is used up, exactly `expected` tokens come back within `micros` microseconds.
     for (quota, burst, micros, expected) in [
         ("700000000/s burst 1000", 1_000, 1, 700),
         ("60000000/s burst 1000", 1_000, 10, 600),
@@ -134,6 +135,7 @@ async fn windows_begin_with_the_clock(f: Fixture) {
     let wait = retry_after(f.take("k", &limit, 1).await);
     f.advance(wait - Duration::from_micros(1)).await;
     assert_eq!(f.drain("k", &limit).await, 0);
+    // A key that is first used now has the same windows, so its quota is full again a microsecond later.
     assert_eq!(f.drain("another", &limit).await, 5);
     f.advance(Duration::from_micros(1)).await;
     assert_eq!(f.drain("k", &limit).await, 5);
@@ -189,6 +191,7 @@ async fn several_quotas_take_from_all_or_none(f: Fixture) {
     let limit = per_second_and_per_hour(&f);
     assert_eq!(f.drain("k", &limit).await, 3);
 
+    // The quota per second denies these. They must take nothing from the quota per hour.
     for _ in 0..50 {
         assert!(!f.allows("k", &limit, 1).await);
     }
@@ -287,6 +290,7 @@ async fn health_answers(f: Fixture) {
 
 async fn a_closed_store_says_so(f: Fixture) {
     let limit = f.limit("1/s");
+    // Closing twice is no error.
     for _ in 0..2 {
         done(f.store.close().await);
     }

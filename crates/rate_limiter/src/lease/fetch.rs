@@ -69,6 +69,7 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
         self.notifier = None;
 
         let duration = shared.options.lease_duration;
+        // `store_batch` takes a failure, too, and passes it on to the waiting callers.
         let is_stored =
             shared
                 .leases

@@ -29,7 +29,8 @@ pub(crate) const UNNAMED: u64 = 0;
 /// The maximum number of slots that a limit keeps for other releases.
 const MAX_FOREIGN_SLOTS: usize = 32;
 
-/// The low bits of [`PartId::variant`], which number the parts of a limit that are otherwise alike.
+/// The low bits of [`PartId::variant`], which number the parts of a limit that are otherwise alike. The bits
+/// above hold the number of periods in which a burst refills.
 const INDEX_BITS: u32 = 16;
 
 impl PartId {
@@ -48,9 +49,8 @@ impl PartId {
         }
     }
 
-    /// Whether a part with this id could have written `state`: the state reaches no further into the future
-    /// than one of that part can. A rule would take a later one for a clock that was set back, and shorten
-    /// it.
+    /// Whether a part with this id could have written `state`, because it does not reach too far into the
+    /// future. A rule would take a state that does for the sign of a clock that was set back, and shorten it.
     fn could_have_written(self, state: &AnyState, now: u64) -> bool {
         // The periods in which a burst refills, and one more.
         let max_periods = (self.variant >> INDEX_BITS) + 1;
@@ -63,7 +63,8 @@ impl PartId {
 
 impl Limit {
     /// Whether a server keeps slots for this limit: only if the user has given it a name that is not empty
-    /// (the hash 0). Limits with a name that is derived from their parts are all equal, and need no slots.
+    /// (the empty one has the hash 0). A name that is derived from the parts is shared only by equal limits,
+    /// which need no slots.
     pub(crate) const fn has_slots(&self) -> bool {
         matches!(
             self.name,
@@ -134,6 +135,7 @@ impl Limit {
             state => vec![state],
         };
 
+        // An unchanged state leaves `stored` as it is, so that the store has nothing to write.
         if after != before {
             stored.0 = self.merge_slots(after, mem::take(&mut stored.0), now);
         }

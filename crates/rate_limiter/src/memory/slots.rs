@@ -76,11 +76,11 @@ pub(super) struct Slot {
 /// A state is *ahead* if it looks as if it had been written after the time of the change.
 #[derive(Clone, Copy)]
 pub(super) enum ClockReading {
-    /// It was read before, and showed this time. A state that is ahead may come from a concurrent thread, so
-    /// the change fails.
+    /// The clock was read before the load, and showed this time. A state that is ahead may come from a
+    /// concurrent thread, so the change fails.
     BeforeLoad(u64),
-    /// It is read afterwards. A state that is still ahead shows that the clock was set back, and the rule
-    /// corrects it.
+    /// The clock is read after the load. A state that is still ahead shows that the clock was set back, and
+    /// the rule corrects it.
     AfterLoad,
 }
 
@@ -272,6 +272,7 @@ impl Slots {
         let ring = self.ring(shard);
         for slot in &self.all[ring.start..=ring.start + ring.mask] {
             let hash = slot.hash.load(Ordering::Relaxed);
+            // Neither `EMPTY` nor `TOMBSTONE`: the slot has a key.
             if hash > TOMBSTONE {
                 let word = slot.take_word();
                 if let Some(word) = keep(word) {
@@ -359,8 +360,10 @@ impl<'a> Ring<'a> {
             .find(|slot| slot.hash.load(Ordering::Relaxed) == EMPTY)
     }
 
-    /// Gives `slot` to `hash`. No other thread may be able to exchange its word. Needs the lock.
+    /// Stores a key and its word in `slot`. The slot must be empty or `BUSY`, so that no other thread changes
+    /// its word meanwhile. Needs the lock.
     pub(super) fn put(self, slot: &Slot, hash: KeyHash, word: u64) {
+        // The opposite of the slot's current generation bit.
         let next_generation = !slot.word.load(Ordering::Relaxed) & GENERATION;
         let word = word | next_generation;
 

@@ -1,8 +1,11 @@
 //! Encodes and decodes the records of the topic. Each is a [`Command`] that all processes apply in order.
 //!
-//! A record has the version of the format, the [`Ticket`] of its writer, a byte for the kind, and the
-//! fields of that kind; `kafka.rs` has the table. `Mark`, `Part` and `Complete` are for compaction: they are
-//! the start, the pieces and the end of a snapshot of all sagas.
+//! A record of the topic has the version of the format, the [`Ticket`] of its writer, a byte for the kind,
+//! and the fields of that kind; `kafka.rs` has the table. A field named `record` is something else: the
+//! opaque bytes that are added to the log of one saga.
+//!
+//! `Mark`, `Part` and `Complete` are for compaction: they are the start, the pieces and the end of a snapshot
+//! of all sagas. The field `mark` is the offset of the `Mark`.
 
 use crate::{
     Append, Lease, Phase, SagaId,
@@ -300,6 +303,7 @@ mod tests {
         number: 300,
     };
 
+    /// Every kind of command. The appends have a record, an empty record, and none.
     fn commands() -> Vec<Command<'static>> {
         let saga = SagaId::from("order 7");
         let lease = Lease {
@@ -369,15 +373,17 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_back_and_others_are_named() {
+    fn commands_round_trip_and_unknown_versions_are_refused() {
         for command in commands() {
             let mut record = command.write(TICKET);
             assert_eq!(Command::read(&record), Ok((TICKET, command.clone())));
 
-            // A truncated record is damaged, or happens to be another valid one.
+            // A truncated record is damaged, or happens to be another valid one. So this only checks that
+            // reading it does not panic.
             for end in 0..record.len() {
                 drop(Command::read(&record[..end]));
             }
+            // The first byte is the version.
             record[0] = 2;
             assert_eq!(Command::read(&record), Err(Unreadable::Newer(2)));
             record[0] = 0;

@@ -98,6 +98,7 @@ impl Follower {
     /// after a fatal error, which is stored in `log`.
     fn apply(&self, record: &Record, responses: &mut Responses) -> ControlFlow<()> {
         let log = &self.log;
+        // The driver reports its errors in the same queue as the records.
         if let Some(code) = record.error() {
             if code == Code::BadMessage {
                 log.fail(ErrorKind::Corrupt, format!("the topic {} is damaged", log.topic));

@@ -1,5 +1,5 @@
-//! The core of `KafkaLog`: the state that callers share with the *follower*, the thread that reads the
-//! topic and applies its commands.
+//! The core of `KafkaLog`: the state that callers share with the *follower*, the thread that reads the topic
+//! and applies its commands. "The thread" below is always the follower, and "the driver" is librdkafka.
 //!
 //! A write ([`TopicLog::send`]) produces a command, and waits until the follower has applied it. A read
 //! ([`TopicLog::catch_up`]) waits until the follower has reached the current end of the topic. A *gap* is
@@ -56,7 +56,8 @@ pub(super) struct TopicLog {
     pub(super) state: Mutex<State>,
     /// The callers that wait for the response to a command.
     pub(super) pending: PendingCommands,
-    /// The progress of the thread. The channel is closed when the thread has ended.
+    /// The progress of the thread: the offsets up to which it has `read` and `applied` records, which differ
+    /// while it is in a gap. The channel is closed when the thread has ended.
     progress: watch::Receiver<Progress>,
     /// The thread that reads the topic.
     pub(super) thread: Mutex<Option<Thread>>,
@@ -70,7 +71,8 @@ pub(super) struct TopicLog {
 }
 
 impl TopicLog {
-    /// Does not start the thread, which reports its progress to the returned sender.
+    /// Creates the log, and the sender on which the thread will report its progress. `read_all` starts the
+    /// thread.
     pub(super) fn new(
         kafka: Arc<Kafka>,
         name: &str,
@@ -222,7 +224,8 @@ impl TopicLog {
         let request_timeout = self.kafka.request_timeout();
 
         loop {
-            // Read before the end is fetched, so an intact topic cannot end before `before.read`.
+            // The progress is noted before the end is fetched, so an intact topic cannot end before
+            // `before.read`.
             let before = *progress.borrow();
             let end = self.fetch_end(op).await?;
             if end < before.read {
@@ -301,6 +304,7 @@ impl TopicLog {
     pub(super) fn release_clients(&self) {
         drop(self.producer.close());
         let offsets_consumer = self.offsets_consumer.lock().take();
+        // Dropped only now that the lock is released.
         drop(offsets_consumer);
         self.pending.end();
     }

@@ -10,7 +10,7 @@ use crate::{Append, Head, Lease, Phase, SagaId, Stored};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredSaga {
     head: Head,
-    /// Each record follows its length, which takes four bytes.
+    /// All records, each preceded by its length in four bytes.
     records: Vec<u8>,
 }
 
@@ -41,7 +41,8 @@ impl StoredSaga {
         self.records().next() == Some(record)
     }
 
-    /// Returns whether a cancel was requested. Returns `None` and changes nothing if the append is rejected.
+    /// Applies an append, and returns whether a cancel was requested. Returns `None` and changes nothing if
+    /// the append is rejected: it has another epoch or the wrong place, or the saga has ended.
     pub(crate) fn append(&mut self, append: Append<'_>) -> Option<bool> {
         let Append {
             epoch,
@@ -70,6 +71,8 @@ impl StoredSaga {
             self.push_record(record);
         }
 
+        // The phase that the append names, except that a record cannot end a cancelled saga: its owner may
+        // still have to undo it.
         self.head.phase = append.resulting_phase(self.head.is_cancelled);
         self.head.changed = at;
 

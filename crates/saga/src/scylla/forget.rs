@@ -38,6 +38,7 @@ pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Res
 
         for (part, mut entries) in read_parts {
             let entry_count = entries.len();
+            // `ended` is the time at which the saga of the entry has ended.
             entries.retain(|entry| entry.ended != NOT_ENDED && entry.ended < before);
             entries.truncate(limit - forgotten);
             let empties_part = entries.len() == entry_count;

@@ -77,7 +77,9 @@ impl Statements {
         .await?;
 
         let if_unchanged = "epoch = ? AND length = ? AND cancelled = ? AND phase < 2";
-        // A conditional batch can delete a partition only together with a condition on a static column.
+        // `remove` deletes a saga only if it still has this entry in the index. A conditional batch can
+        // delete a partition only together with a condition on a static column, so the first statement exists
+        // to carry that condition.
         let check_entry = format!("DELETE phase FROM {sagas} WHERE {by_saga} IF part = ? AND entry = ?");
         let check_entry = prepare(check_entry).await?;
         let delete_saga = prepare(format!("DELETE FROM {sagas} WHERE {by_saga}")).await?;

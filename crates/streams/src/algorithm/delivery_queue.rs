@@ -10,9 +10,12 @@
 //! | `retries`, after a failure | its pause is over, and its next attempt is stored |
 //! | `dead`, after its last attempt | it is written to the dead letters |
 //!
-//! An entry is delivered *early* if an earlier one of its key is still in flight. A *last chance* is an
-//! attempt in which a crash of the consumer would make the entry a dead letter. It is stored only once a
-//! handler is free for it, so that the entry is not given up for a crash during which it only waited.
+//! An entry is *in progress* from when it leaves its lane until it is done, and *in flight* only while a
+//! handler has it. It is delivered *early* if an earlier one of its key is still in flight.
+//!
+//! The number of an attempt is stored before a retry starts, so a crash uses the attempt up. A *last chance*
+//! is an attempt in which a crash would make the entry a dead letter. It is stored only once a handler is
+//! free for it, so that the entry is not given up for a crash during which it only waited.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -157,7 +160,8 @@ impl DeliveryQueue {
         let capacity = prefetch
             .saturating_sub(waiting)
             .min(max_buffered.saturating_sub(self.buffered));
-        // Wait until a quarter of the prefetch is free, so that fetches are large, unless no entry is left.
+        // Wait until a quarter of the prefetch is free, so that fetches are large. If nothing is left to
+        // deliver, any capacity is used.
         if capacity >= prefetch.div_ceil(4) || waiting == 0 {
             capacity
         } else {
@@ -371,6 +375,7 @@ impl DeliveryQueue {
         let in_order = self.rules.max_in_flight_per_key > 1;
         for TimedOut { ticket, is_handled } in self.in_flight.timed_out(now, in_order) {
             if is_handled {
+                // The id and the number of the attempt are read first, because `fail` ends the ticket.
                 let attempt = self.in_flight.attempt(ticket);
                 let failed = self.fail(ticket, now, Outcome::Failed, TIMEOUT_REASON);
                 count += u64::from(failed.is_some());
@@ -460,7 +465,7 @@ impl DeliveryQueue {
 
     /// Notes that `count` acknowledgements are stored.
     pub(crate) fn acks_stored(&mut self, count: usize) {
-        // The queue may have ended on another thread during the request.
+        // `end` may have reset the counter on another thread while the driver was storing these.
         self.unstored_acks = self.unstored_acks.saturating_sub(count);
     }
 
@@ -614,6 +619,7 @@ impl DeliveryQueue {
         }
 
         lane.allows_early = false;
+        // `in_progress` stays 1: it now counts the next entry.
         match lane.waiting.pop() {
             Some(next) => self.enqueue(next),
             None => _ = entry.remove(),

@@ -113,7 +113,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Several consumers share one rate and are late at random.
+        /// Several consumers share one rate. In each step, one of them leases time for `count` entries, and
+        /// is `late` by some nanoseconds for each departure.
         #[test]
         fn no_window_has_more_departures_than_the_rate_allows(
             steps in prop::collection::vec((0_usize..3, 1_u64..8, 0_u64..50), 1..200),
@@ -127,7 +128,7 @@ mod tests {
                 slots.add_window(timeline.lease(now, count * INTERVAL + 20));
                 while let Some(at) = slots.next_slot(now) {
                     now = at + late;
-                    // A late consumer asks again.
+                    // The window may have ended during the delay, so the consumer checks again.
                     if slots.next_slot(now) == Some(now) {
                         slots.record_departure(now);
                         departures.push(now);
@@ -139,14 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_not_made_up_for() {
+    fn a_stall_is_not_followed_by_a_burst() {
         let mut slots = Slots::new(10);
         slots.add_window(Window { start: 0, end: 1_000 });
         slots.record_departure(0);
         assert_eq!(slots.next_slot(5), Some(10));
+        // After a stall until 500, one entry departs at once, and the next a whole interval later.
         assert_eq!(slots.next_slot(500), Some(500));
         slots.record_departure(500);
         assert_eq!(slots.next_slot(500), Some(510));
+        // The window has room from 510, from 600 and from 991 until 1,000.
         assert_eq!(
             (slots.capacity(0), slots.capacity(600), slots.capacity(991)),
             (49, 40, 0)

@@ -23,6 +23,7 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
+    // With only one attempt, a record would become a dead letter if a stop used one up.
     fixture.append(keys(300, 300)).await;
     let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
 
@@ -57,7 +58,8 @@ async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
     let (closed, ()) = tokio::join!(first.close(), fail);
     expect_ok(closed);
 
-    // These records have no key, so they go to all partitions, and pass the ones that wait.
+    // One record for each partition is appended below. They have no key, so they spread over all partitions,
+    // and overtake the records that wait.
     let count = fixture.stream.capability().partitions as usize;
     // The four records of the two failed keys must keep waiting through a crash, and through a clean stop.
     for is_crash in [true, false] {

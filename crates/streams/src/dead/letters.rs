@@ -196,7 +196,8 @@ impl<'a> DeadLetters<'a> {
         while let Some(Page { mut selected, others }) = self.next_page(reader, filter).await? {
             redriven.others += others;
 
-            // A record that was sent back with an earlier page may have failed again since.
+            // A record that was sent back with an earlier page may have failed again since. Its new letter is
+            // skipped, or the call might never end.
             selected.retain(|letter| !sent.contains(letter.origin.place));
 
             if let Some(groups) = self.groups().await? {
@@ -253,6 +254,7 @@ impl<'a> DeadLetters<'a> {
         let appended = letters.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ids = appended.map(|(letter, _)| letter.id).collect();
         reader.remove(ids).await?;
+        // Returns the first error of the appends.
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
@@ -291,6 +293,7 @@ impl<'a> DeadLetters<'a> {
             let letter = DeadLetter {
                 id: entry.place,
                 origin,
+                // Removes the headers that name the origin.
                 record: entry.record.without_headers(PREFIX),
             };
             if filter(&letter) {

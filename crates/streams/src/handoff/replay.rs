@@ -60,8 +60,8 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
 
         shared.remove_hints(count);
 
-        // The throttle makes no pause while the backlog grows: live messages then queue behind the hints of
-        // their keys, so only the end of the replay helps them.
+        // The throttle makes no pause if the backlog is growing, or shrinks only slowly. Live messages then
+        // queue behind the hints of their keys, so only the end of the replay helps them.
         let written = shared.counts.hinted.load(Ordering::Relaxed);
         let is_growing = trend.add_batch(written, taken.len() as u64);
         let pause_nanos = throttle.pause_after(elapsed, shared.latencies.live(), is_growing);
@@ -160,7 +160,8 @@ impl<T: Target> Inner<T> {
         elapsed
     }
 
-    /// Delivers a hint unless it has expired. Returns whether it is done.
+    /// Delivers a hint unless it has expired. Returns whether it is done: delivered, expired, or refused for
+    /// good.
     async fn deliver_hint(&self, hint: &Delivery) -> bool {
         let created_millis = numeric_header(hint, CREATED_HEADER);
         // The setting may have changed since the hint was written. The shorter time applies.
@@ -201,6 +202,7 @@ impl<T: Target> Inner<T> {
     /// counts from the oldest one, also after a restart.
     fn update_oldest(&self, created_millis: u64) {
         let oldest = self.oldest_hint_millis.load(Ordering::Acquire);
+        // 0 means that no time is set.
         if oldest == 0 || created_millis < oldest {
             self.oldest_hint_millis.store(created_millis, Ordering::Release);
         }
@@ -235,6 +237,7 @@ impl<T: Target> Inner<T> {
 
     /// The number of a hint; `None` if it is from an earlier run.
     fn number_in_this_run(&self, hint: &Delivery) -> Option<u64> {
+        // The header has the id of the run that wrote the hint, followed by the number.
         let number = hint.header(RUN_HEADER)?.strip_prefix(self.run.as_bytes())?;
         str::from_utf8(number).ok()?.parse().ok()
     }

@@ -105,6 +105,7 @@ impl Inner {
         let (admin, options) = admin(&self.kafka, "remove_group")?;
 
         let id = format!("{}.{name}", self.name);
+        // There is one result for each group, and only one group.
         match admin
             .delete_groups(&[&id], &options)
             .await

@@ -27,8 +27,9 @@ use tokio::sync::{Semaphore, oneshot};
 use super::{BACKEND, Inner, from_sql_int};
 use crate::{EntryId, Record, record::headers, store::fail_all, telemetry};
 
-/// The maximum number of appends that wait in one queue, and of records and bytes of one transaction.
+/// The maximum number of appends that wait in one queue.
 const MAX_WAITING: usize = 16_384;
+/// The maximum numbers of records and of bytes in one transaction.
 const MAX_RECORDS: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
 /// The maximum number of connections that wait for locked partitions. The rest of the pool stays free for
@@ -283,6 +284,8 @@ impl Inner {
                 }
             }
 
+            // After `Full`, the sender is dropped, so the caller does not wait, and keeps the errors set
+            // above.
             outcome.waiting.push((indexes, results));
         }
 
@@ -300,6 +303,7 @@ impl Inner {
         while let Some(jobs) = worker.next_batch(batch_size) {
             let mut results = self.write_locked(partition, &jobs).await.into_iter();
             for job in jobs {
+                // The caller may have dropped its call.
                 let _ = job
                     .response
                     .send(results.by_ref().take(job.records.len()).collect());
@@ -354,6 +358,7 @@ impl Inner {
         queue
     }
 
+    /// The partition that the key of a record selects; `None` without a key.
     fn partition_of(&self, record: &Record) -> Option<i32> {
         record
             .key()

@@ -123,6 +123,7 @@ impl RedisMember {
             .assign
             .run(&shared.redis, &[shared.group_key(&self.group)], &arguments)
             .await?;
+        // A reply that is no list of numbers becomes an empty one, which `parse_assignment` refuses.
         let numbers = kit::numbers(&reply).unwrap_or_default();
         parse_assignment(&numbers).ok_or_else(|| Error::unexpected_reply(shared.backend(), "beat"))
     }
@@ -198,6 +199,7 @@ impl RedisMember {
 
         for &number in without_group {
             if let Some(partition) = self.partition_mut(number) {
+                // There is nothing to claim, and no entry has been received from the new group.
                 partition.first_unclaimed = None;
                 partition.last_received = Some(Position::default());
                 partition.attempts.finish_takeover();
@@ -256,6 +258,7 @@ impl Member for RedisMember {
             self.shared.check_open("beat")?;
             self.release(|partition| given_up.contains(&partition)).await?;
 
+            // The attempts are stored by now, so the script may pass the partitions of `given_up` on.
             let (mut assignment, joined_at) = self.renew_lease(self.lease, given_up).await?;
             let has_rejoined = self.joined_at != Some(joined_at);
             self.joined_at = Some(joined_at);
@@ -339,6 +342,7 @@ fn claim_missed_entries(partition: &mut AssignedPartition, summary: &Value, memb
         // A previous owner has read entries after it lost the partition. Claim again from the start.
         partition.first_unclaimed = Some(Position::default());
     } else if reply::last_pending(summary) > partition.last_received {
+        // Redis has delivered entries to this member in a reply that never arrived.
         partition.recover_lost_reply();
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     algorithm::pace::{Slots, Window},
 };
 
-/// The least time of spinning before a departure: the usual delay of a wake-up on an idle machine.
+/// The shortest spin before a departure: the usual delay of a wake-up on an idle machine.
 const MIN_SPIN_NANOS: u64 = 60_000;
 const MAX_SPIN_NANOS: u64 = 500_000;
 /// How long the thread sleeps before it checks whether to end.
@@ -213,6 +213,7 @@ impl Pacer {
                 return Ok(self.spin_until(slot));
             }
 
+            // This is the pause for which `complete_batch` has put reports off.
             self.report_completed()?;
             let sleep_nanos = (remaining - self.spin_nanos).min(MAX_SLEEP_NANOS);
             let planned_wake_up = now + sleep_nanos;

@@ -31,13 +31,14 @@ pub(in crate::redis) enum Refusal {
     Ask(Option<Address>),
     /// `TRYAGAIN`: some of the keys are at this node, and some at another.
     TryAgain,
-    /// The cluster is changing, and the slot map has to be refreshed.
+    /// `CLUSTERDOWN`, `READONLY` or `MASTERDOWN`: the cluster is changing, and the slot map has to be
+    /// refreshed.
     Other,
 }
 
 /// Tracks the attempts of one request.
 pub(in crate::redis) struct Redirects {
-    /// The number of redirects in a row. A refusal that names no other node resets it.
+    /// The number of redirects in a row. A refusal that `requires_waiting` resets it.
     count: usize,
     backoff: Backoff,
     started_at: Instant,

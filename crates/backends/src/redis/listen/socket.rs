@@ -56,6 +56,7 @@ impl BufferedSocket {
         let mut socket = Self {
             socket,
             input: BytesMut::new(),
+            // Any byte is worth an attempt to parse.
             needed_len: 1,
             output: BytesMut::new(),
             is_flushed: true,
@@ -145,6 +146,7 @@ impl BufferedSocket {
                     self.output.advance(len);
                     self.is_flushed = false;
                 }
+                // An error, or a write of zero bytes.
                 Poll::Ready(_) => return Err(Failure::broken()),
                 Poll::Pending => break,
             }

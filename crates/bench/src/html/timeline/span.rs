@@ -146,6 +146,7 @@ mod tests {
 
     #[test]
     fn a_long_timeline_is_merged_and_keeps_operations_and_peaks() {
+        // One second has a peak of latency, which merging must not hide.
         let peak = |second| if second == 777 { 9_000 } else { 20 };
         let timeline: Vec<Sample> = (1..=10_000)
             .map(|second| sample(f64::from(second), f64::from(second % 7), 10, peak(second)))
@@ -178,7 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_the_next_of_few_operations_is_no_pause() {
+    fn regular_gaps_at_a_low_rate_are_not_pauses() {
+        // Samples of a tenth of a second, with one operation in each second: every gap is about the mean gap.
         let timeline: Vec<Sample> = (1..=1_000)
             .map(|tenth| {
                 sample(
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_that_make_no_sense_are_left_out() {
+    fn samples_with_an_invalid_or_earlier_time_are_skipped() {
         let timeline = [1.0, 2.0, f64::NAN, 0.5].map(|at_s| sample(at_s, 5.0, 1, 1));
         let ends: Vec<_> = spans(&timeline)
             .0

@@ -1,8 +1,8 @@
 //! A journal in a file: locking, recovery after a crash, and appending.
 //!
-//! The file has a header with the setup, optionally a snapshot or plain commands, a marker, and then the
-//! records. Each write is one *record*: a frame with a length and a checksum. Opening the file replays all
-//! complete records, and cuts off an incomplete one at the end.
+//! The file has a header with the setup, optionally a snapshot or plain commands (without frames), the
+//! `FRAMES_MARKER`, and then the records. Each write is one *record*: a frame with a length and a checksum.
+//! Opening the file replays all complete records, and cuts off an incomplete one at the end.
 //!
 //! A *compaction* (`file/snapshot.rs`) replaces a long journal by a new file that begins with a snapshot of
 //! the market. `Replay` parses the bytes and rebuilds the market; its `part` says which section it has
@@ -130,8 +130,9 @@ impl JournalFile {
         self.append(&[&header(setup), FRAMES_MARKER].concat())?;
         self.sync()?;
 
-        // A deleted journal of the same name may have left the marker file of a pause. Removing it also syncs
-        // the directory, which makes the name of the new file durable.
+        // A pause of trading is stored as a file beside the journal, which a deleted journal of the same name
+        // may have left. Removing it also syncs the directory, which makes the name of the new journal
+        // durable.
         self.set_paused(false)?;
         Ok(market)
     }
@@ -261,7 +262,8 @@ impl JournalFile {
             return Ok(false);
         };
 
-        // Without a market, the file ends within its header.
+        // Without a market, the header is incomplete. If the read has stopped at `MAX_HEADER_LEN`, the file
+        // is too long to be merely unfinished, and is not overwritten.
         let Some(market) = &replay.market else {
             return Ok(bytes.len() < MAX_HEADER_LEN as usize);
         };
@@ -349,7 +351,8 @@ fn open_locked(path: &Path) -> Result<File> {
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text).with_source(error));
         }
 
-        // Its former owner may have replaced the file by a snapshot between the two steps above.
+        // Between opening and locking, the former owner may have replaced the file by a compaction. The lock
+        // is then on the old file, so the loop starts again.
         let locked = file.metadata().map_err(open_error)?;
         if fs::metadata(path).is_ok_and(|current| is_same_file(&current, &locked)) {
             return Ok(file);

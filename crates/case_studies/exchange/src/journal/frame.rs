@@ -127,6 +127,7 @@ pub(super) fn read_entries<'a>(
         let entry = match frame.content {
             Content::Commands => Command::read(&mut bytes).map(Entry::Command),
             Content::Entries => Entry::read(&mut bytes),
+            // These frames have no entries.
             Content::Snapshot | Content::EndOfSnapshot => Err(DecodeError::Malformed),
         };
         // The checksum of the frame was right, so an entry that cannot be read is taken for one of

@@ -60,6 +60,7 @@ async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
         if let Ok(Some(update)) = update
             && last_sent.as_ref() != Some(&update)
         {
+            // If this fails, `last_sent` stays, so the next round tries again.
             let result = live.publish(&update);
             if result.is_ok() {
                 last_sent = Some(update);

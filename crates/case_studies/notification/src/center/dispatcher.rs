@@ -34,7 +34,7 @@ pub(super) struct Dispatcher {
     pub(super) recipients: Arc<Recipients>,
     pub(super) queue: Arc<dyn Queue>,
     pub(super) clock: Arc<dyn Clock>,
-    /// By channel, in the order in which they are tried. Each channel has at least one.
+    /// The providers of each channel, in the order in which they are tried. Each channel has at least one.
     pub(super) providers: [Box<[GuardedProvider]>; 3],
     pub(super) backoff: Backoff,
     /// How long a provider may take.
@@ -117,7 +117,7 @@ impl Dispatcher {
             Err(delay) => return Attempt::Deferred(delay),
         };
 
-        // `try_send` returns `None` if the provider has to wait.
+        // `try_send` is the fast path. It returns `None` if sending has to wait, and `send` is called then.
         let outcome = match catch_unwind(AssertUnwindSafe(|| guarded.provider.try_send(message))) {
             Ok(Some(outcome)) => outcome,
             Ok(None) => {
@@ -163,6 +163,7 @@ impl Dispatcher {
             return None;
         }
 
+        // Outside of quiet hours this is `None`, so the message is sent.
         let quiet_end = self.recipients.preferences().quiet_until(message.to, now)?;
         // A message that expires before then comes back at its expiry, and is dropped above.
         Some(Verdict::postponed(quiet_end.min(message.expires)))
@@ -193,6 +194,7 @@ impl Dispatcher {
 
     /// Decides what becomes of a message after an attempt.
     pub(super) async fn verdict(&self, message: &OutgoingMessage, outcome: Outcome, now: Time) -> Verdict {
+        // This becomes the `doubt` of the verdict: the next attempt may be a duplicate.
         let may_have_arrived = matches!(outcome, Outcome::Unknown { .. });
         let (retry_after, reason) = match outcome {
             Outcome::Sent => return Verdict::Sent,

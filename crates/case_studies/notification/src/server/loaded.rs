@@ -77,7 +77,7 @@ impl LoadedValues {
             Key::Idempotency(key) => drop(self.idempotency_keys.remove(&key)),
             Key::Recipient(number) => drop(self.recipients.remove(&number)),
             Key::Secret(name) => drop(self.secrets.remove(&name)),
-            // No release removes it.
+            // No release removes the last id, so such a removal counts as damage.
             Key::LastId => return None,
         }
         Some(())

@@ -100,7 +100,7 @@ impl RedisStorage {
 
     /// Returns the cursor of the next part of a hash, and this part. The cursor `0` begins and ends a scan.
     async fn scan(&self, hash: &str, cursor: &str) -> Result<(String, Vec<Value>)> {
-        /// The server serves no other client while it reads a page.
+        /// Pages are small, because the server serves no other client while it reads one.
         const PAGE_SIZE: usize = 500;
         self.query(
             "open",
@@ -190,6 +190,7 @@ impl QueueStorage for RedisStorage {
 
     fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
+            // The reply is ignored: if another process holds the lease, there is nothing to release.
             self.run_script(&self.release, self.lease_key(), &[self.holder.as_bytes()])
                 .await
                 .map(drop)

@@ -124,6 +124,7 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch:
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             // Usually, other parts of the process have used up its file descriptors.
             Err(error) => {
+                // The throttle returns `Some` when it is time for another log line.
                 if error_log.record_event().is_some() {
                     tracing::warn!(target: SERVER_TARGET, "connections cannot be accepted: {error}");
                 }
@@ -143,7 +144,8 @@ async fn run_connection(
     shared: Arc<Shared>,
     mut closing: watch::Receiver<()>,
 ) {
-    // A server-sent event is a small packet, which must not be delayed.
+    // A server-sent event is a small packet, which must not be delayed. If this fails, the connection still
+    // works.
     let _ = stream.set_nodelay(true);
 
     let client_timeout = shared.limits.client_timeout;

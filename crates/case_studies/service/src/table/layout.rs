@@ -93,6 +93,7 @@ pub(super) fn find_header(rows: &[Record<'_>], columns: &[Column]) -> Result<Opt
 
     // Sorting a sheet can move its header down. The rows above it must not be dropped as titles then.
     let header = &rows[index];
+    // A row above the header is data if it has values, and at least as many cells as there are known labels.
     let min_cells = count_known_labels(header, columns);
     let is_data = |row: &&Record<'_>| row.filled_cells().count() >= min_cells && has_values(row);
     match rows[..index].iter().find(is_data) {

@@ -53,11 +53,12 @@ pub enum DateOrder {
     MonthFirst,
 }
 
-/// The orders under which the cells of one column are valid.
+/// What is known about the order of day and month in one column.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DateFormat {
-    /// Whether a cell is valid only with the day first, or only with the month first.
+    /// Whether some cell is valid only with the day first.
     requires_day_first: bool,
+    /// Whether some cell is valid only with the month first.
     requires_month_first: bool,
     /// The order that the user has named.
     declared: Option<DateOrder>,
@@ -185,7 +186,7 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
             let datetime = midnight.checked_add(SignedDuration::from_secs(seconds)).ok()?;
             zone.to_timestamp(datetime).ok()
         }
-        // `20210625`, and `20210625083000`.
+        // `20210625`, and `20210625083000`: the compact form of ISO 8601, once the second has its `T`.
         8 => zone.to_timestamp(whole.parse().ok()?).ok(),
         14 => {
             let (date, time) = whole.split_at(8);
@@ -308,6 +309,7 @@ fn parse_offset(text: &str) -> Option<Offset> {
         .iter()
         .find_map(|name| text.strip_prefix(name));
     let Some(offset) = after_name.unwrap_or(text).split_whitespace().next() else {
+        // Only the name, without an offset after it.
         return Some(Offset::UTC);
     };
 

@@ -81,6 +81,7 @@ mod tests {
 
         // The library of QR codes draws the same picture as text.
         let code = QrCode::new(url).unwrap();
+        // The 8 modules are the border on both sides.
         let scale = 300 / (code.width() as u32 + 8);
         let expected = code
             .render::<char>()

@@ -35,7 +35,8 @@ pub(super) struct Scripts {
 }
 
 impl Client {
-    /// Reads the key that scatters the codes of the store `name`, and creates it for a new store.
+    /// Opens the store `name`. Reads the secret `Key` by which numbers are scattered into codes, and creates
+    /// it for a new store.
     pub(super) async fn open(redis: Arc<Redis>, name: &str) -> Result<Self> {
         let scripts = Scripts {
             put: Script::new("create", include_str!("put.lua")),
@@ -49,7 +50,7 @@ impl Client {
         let mut client = Self {
             redis,
             keys: Keys { name: name.into() },
-            // Replaced below.
+            // A placeholder until the key is read below, which needs this client.
             numbering: Numbering::Sequential,
             scripts,
             is_closed: AtomicBool::new(false),

@@ -149,6 +149,7 @@ impl Client {
             code,
             url: fields.remove(field::URL).unwrap_or_default().into(),
             owner: fields.remove(field::OWNER).unwrap_or_default().into(),
+            // A missing time becomes "", which `parse_time` reports as a bad reply.
             created: self.parse_time(fields.get(field::CREATED).map_or("", String::as_str))?,
             expires: fields
                 .get(field::EXPIRES)

@@ -70,6 +70,7 @@ pub(in crate::http) struct Layout {
 
 /// Reads all rows into an empty batch, or returns all wrong lines.
 pub(super) fn read(file: &[u8], batch: &mut Batch) -> Result<Layout, Errors> {
+    // The shortcut does not scale points, so it only suits a batch without decimals.
     if batch.decimals() == 0
         && let Some(plain) = read_plain(file)
     {
@@ -111,6 +112,7 @@ pub(super) fn read_plain(file: &[u8]) -> Option<Batch> {
     Some(batch)
 }
 
+/// Like `read`, but without the shortcut for plain files.
 pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Errors> {
     // `errors.check` records the error of a result, and returns its value if it has one.
     let mut errors = Errors::new();
@@ -137,6 +139,7 @@ pub(super) fn read_table(file: &[u8], batch: &mut Batch) -> Result<Layout, Error
         }
         errors.check(read_row(&table, &row, batch));
     }
+    // Fails if any line was wrong.
     errors.into_result()?;
 
     Ok(Layout {
@@ -226,6 +229,7 @@ fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError>
     Ok(())
 }
 
+/// Checks a row, and adds its entry to `batch`.
 fn read_row(table: &Table<'_>, row: &Row<'_>, batch: &mut Batch) -> Result<(), LineError> {
     let has_extra_cell = (POSITIONS.len()..row.width()).any(|position| !row.cell(position).is_empty());
     if has_extra_cell && !table.has_header() {

@@ -73,7 +73,8 @@ impl PlannedLink {
 }
 
 impl Plan {
-    /// Reads a file. Fails only if it has more links than the options allow.
+    /// Reads a file. Fails only if it has more links than the options allow. All other errors go into the
+    /// report.
     pub(super) async fn read(
         service: &Service,
         file: &[u8],
@@ -213,7 +214,8 @@ impl Plan {
         }
     }
 
-    /// Notes that a stored link is what a row without a name asks for, if there is such a row.
+    /// If a row without a name has the owner, URL and expiry of `stored`, marks it as existing under that
+    /// code.
     pub(super) fn mark_unnamed_as_existing(&mut self, stored: &Link) {
         let identity = Identity::Unnamed {
             owner: &stored.owner,
@@ -238,7 +240,7 @@ impl Plan {
         let first_date = dates.clone().next();
         let last_date = dates.clone().next_back();
 
-        // If all dates are equal, they say nothing about the order.
+        // The dates must descend. If all are equal, they say nothing about the order.
         dates.rev().is_sorted() && first_date > last_date
     }
 

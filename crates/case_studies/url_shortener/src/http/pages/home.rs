@@ -1,7 +1,8 @@
 //! The home page: the form for a new link, the list of links, and the tools that move many links. A form is
 //! shown only to a viewer whose token may use it.
 //!
-//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML.
+//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML. The results of
+//! `write!` are ignored, because writing to a `String` cannot fail.
 
 use std::{fmt::Write, time::Duration};
 
@@ -45,6 +46,7 @@ impl Viewer {
     }
 
     fn sees_own_links(&self) -> bool {
+        // Any other scope is requested by a query parameter.
         self.scope.parameter().is_none()
     }
 }
@@ -89,6 +91,7 @@ async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Op
         owner: &scope.owner,
         url: form.text("url"),
         alias: Some(form.text("alias")).filter(|alias| !alias.is_empty()),
+        // The empty value, "for ever", is no number, and becomes `None`.
         lifetime: lifetime.parse().ok().map(Duration::from_secs),
         unique: form.is_checked("unique"),
         request: None,
