@@ -141,7 +141,8 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
     )
 )]
 async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
-    // One call of the database in `sampling_interval` is timed.
+    // One in `sampling_interval` calls of the database is timed: each call of a server, and fewer if the
+    // table responds at once.
     let (rows, sampling_interval, ceilings) = match args.db {
         #[cfg(feature = "scylla")]
         Db::Scylla | Db::ScyllaCluster => {
@@ -180,8 +181,8 @@ async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database
     ))
 }
 
-/// The number of distinct rows that the run can insert. It is four times the estimate, which leaves out the
-/// warm-up.
+/// The number of distinct rows that the run can insert. It is four times the estimate, because the estimate
+/// leaves out the warm-up.
 fn insert_capacity(args: &Args) -> u64 {
     match args.expected_inserts() {
         0 => 0,
@@ -206,6 +207,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         mut ceilings,
     } = parts;
 
+    // Measure the store alone, before the cache uses it.
     let reads = EntryReads::of(store.clone(), args.rows.size.batch, |key| {
         value(key, args.rows.size.payload)
     });
@@ -220,6 +222,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let store = store.map_err(anyhow::Error::from_boxed)?;
     let builder = args.cache.entries.cache(database, store, args.run.seed);
 
+    // `initial` describes the filter before the run, for the report.
     let (filter, initial) = filter.unzip();
     let builder = match &filter {
         Some(filter) => builder.filter(Arc::clone(filter) as _, args.hasher()),

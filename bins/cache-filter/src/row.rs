@@ -34,6 +34,8 @@ pub(crate) fn is_value_of(value: &[u8], key: u64) -> bool {
 
 /// Returns the byte that pads the value of `key`. It varies with the key, so that mixed-up values show.
 const fn filler(key: u64) -> u8 {
+    // The cast keeps only the low byte, so `key >> 40` tells an inserted key from the initial key with the
+    // same low bits.
     key.wrapping_mul(31).wrapping_add(key >> 40) as u8
 }
 

@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Kills a master permanently, and waits until its replica has replaced it. The replica misses the writes
-    /// of the time `lag` before. Returns `false` if no shard has a replica left.
+    /// during the last `lag` before the kill. Returns `false` if no shard has a replica left.
     pub(crate) fn fail_over(&mut self, lag: Duration) -> anyhow::Result<bool> {
         let Some(Shard { master, replica }) = self.pick_shard()? else {
             return Ok(false);
@@ -109,6 +109,7 @@ impl Cluster {
     /// The next shard in turn whose two nodes both run. An earlier failover may have swapped their roles.
     fn pick_shard(&mut self) -> anyhow::Result<Option<Shard>> {
         for _ in 0..MASTERS {
+            // The nodes that began as the master and as the replica of this shard.
             let first = self.next_shard;
             self.next_shard = (self.next_shard + 1) % MASTERS;
             let second = self.nodes.replica_of(first);

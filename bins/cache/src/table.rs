@@ -91,6 +91,7 @@ impl Table {
         }
     }
 
+    /// Tells the cache whether a load may return an outdated row.
     pub(crate) const fn reads(&self) -> Reads {
         if self.replica.is_some() {
             Reads::MayLag
@@ -162,6 +163,7 @@ impl Table {
 
         let number = read_version(counter);
         match Version::new(number) {
+            // The number of the version also serves as the sequence number of the write.
             Some(version) => Row::new(Value::new(key, number, self.payload, number), version),
             None => Row::ABSENT,
         }
@@ -265,6 +267,7 @@ mod tests {
 
     #[test]
     fn a_replica_is_behind_by_the_writes_of_its_delay() {
+        // The replica serves all loads, and lags by an hour.
         let hour = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::from_secs(3600));
         for _ in 0..3 {
             block_on(hour.store(3)).unwrap();

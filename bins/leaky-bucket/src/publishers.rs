@@ -51,6 +51,7 @@ impl<S: Stream> Publishers<S> {
             match first_failure {
                 Some(Err(error)) if error.kind() == ErrorKind::Overloaded => sleep(FULL_STREAM_PAUSE).await,
                 Some(Err(error)) => return Err(error),
+                // There was no failure, so nothing remains.
                 _ => {}
             }
         }

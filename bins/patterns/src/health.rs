@@ -34,6 +34,7 @@ pub(crate) fn command(name: &'static str) -> Command {
 
 /// Succeeds if the response has the status 200. Otherwise the error has the status line and the body.
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    // The argument has a default value, so the empty fallback is never used.
     let url = matches.get_one::<String>("url").map_or("", String::as_str);
     let host_and_path = url
         .strip_prefix("http://")

@@ -93,7 +93,8 @@ fn check_schema(schema: &str) -> Result<(), String> {
         .map_err(|error| format!("--schema: {error}"))
 }
 
-/// Refuses every schema, with the command that builds in PostgreSQL.
+/// Without the feature `postgres` there is no SQL to print, so this always fails. The error says how to build
+/// with the feature.
 #[cfg(not(feature = "postgres"))]
 fn check_schema(_: &str) -> Result<(), String> {
     let command = "cargo run --release --bin patterns --features postgres -- migration";

@@ -76,6 +76,7 @@ impl crate::Args {
             return Err(text.to_owned());
         }
 
+        // Only Kafka is optional in this binary.
         let has_feature = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
         self.backend.check(self.url.as_deref(), "pubsub", has_feature)?;
         self.run.check()?;
@@ -143,7 +144,7 @@ impl crate::Args {
         }
     }
 
-    /// The flags that decide what is measured.
+    /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, subscribers: usize, topics: usize, report: &mut Report) {
         let bus = &self.bus;
         report.add_flag("backend", self.backend);

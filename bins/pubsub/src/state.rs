@@ -22,6 +22,7 @@ pub(crate) struct RunState<B> {
     pub(crate) buses: Box<[B]>,
     /// What all subscribers share.
     pub(crate) reading: Arc<ReaderState>,
+    /// What the subscribers have received, to be compared with the ledger.
     pub(crate) checks: Vec<Arc<Mutex<DeliveryCheck>>>,
     /// The subscribers until they start; then `readers` has their tasks.
     pub(crate) subscribers: Mutex<Vec<Subscriber>>,

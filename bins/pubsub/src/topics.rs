@@ -43,8 +43,8 @@ impl FromStr for Patterns {
 }
 
 impl Patterns {
-    /// The patterns. Generated ones are three for each service: its own events, everything below it, and one
-    /// event.
+    /// The patterns. Generated ones come in threes: `service-0.*`, `service-0.>` and `service-0.created`,
+    /// then the same for `service-1`, and so on.
     pub(crate) fn list(&self) -> Vec<Pattern> {
         let pattern = |index: usize| {
             let last_token = ["*", ">", "created"][index % 3];
@@ -152,8 +152,9 @@ fn generate_topic(pattern: &Pattern, variants: usize, rng: &mut Rng) -> String {
             "*" => topic.push(random_word(variants, rng)),
             ">" => {
                 let word = random_word(variants, rng);
-                // Some topics get a region before the last token: half of these indexes have one. The length
-                // of the word decides, so the same word always gives the same topic.
+                // `>` should also match two tokens, so some topics get a region before the word. The index
+                // ranges over twice the number of regions, and only the lower half selects one. It comes from
+                // the length of the word, so the same word always gives the same topic.
                 let region_index = word.len() % (2 * REGIONS.len());
                 if let Some(region) = REGIONS.get(region_index) {
                     topic.push((*region).to_owned());
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_fits_what_it_says() {
+    fn patterns_match_only_their_topics() {
         let is_match = |pattern, topic| is_match(&tokens(pattern), &tokens(topic));
 
         for (pattern, yes, no) in [
@@ -207,6 +208,7 @@ mod tests {
             (">", "a", "other.pattern"),
         ] {
             assert!(is_match(pattern, yes), "{pattern} {yes}");
+            // `>` matches every topic, so it has no counterexample.
             assert!(pattern == ">" || !is_match(pattern, no), "{pattern} {no}");
         }
     }

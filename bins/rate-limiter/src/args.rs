@@ -102,6 +102,7 @@ impl ServerArgs {
             return url.clone();
         }
 
+        // The URL of a CQL server has to name a keyspace.
         let keyspace = if backend == Backend::Scylla {
             "/rate_limiter"
         } else {

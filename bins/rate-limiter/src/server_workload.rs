@@ -51,6 +51,7 @@ pub(crate) struct RunState {
     /// Whether other processes use the same quotas.
     is_shared: bool,
     tally: Tally,
+    /// Watches the grants of the busiest key for the largest burst.
     worst_burst: WorstBurst,
     /// The number of grants that fewer replicas acknowledged than were requested.
     under_acknowledged: AtomicU64,
@@ -298,6 +299,7 @@ mod tests {
         let limit = Limit::token_bucket("1/h burst 5".parse().unwrap()).unwrap();
         let store = Memory::builder().build::<Vec<u8>, Limit>().unwrap();
 
+        // The other process takes 4 of the 5 tokens. So two of the three requests below are denied.
         assert!(
             store
                 .try_acquire(&0_u64.to_be_bytes()[..], &limit, 4)

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_best_are_those_of_a_sort() {
+    fn leaders_are_sorted_by_points() {
         let points = [3, 0, 9, 9, 1, 4];
         let best = |count| {
             leaders(points.into_iter(), count)
@@ -76,6 +76,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
 
+        // At equal points, the higher index comes first. A participant without points is never listed.
         assert_eq!(best(3), [3, 2, 5]);
         assert_eq!(best(9), [3, 2, 5, 0, 4]);
     }

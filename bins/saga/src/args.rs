@@ -47,6 +47,7 @@ pub(crate) fn has_feature(feature: &str) -> bool {
         "kafka" => cfg!(feature = "kafka"),
         "scylla" => cfg!(feature = "scylla"),
         "postgres" => cfg!(feature = "postgres"),
+        // Redis is always built in.
         feature => feature == "redis",
     }
 }
@@ -76,7 +77,7 @@ impl crate::Args {
         Ok(())
     }
 
-    /// The flags that decide what is measured.
+    /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         let log = if self.folder.is_some() {
             "disk".to_owned()

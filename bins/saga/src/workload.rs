@@ -78,7 +78,8 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
                 Outcome::Class(COMPLETED)
             }
             Ok(Some(SagaOutcome::Undone { cause, .. })) => {
-                // The report shows a saga whose last step was refused.
+                // The report shows one saga as an example. It takes one whose last step, `confirm`, was
+                // refused.
                 if matches!(&cause, Cause::Refused { step, .. } if step == "confirm") {
                     *self.state.sample_saga.lock() = Some(id);
                 }
@@ -110,6 +111,7 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     }
 
     fn measures(&self) -> Vec<Measurement> {
+        // `settle` has not counted the sagas that a later coordinator finished.
         let recovered = self.state.final_state.lock().recovered;
         let completed = self.state.completed.load(Ordering::Relaxed) + recovered.completed;
         let undone = self.state.undone.load(Ordering::Relaxed) + recovered.undone;

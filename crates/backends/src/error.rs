@@ -350,6 +350,7 @@ impl fmt::Display for Error {
 
         Self::note_displayed(*kind, *retry_after);
 
+        // `transient` and `permanent` create errors without a backend and an operation.
         if !backend.is_empty() {
             write!(f, "{backend} {op}: ")?;
         }
@@ -389,6 +390,7 @@ impl error::Error for Error {
             .map(|source| &**source as &(dyn error::Error + 'static))
     }
 
+    /// Marks an `Invalid` error as a refusal, for `is_refusal`.
     fn description(&self) -> &str {
         if self.0.kind == ErrorKind::Invalid {
             Self::REFUSAL
@@ -413,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_says_later_or_never_without_a_backend() {
+    fn transient_and_permanent_errors_name_no_backend() {
         let later = Error::transient(std::io::Error::other("no paper"));
         assert_eq!(
             (later.to_string(), later.retry()),
@@ -439,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_is_ambiguous_and_a_refusal_is_safe() {
+    fn the_kind_decides_the_default_retry() {
         let retry_of = |kind| Error::new(kind, "redis", "acquire", "").retry();
         assert_eq!(retry_of(ErrorKind::Timeout), Retry::Ambiguous);
         assert_eq!(retry_of(ErrorKind::Overloaded), Retry::Safe);

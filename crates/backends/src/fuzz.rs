@@ -23,6 +23,7 @@ const MAX_COUNT: u64 = 1 << 53;
 pub fn url(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
 
+    // The parser for all kinds of storage, here without environment variables.
     if let Err(error) = address::parse(text, &|_| None) {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
@@ -65,6 +66,7 @@ fn check_display_round_trip(url: &str, config: &Config) {
 /// durations panic.
 pub fn number(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
+    // Only checks that it does not panic.
     let _ = parse_duration(text);
     let count = parse_count(text).ok();
 
@@ -86,7 +88,7 @@ pub fn number(bytes: &[u8]) {
         _ => None,
     };
 
-    // Three decimals may be refused, because the point could stand before thousands.
+    // Exactly three decimals may be refused, because the point could be a thousands separator.
     let is_refused_as_ambiguous = count.is_none() && fraction.len() == 3;
     assert!(
         count == expected || is_refused_as_ambiguous,

@@ -5,7 +5,8 @@ use std::fs;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// The machine of a run. It reveals comparisons between different machines.
+/// The machine of a run. A report includes it, so that a comparison can show that two runs had different
+/// machines.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Machine {
     /// The operating system and the architecture.

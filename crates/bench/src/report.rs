@@ -20,8 +20,8 @@ mod text;
 /// meaning.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// The results of a run, counted in operations. An [`ExtendedReport`](crate::ExtendedReport) adds what the
-/// user counts, and ids.
+/// The results of a run, counted in operations. An [`ExtendedReport`](crate::ExtendedReport) adds stable ids,
+/// and figures in the unit that the user counts, such as decisions.
 ///
 /// The JSON format is versioned and described by `crates/bench/report.schema.json`. The names of times end
 /// with their unit: `_s` for seconds, `_ns` for nanoseconds.
@@ -146,7 +146,7 @@ pub struct ClassReport {
     pub service: Option<Latency>,
     /// See [`Report::response`].
     pub response: Option<Latency>,
-    /// The first messages of the class.
+    /// The first messages that operations of the class have reported, such as error texts.
     pub messages: Vec<String>,
 }
 
@@ -495,6 +495,7 @@ impl Latency {
 fn spectrum(count: u64) -> Vec<f64> {
     const POINTS_PER_NINE: f64 = 10.0;
 
+    // The plot reaches at least 0.9, and at most nine nines.
     let max_nines = (count as f64).log10().clamp(1.0, 9.0);
     let mut quantiles: Vec<f64> = (0..)
         .map(|point: i32| f64::from(point) / POINTS_PER_NINE)

@@ -82,6 +82,7 @@ pub fn run<W: Workload>(workload: W, config: &Config) -> Result<Run, BoxError> {
 
 fn run_dyn(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxError> {
     let threads = crate::cpus().min(config.concurrency.max(1));
+    // Installs the handler of Ctrl-C.
     interrupt::listen();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -104,6 +105,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     }
 
     let start = config.clock.now();
+    // `start` and `operations` include the warm-up, because the invariants cover the whole run.
     let mut operations = 0;
     let mut interrupted = false;
 
@@ -181,6 +183,7 @@ impl Phase {
         };
 
         let classes = workload.classes();
+        // The recorder is split into shards, so that workers rarely wait for each other's lock.
         let shards = config.concurrency.clamp(1, 2 * crate::cpus());
 
         Arc::new(Self {

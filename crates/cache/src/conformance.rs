@@ -1,9 +1,11 @@
-//! The conformance suite: the cases that every backend of this crate must pass.
+//! The conformance suite: the cases that every backend of this crate must pass. A *fill* stores a loaded row,
+//! and a *lease* is the right to do so. A *floor* is the version that a fill must exceed after an
+//! invalidation.
 //!
 //! Each case gets a [`Fixture`]: a store, and control over the store's time. A case panics when the store
 //! breaks the [contract](crate::Store). A store may drop any key at any time, but these cases require that it
-//! does not do so during the test. All times are whole seconds, and ten or more where nothing may expire by
-//! itself. This leaves enough time for a server that also expires keys by its own clock.
+//! does not do so during the test. All times are whole seconds. A key that must stay gets at least ten,
+//! because a server also expires keys by its own clock, which keeps running during a case.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
@@ -36,6 +38,7 @@ pub struct Fixture {
     prefix: Arc<str>,
 }
 
+// Defines `Case`: a named test that runs on a `Fixture`.
 backends::conformance_case!(Fixture, Capability);
 
 /// Returns all cases.

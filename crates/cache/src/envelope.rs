@@ -100,7 +100,10 @@ mod tests {
 
     /// The format of the first release. It must never change, because new releases read existing entries.
     fn golden() -> Vec<u8> {
+        // The format, the kind `HAS_VALUE`, a zero byte, and a load time of 9 ms.
         let mut bytes = vec![193, 1, 1, 0, 0, 0, 0, 9];
+        // The version, `fresh_until`, `expires_at`, the end and the token of a lease (none), and the
+        // fingerprint of `Raw`.
         for word in [
             7_u64,
             1_700_000_000_000,
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_stays_what_it_is() {
+    fn entries_of_the_first_release_still_decode() {
         assert_eq!(Codec::<Bytes>::fingerprint(&Raw), 0x3b5a_134f_77e4_e15b);
 
         let content = Content {
@@ -134,6 +137,7 @@ mod tests {
 
         assert_eq!(read_raw(golden()), Envelope::Content(content.clone()));
         let mut absent = golden();
+        // The kind `ROW_IS_ABSENT`, without a payload.
         absent[2] = 2;
         absent.truncate(HEADER_LEN);
 
@@ -146,6 +150,7 @@ mod tests {
         );
 
         let mut bare = golden();
+        // The kind `NO_CONTENT`.
         bare[2] = 0;
         assert_eq!(read_raw(bare), Envelope::Bare);
     }
@@ -161,8 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn what_we_did_not_write_is_undecodable() {
+    fn foreign_or_damaged_values_are_undecodable() {
         let foreign = Envelope::Undecodable { fresh_until: None };
+        // JSON, a newer format, an unknown kind, and the fingerprint of another codec.
         for (at, byte) in [(0, b'{'), (1, 2), (2, 3), (48, 0)] {
             let mut bytes = golden();
             bytes[at] = byte;
@@ -185,10 +191,12 @@ mod tests {
         };
 
         let mut bytes = golden();
+        // The payload is not UTF-8.
         bytes[HEADER_LEN] = 0xff;
         named(read::<String, _>(bytes.into(), &Raw));
 
         let mut bytes = golden();
+        // The version is above `Version::MAX`.
         bytes[8] = 0xff;
         named(read::<String, _>(bytes.into(), &Raw));
     }

@@ -55,6 +55,7 @@ pub(crate) fn register(
     default_server: Option<String>,
     source_id: SourceId,
 ) -> bool {
+    // The cache has nothing by which it could overlap with another.
     if namespace.is_none() && default_server.is_none() {
         return true;
     }
@@ -89,6 +90,7 @@ impl Registration {
 
     /// Returns whether the two caches could read each other's entries although their rows may differ.
     fn conflicts_with(&self, other: &Self) -> bool {
+        // Nested namespaces always conflict: a key of the outer one can spell a key of the inner one.
         if self.contains(other) || other.contains(self) {
             return true;
         }
@@ -123,7 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_for_the_rows_of_one_table_as_long_as_its_cache_lives() {
+    fn a_namespace_is_reserved_for_one_table_until_its_cache_is_dropped() {
+        // Returns the handle that keeps the registration alive, or `None` after a conflict.
         let try_register = |server: &str, table: &str, address| {
             let table = Some(table.to_owned());
             let source_id = SourceId {

@@ -42,7 +42,7 @@ impl fmt::Display for Version {
 /// The highest version that a write has made stale or doubtful. The absence of the row is in doubt as well.
 ///
 /// An invalidation leaves the floor in place of the entry, for as long as an older load may be running. A
-/// fill must be strictly newer than the floor.
+/// loaded row is stored in the cache only if it is strictly newer than the floor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Floor(Version);
 

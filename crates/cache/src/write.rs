@@ -26,8 +26,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         // After `close`, no task would deliver a queued invalidation.
         self.check_open("write").map_err(WriteError::Closed)?;
 
-        // *Announce* the key: add it to the membership filter, which would otherwise deny the new row.
-        // Deletes need no announcement; a rebuild of the filter drops their keys.
+        // *Announce* the key: add it to the membership filter. That filter answers reads of unknown keys as
+        // absent, and would hide the new row. Deletes need no announcement; a rebuild of the filter drops
+        // their keys.
         let announced = match value {
             Some(_) if !self.filter.is_disabled() => Some(
                 self.filter
@@ -81,6 +82,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Protocol::DeleteFirst => Ok(Acks::default()),
         };
 
+        // The invalidation was delivered, or its failure was handled, so the guard need not queue one.
         guard.disarm();
 
         match stored {
@@ -134,6 +136,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Queues the invalidation for a retry, and returns the error for the caller. If the store is closed,
     /// this closes the cache too, and nothing is queued.
     fn handle_failed_invalidation(self: &Arc<Self>, key: &K, floor: Floor, error: Error) -> WriteError {
+        // A closed store does not count as an error of the store.
         if !self.close_if_store_closed(&error) {
             self.counters.store_errors.increment();
         }
@@ -229,6 +232,7 @@ where
                 backoff = BACKOFF;
                 failures = 0;
             }
+            // The queue is not empty, so the guard marks the delivery as abandoned.
             Err(error) if inner.close_if_store_closed(&error) => return,
             Err(_) => {
                 // Try the next key, which may be on a server that works.

@@ -70,7 +70,7 @@ impl<T> Deref for CachePadded<T> {
 struct LockedState {
     circuit: Circuit,
     mode: Mode,
-    /// The recent bad calls. Timely successes are counted in the stripes.
+    /// The recent bad calls. *Timely* successes, those that were not slow, are counted in the stripes.
     window: Window,
     /// The failures in a row.
     streak: Streak,
@@ -165,6 +165,8 @@ impl<C: Clock> AtomicCircuit<C> {
         match code_of(word) {
             DISABLED => return Ok(self.ticket(word, CallKind::Uncounted)),
             METRICS_ONLY => return Ok(self.ticket(word, CallKind::Counted)),
+            // A forced circuit has no end of its interval, so callers are told to retry after the first
+            // interval.
             FORCED_OPEN => return Err(self.reject(State::Open, self.settings.timing.first_interval)),
             OPEN | PROBES_EXHAUSTED => {
                 // While the interval lasts, the call is rejected without the lock.
@@ -172,6 +174,7 @@ impl<C: Clock> AtomicCircuit<C> {
                     return self.reject_if_unchanged(word, remaining);
                 }
             }
+            // `RAMPING` and `PROBE_AVAILABLE` are decided under the lock.
             _ => {}
         }
 
@@ -363,8 +366,8 @@ impl<C: Clock> AtomicCircuit<C> {
         let epoch = locked.circuit.epoch;
         let successes = self.stripes.successes_in_epoch(epoch);
 
-        // Timely successes take no lock, so they cannot reset the streak themselves. It gets the number of
-        // all successes instead, and starts anew if that has changed.
+        // Timely successes take no lock, so they cannot reset the streak of failures themselves. Instead,
+        // each failure passes the number of all successes, and the streak starts anew if that has changed.
         let mut streak = 0;
         if bad_call.failed {
             streak = locked.streak.record_failure(successes + locked.slow_successes);
@@ -374,6 +377,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
         match &mut locked.window {
             Window::Calls(calls) => calls.record(successes, bad_call),
+            // `bucket` is the slice of time that `now` falls into. It is `None` only for a window of calls.
             Window::Time(times) => times.record(self.settings.bucket(now).unwrap_or(0), bad_call),
         }
 

@@ -81,6 +81,7 @@ impl FleetRules {
         }
     }
 
+    /// The rules in the form that the state machine `Circuit` takes.
     const fn timing(&self) -> Timing {
         Timing {
             first_interval: self.open,
@@ -170,6 +171,7 @@ impl FleetCircuit {
                 }
             }
             SyncRequest::Probe => {
+                // Once the open interval has ended, `admit` makes the circuit half-open and grants probes.
                 let (admission, _) = self.circuit.admit(now, &timing);
                 is_probe = admission == Admission::Probe;
             }

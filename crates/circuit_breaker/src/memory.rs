@@ -13,8 +13,7 @@ use crate::{Capability, FleetRules, SharedState, Store, SyncRequest, fleet::Flee
 
 /// Keeps the circuits of a fleet within one process. Clones share them. It is the reference for all other
 /// backends.
-///
-/// Only circuits with failures are stored.
+/// Only circuits with recent failures are stored.
 ///
 /// ```
 /// use circuit_breaker::{FleetRules, Memory, State, backend::SyncRequest};

@@ -54,6 +54,8 @@ impl CoarseClock {
         thread::Builder::new()
             .name("coarse-clock".into())
             .spawn(move || {
+                // Nothing is ever sent. Each timeout is one tick, and the loop ends when all senders are
+                // dropped.
                 while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                     shared.store(precise.now().as_nanos(), Ordering::Relaxed);
                 }

@@ -73,6 +73,7 @@ pub struct CommandResult<E> {
 }
 
 impl<E> CommandResult<E> {
+    /// The result of a command whose events were appended up to `at`.
     pub(crate) const fn new(events: Vec<E>, at: Appended) -> Self {
         Self {
             events,
@@ -82,6 +83,7 @@ impl<E> CommandResult<E> {
         }
     }
 
+    /// The result of a command that was done before, up to `first`. It does not have the events yet.
     pub(crate) const fn repeated(first: Appended) -> Self {
         Self {
             events: Vec::new(),
@@ -134,7 +136,7 @@ impl<E: fmt::Display> fmt::Display for CommandError<E> {
     }
 }
 
-/// Any reason that can be displayed will do, also a text.
+/// The reason for a refusal need not be an error itself: a text will do.
 impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {

@@ -200,7 +200,7 @@ impl BatchBuilder {
             chunk.base = number;
         }
 
-        // A record stores its number in 32 bits, and the length of its name in 16.
+        // A record stores its distance from `base` in 32 bits, and the length of its stream's name in 16.
         let Ok(from_base) = u32::try_from(number - chunk.base) else {
             return false;
         };
@@ -478,7 +478,7 @@ impl<'a> Recorded<'a> {
     }
 }
 
-/// The bytes come from a `str`.
+/// Converts bytes that came from a `str`, so the empty fallback is never used.
 fn as_utf8(bytes: &[u8]) -> &str {
     str::from_utf8(bytes).unwrap_or_default()
 }

@@ -1,9 +1,13 @@
 //! Events on Redis and Valkey, single and cluster. Feature `redis`.
 //!
+//! A *stream* is the events of one aggregate, and belongs to one *shard*. Each shard has a *log* of all its
+//! events. An event has a *version* in its stream and a *number* in its log. The *end* of a log is the number
+//! of its last event. A *register* is a small named value, such as a checkpoint.
+//!
 //! | key | holds |
 //! |---|---|
 //! | `{name}:events1:shards` | the number of shards |
-//! | `{name:3}:events1` | the log of shard 3: a stream whose ids are `1-0`, `2-0`, .. without gaps |
+//! | `{name:3}:events1` | the log of shard 3: a Redis stream whose ids are `1-0`, `2-0`, .. without gaps |
 //! | `{name:3}:events1:large` | the number of the last event of more than 8 KiB in that log, or of one shortly after it |
 //! | `{name:3}:events1:s:account-alice` | a list: the numbers of the events of a stream in that log. Its length is the version of the stream |
 //! | `{name:3}:events1:c:account-alice` | a hash: for each command of the stream, by its id in 32 hexadecimal digits, the version and the number of its last event, such as `7:4711` |
@@ -70,6 +74,7 @@ struct Inner {
     save_script: Script,
     /// The number of the last known event of each log, and which events are known to be small.
     ends: ShardEnds,
+    /// Wakes the readers that wait in `news`.
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -156,6 +161,7 @@ impl RedisStore {
             unlinked.into_iter().try_for_each(|unlinked| unlinked.map(drop))?;
         }
 
+        // The key with the number of shards is `{name}:..`, which the scan for `{name:` has not found.
         query(
             &inner.redis,
             "remove",
@@ -194,6 +200,8 @@ impl Inner {
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
         let log = &self.keys.logs()[shard as usize];
         // Plain commands are faster, but only the script can limit the size of a reply with large events.
+        // `safe_count` is how many events are sure to fit into a reply. It is `None` if a large one may lie
+        // ahead.
         match self.ends.safe_read_count(shard, after) {
             Some(safe_count) => self.read_small_events(shard, after, limit.min(safe_count)).await,
             None => {
@@ -234,6 +242,8 @@ impl Inner {
 
     /// Reads the ends of the logs from the server.
     async fn refresh_ends(&self) -> Result<()> {
+        // `apply_reply` needs the ends from before the request, to tell a stale reply from a log that has
+        // shrunk.
         let ends_at_request = self.ends.all();
         let mut lengths = Commands::with_capacity(ends_at_request.len());
         for log in self.keys.logs() {

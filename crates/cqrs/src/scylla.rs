@@ -7,6 +7,8 @@
 //!   begin at 1. The *end* of a log is the number of its last event.
 //! - A *batch* is the appends that one transaction adds to a log. `stored_append.rs` has its format.
 //! - The *index* finds events by stream, and commands by id. It is derived from the logs.
+//! - The *published end* of a shard is the number up to which its index is complete, stored for other
+//!   processes.
 //!
 //! # Appends
 //!
@@ -30,7 +32,7 @@
 //! | an append | the stream | the segment, 8 bytes, big-endian | the version of its last event | the number of that event | the append |
 //! | a command | the stream | its id, 16 bytes | the version of its last event | the number of that event | empty |
 //! | a piece of a batch above 32 KiB | `large` | the id of the batch | the index of the piece | 0 | the piece |
-//! | a *published end* | `ends` | empty | the shard | how far its index is complete | empty |
+//! | a published end | `ends` | empty | the shard | how far its index is complete | empty |
 //!
 //! Only the pieces of batches that did not get into the log are deleted, so there are hardly any
 //! tombstones.
@@ -126,7 +128,9 @@ struct Inner {
 
 /// What this process keeps for one shard.
 struct Shard {
+    /// The appends that wait for a transaction.
     queue: AppendQueue,
+    /// Appends batches to the log, and indexes those of other processes.
     writer: Mutex<Writer>,
     /// The index is complete up to this number.
     indexed: AtomicU64,
@@ -171,6 +175,7 @@ impl CqlStore {
             ends.observe(shard, end);
         }
 
+        // So far, `ends` has only the published ends, up to which the index is complete.
         let shard = |shard| Shard {
             queue: AppendQueue::default(),
             writer: Mutex::new(Writer::new(shard, ends.at(shard))),

@@ -4,8 +4,9 @@
 //! - [`Feed`] reads the same events as *logs*, one for each shard, which read models follow.
 //! - [`CheckpointStore`] keeps *registers*: small named values for progress and snapshots.
 //!
-//! The macro `contract!` also defines a macro of the name of each trait, which repeats its methods for
-//! the object-safe twin.
+//! The macro `contract!` also defines a macro of the name of each trait, which repeats its methods for the
+//! object-safe twin: `declared` declares them with boxed futures, `boxed` implements those by the trait, and
+//! `forwarded` implements the trait by calling through an `Arc`.
 
 use std::{fmt, pin::Pin, sync::Arc};
 

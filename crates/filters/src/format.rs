@@ -38,7 +38,9 @@ pub(crate) struct Header {
     pub(crate) positions: u16,
     pub(crate) hasher: u64,
     pub(crate) planned: u64,
+    /// The number of keys.
     pub(crate) len: u64,
+    /// The size of the table, in a unit that depends on the kind.
     pub(crate) size: u64,
     pub(crate) seed: u64,
 }

@@ -278,6 +278,7 @@ impl Local {
     #[must_use]
     pub fn answer(&self, hash: u64) -> Answer {
         let current = self.inner.current.load();
+        // Without a filter, no key can be ruled out.
         let found = current.serving.as_ref().is_none_or(|epoch| epoch.contains(hash));
         Answer::from_found(found)
     }
@@ -367,6 +368,7 @@ impl Membership for Local {
         // Read the pending writes before the database. From now on, announcements also add their keys to the
         // next filter.
         let mut hashes = self.inner.pending_writes.keys();
+        // For the result: the number of pending keys that are carried over.
         let carried = hashes.len() as u64;
         let mut scanned = 0;
         let mut has_more = true;
@@ -576,6 +578,7 @@ impl RunningRebuild {
         }
 
         let late_keys = inner.late_keys.unwrap_or(default_late_keys(plan.items()));
+        // `Self` does not exist yet, so after an error no `Drop` would clear the flag.
         let next = Self::create_epoch(inner, last_epoch + 1, plan, late_keys)
             .inspect_err(|_| inner.rebuilding.store(false, Ordering::Release))?;
 
@@ -609,6 +612,7 @@ impl RunningRebuild {
         run_blocking("rebuild", move || self.commit_and_swap(static_keys, plan)).await?
     }
 
+    /// Completes the next filter, stores it if there is a directory, and makes it the serving one.
     fn commit_and_swap(mut self, static_keys: Option<Vec<u64>>, plan: Plan) -> Result<()> {
         let inner = &self.inner;
         inner.check_open("rebuild")?;

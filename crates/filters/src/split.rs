@@ -234,7 +234,8 @@ mod tests {
             .collect()
     }
 
-    /// Tables of one line, of a number that is not a power of two, and of one that is prefetched.
+    /// Compares the vector code (`ours`) with the portable code (`theirs`). The tables have one line, a
+    /// number of lines that is not a power of two, and so many that they are prefetched.
     #[test]
     fn vectors_do_what_portable_code_does() {
         let hashes = hashes();
@@ -265,11 +266,12 @@ mod tests {
         }
     }
 
-    /// A line that lacks any one of the bits that a key has set.
+    /// Clears each of the eight bits of a key in turn. The filter must then deny the key.
     #[test]
     fn every_bit_of_a_key_counts() {
         for hash in hashes().into_iter().take(500) {
             let mut filter = Split::from_lines(Lines::new(1).unwrap(), 1, 0);
+            // A key that is added twice counts once.
             filter.extend([hash, hash]);
             let set: u32 = bits(&filter).iter().map(|word| word.count_ones()).sum();
             assert!(filter.contains_hash(hash) && (filter.len(), set) == (1, 8));

@@ -104,7 +104,8 @@ struct Channel {
     kind: Kind,
 }
 
-/// The buffers are boxed, so that their locks share no cache line with what every delivery and read looks at.
+/// The buffer of a channel. It is boxed, so that its lock shares no cache line with the fields of `Channel`,
+/// which every delivery and read uses.
 #[derive(Debug)]
 enum Kind {
     Ring(Box<Ring>),
@@ -187,6 +188,7 @@ impl Hub {
         };
 
         let (channel, is_new) = match channels.open.get(&key) {
+            // A finished channel accepts no more messages, so a new one replaces it.
             Some(channel) if !channel.is_finished() => (Arc::clone(channel), false),
             _ => (Arc::new(Channel::new(number, &key, options)), true),
         };
@@ -430,7 +432,8 @@ impl ChannelReader {
         self.hub.backend
     }
 
-    /// Takes the next events in reverse order, or registers the waker if there are none.
+    /// Takes the next events in reverse order, so that the caller can pop them. Registers the waker if there
+    /// are none.
     pub(crate) fn read(&self, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         match &self.channel.kind {
             Kind::Ring(ring) => ring.read(self.index, events, waker),

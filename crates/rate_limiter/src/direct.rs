@@ -65,6 +65,7 @@ impl<C: Clock> Direct<C> {
     pub fn try_allow(&self) -> bool {
         match &self.cell {
             StateCell::Word(bucket, word) => {
+                // The request is an error if its cost can never fit into the bucket.
                 let Ok(request) = bucket.request(self.now(), 1) else {
                     return false;
                 };
@@ -100,6 +101,7 @@ impl<C: Clock> Direct<C> {
         &self.limit
     }
 
+    /// Takes `cost` tokens from a bucket that is kept in one word.
     #[inline]
     fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, now: u64, cost: u32) -> Decision {
         match bucket.request(now, cost) {
@@ -125,7 +127,8 @@ impl<C: Clock> Direct<C> {
     fn take_with_new_time(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
         let mut current = word.load(Ordering::Relaxed);
         loop {
-            // Read after the word: if the word is still ahead, the clock was set back.
+            // The clock is read after the word, so the word cannot come from a later reading. If it is still
+            // ahead, the clock was set back.
             let request = match bucket.request(self.now(), cost) {
                 Ok(request) => request,
                 Err(never_fits) => return never_fits,
@@ -134,7 +137,8 @@ impl<C: Clock> Direct<C> {
             let (next, taken) = if let Some(next) = request.take(current) {
                 (next, true)
             } else if let Some(repaired) = request.repair(current) {
-                // A denial stores nothing, unless it has to correct the word.
+                // The request is denied, and the word is from before the clock was set back. It is replaced
+                // by that of an empty bucket. Other denials store nothing.
                 (repaired, false)
             } else {
                 return request.decision(current, false);

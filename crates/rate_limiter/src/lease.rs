@@ -267,6 +267,7 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
 impl<S: Store, C: Clock> Store for Leased<S, C> {
     fn capability(&self) -> Capability {
         Capability {
+            // Leases answer locally, and may deny while another process holds unused permits.
             linearizable: false,
             ..self.shared.source.capability()
         }
@@ -312,6 +313,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     }
 
     async fn close(&self) -> Result<()> {
+        // Give the unused permits of all leases back to the source.
         for unused in self.shared.leases.close() {
             let key = request_key(&unused.key);
             self.shared
@@ -340,6 +342,7 @@ impl<S: PermitSource, C: Clock> Inner<S, C> {
             .min(self.options.max_batch)
     }
 
+    /// Gives permits back to the source. A failure is only counted: the quota replaces them as it refills.
     async fn give_back(&self, key: &[u8], limit: &Limit, permits: u32, at: u64) {
         let given = self.source.give_back(key, limit, permits, at).await;
         self.leases.count_given_back(permits, given.is_ok());
@@ -367,6 +370,7 @@ fn with_lease_key<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T
 /// The name of a limit, or a hash of its quotas.
 #[inline]
 fn limit_id(limit: &Limit) -> u64 {
+    // `name` is the hash of the name, or 0 if there is none.
     if limit.name() != 0 {
         return limit.name();
     }

@@ -47,6 +47,7 @@ pub struct RateLimiter<S = Memory> {
     shadow: Option<Shadow>,
     /// Counts the decisions in the metrics.
     decisions: Decisions,
+    /// The callers that wait for tokens.
     #[cfg(feature = "wait")]
     queues: crate::wait::WaitQueues,
 }
@@ -94,6 +95,7 @@ impl<S> RateLimiter<S> {
     /// If several threads share the limiter, keep it behind a lock or swap an `Arc`.
     pub fn set_limit(&mut self, limit: Limit) {
         self.limit = limit.replacing(&self.limit);
+        // The counters are labelled with the limit, so the new limit needs new ones.
         self.decisions = Decisions::default();
     }
 
@@ -146,8 +148,9 @@ impl<S: Store> RateLimiter<S> {
                 return Ok(self.apply_shadow(response.decision).is_allowed());
             }
 
-            // Only a leaky bucket as a queue gives a delay. The request has entered it, and has to leave
-            // again.
+            // Only a leaky bucket as a queue gives a delay: it has allowed the request for later, and
+            // reserved its token. This caller does not wait, so the token is given back and the request is
+            // denied.
             self.store.refund(key, &self.limit, 1, response.at).await?;
 
             let denied = Decision::Denied {
@@ -237,7 +240,8 @@ impl<S: Store> RateLimiter<S> {
         result
     }
 
-    /// Takes `cost` tokens under `limit` instead of the limiter's own.
+    /// Takes `cost` tokens under `limit` instead of the limiter's own. The metrics still count the decision
+    /// under the limiter's own limit.
     #[cfg(feature = "tower")]
     pub(crate) async fn acquire_under(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Decision> {
         let backend = self.store.capability().backend;

@@ -48,9 +48,11 @@ impl Quota {
             return Err(QuotaError::Period);
         }
 
+        // The check above keeps the period within 64 bits, so only a zero period gives 0.
         let micros = u64::try_from(period.as_micros()).unwrap_or(0);
         let period_micros = NonZeroU64::new(micros).ok_or(QuotaError::Period)?;
 
+        // Compares the tokens per second with the maximum, without a division.
         if u128::from(tokens.get()) * 1_000_000 > MAX_TOKENS_PER_SECOND * u128::from(micros) {
             return Err(QuotaError::TooFast);
         }

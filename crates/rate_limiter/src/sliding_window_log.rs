@@ -72,7 +72,7 @@ impl SlidingWindowLog {
         Ok(Self { tokens, period })
     }
 
-    /// The numbers that the Lua script needs.
+    /// The arguments of the Lua script that implements this rule on Redis.
     #[cfg(feature = "redis")]
     pub(crate) const fn numbers(&self) -> [u64; 2] {
         [self.tokens, self.period]

@@ -31,7 +31,8 @@ impl TokenBucket {
         Bucket::new(quota).map(Self)
     }
 
-    /// Takes `cost` at any rate. The state is passed by value, so that the fast path keeps it in registers.
+    /// The general path of `take`, which works for every rate. The state is passed by value, so that the fast
+    /// path keeps it in registers.
     #[inline(never)]
     fn take_slow(&self, mut state: BucketState, now: u64, cost: u64) -> (BucketState, Decision) {
         let mut view = self.0.view(&mut state, now);
@@ -94,7 +95,7 @@ impl Rule for TokenBucket {
     }
 
     fn mend(&self, state: &mut BucketState, now: u64) {
-        // Reading the bucket corrects its state.
+        // `view` corrects a state from before the clock was set back. Only that side effect is needed.
         self.0.view(state, now);
     }
 

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_ends_where_a_division_says() {
+    fn the_end_of_a_window_equals_that_found_by_division() {
         let mut random = 1_u64;
         let mut next = |bits: u32| {
             // Knuth's linear congruential generator.
@@ -60,12 +60,14 @@ mod tests {
             (random >> 1) % (1 << bits)
         };
 
+        // Periods of every magnitude up to the 55 bits of a time.
         for bits in 0..55 {
             for _ in 0..2_000 {
                 let micros = next(bits) + 1;
                 let period = Period::new(micros);
                 let random = next(55);
 
+                // The start of a window, and the instant before it, are where rounding would go wrong.
                 let multiple = random - random % micros;
                 for now in [random, multiple, multiple.saturating_sub(1), 0, MAX_TIME] {
                     assert_eq!(

@@ -227,7 +227,8 @@ impl SagaLog for PostgresLog {
     }
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        // Deletes the oldest heads that no other call has locked, and their records.
+        // Deletes the heads of the sagas that ended before `before`, oldest first, and their records. It
+        // skips heads that another call has locked.
         let delete = "WITH old AS (
                 DELETE FROM patterns.saga_heads1 WHERE log = $1 AND id = ANY (ARRAY(
                     SELECT id FROM patterns.saga_heads1 WHERE log = $1 AND ended < $2 ORDER BY ended LIMIT $3 FOR UPDATE SKIP LOCKED

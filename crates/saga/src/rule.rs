@@ -76,7 +76,7 @@ pub(crate) enum Kind {
     Step,
     /// A step that cannot be undone, but can refuse.
     Pivot,
-    /// A step after the pivot, which is retried until it is done.
+    /// A step after the pivot, which is retried until it is done. `Plan::forward` includes the pivot too.
     Forward,
     Undo,
 }
@@ -100,7 +100,8 @@ impl Kind {
         match self {
             Self::Step | Self::Pivot if !is_repeated => Refusal::Refused,
             Self::Step => Refusal::Unknown,
-            // These cannot be undone, so they are retried.
+            // These cannot be undone, so they are retried. For the pivot, this applies only if it was called
+            // before.
             Self::Pivot | Self::Forward | Self::Undo => Refusal::Failure,
         }
     }

@@ -88,6 +88,7 @@ struct Inner {
     groups: Mutex<Vec<Group>>,
     /// The id of the latest member. Ids start at 1.
     last_member_id: AtomicU64,
+    /// Wakes the members that wait for records.
     notifier: Notifier,
     /// Time zero of the leases.
     origin: Instant,
@@ -96,7 +97,7 @@ struct Inner {
     _lock: Arc<Lock>,
 }
 
-/// A consumer group. A removed one keeps its index.
+/// A consumer group. A removed one stays in `Inner::groups`, because members refer to groups by index.
 struct Group {
     name: Box<str>,
     /// Tracks the leases of the members, and decides which of them owns the partition.
@@ -154,8 +155,8 @@ impl DiskStream {
         }
 
         for group in &mut groups {
-            // After a crash, decoding assumes that some further records were delivered. None beyond `end` can
-            // have been.
+            // After a crash, decoding assumes that some further records, the *suspects*, were delivered. None
+            // beyond `end` can have been.
             group.progress.limit_suspects(end);
         }
 
@@ -262,6 +263,7 @@ impl Inner {
             })
         };
 
+        // Store the new group at once, so that its records are kept for it after a restart too.
         self.save(index).await?;
         Ok(index)
     }
@@ -314,7 +316,8 @@ fn read_groups(connection: &Connection, stream: &str) -> rusqlite::Result<Vec<(S
         .collect()
 }
 
-/// The position before which all groups have handled everything.
+/// The position before which all groups have handled everything. It is 0 without groups, so that no record is
+/// deleted.
 fn low_watermark(groups: &[Group]) -> u64 {
     let groups = groups.iter().filter(|group| !group.is_removed);
     groups
@@ -402,6 +405,7 @@ impl Stream for DiskStream {
             // A group that does not exist yet would get all records.
             None => end().saturating_sub(self.0.first_position("waiting").await?),
         };
+        // Records the count in the metrics, and returns it.
         Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
     }
 
@@ -479,6 +483,7 @@ impl Stream for DiskStream {
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
         self.0.disk.health().await?;
+        // Fails if many records are kept that no consumer reads.
         groups::check_backlog(self, CAPACITY).await
     }
 

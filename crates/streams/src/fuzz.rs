@@ -54,6 +54,9 @@ mod tests {
         sample.mark_done(200);
         sample.record_redelivery(130, 2);
 
+        // Encoded by hand: the version, the flag for a clean stop, the base offset (8 bytes), the number of
+        // words in the bitmap of done entries, and these words. The first sample has a base near the largest
+        // `u64`. In the second, the first word is full.
         let at_the_end = b"\x01\x01\xff\xff\xff\xff\xff\xff\xff\xc0\x01\xff\xff\xff\xff\xff\xff\xff\xff";
         let full_word = b"\x01\x01\0\0\0\0\0\0\0\0\x02\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0\0\0\0\x01";
         check_mutations(&[&sample.encode()[..], at_the_end, full_word], progress);
@@ -62,6 +65,7 @@ mod tests {
     #[test]
     fn any_members_are_refused_or_stored_again_without_a_change() {
         let mut sample = Assignor::new(3);
+        // Members 1 and 2 join at the times 5 and 6, with leases of length 10.
         sample.heartbeat(5, 1, 10, &[]);
         sample.heartbeat(6, 2, 10, &[]);
         check_mutations(&[sample.encode()], share);

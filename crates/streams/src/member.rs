@@ -33,12 +33,12 @@ pub trait Member: fmt::Debug + Send + 'static {
     /// partition, those without saved attempts count as never delivered.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
-    /// Replaces the attempts of entries, which are kept until the entries are acknowledged. The next exchange
-    /// stores them, or the call that releases their partition. Entries of partitions that the member does not
-    /// own are ignored.
+    /// Replaces the *attempts* of entries: how often each was delivered and has failed, and when it is due
+    /// again. They are kept until the entries are acknowledged. The next exchange stores them, or the call
+    /// that releases their partition. Entries of partitions that the member does not own are ignored.
     ///
-    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and keeps
-    /// no pause.
+    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and does
+    /// not wait for a pause before a retry to end.
     fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
         let _ = attempts;
     }

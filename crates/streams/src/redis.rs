@@ -328,7 +328,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether the partition with this key is known to have the group.
+    /// Whether the partition with this key has the group. An error counts as no, so that the caller reports
+    /// its own.
     async fn has_group(&self, key: &str, group: &str) -> bool {
         let mut batch = Batch::with_capacity(1);
         batch.push(cmd("XINFO").arg("GROUPS").arg(key));
@@ -402,6 +403,7 @@ impl Stream for RedisStream {
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
         let count = self.0.count_waiting(group).await?;
+        // Records the count in the metrics, and returns it.
         Ok(telemetry::waiting(self.0.backend(), &self.0.name, group, count))
     }
 

@@ -198,7 +198,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
             let setup = match Backend::Postgres.locate() {
                 Ok(url) => match level.apply(&url) {
                     Some(url) => setup().at(Ok(url)),
-                    // The server comes from the environment, and may not accept this level.
+                    // `POSTGRES_TEST_URL` names the server. It may be a pooler, which refuses the URL option
+                    // that sets the level, so all cases are gated.
                     None => setup().gated_by(|_| Err("a server of scripts/backends")),
                 },
                 // The trials will report that there is no server.
@@ -255,7 +256,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
         self
     }
 
-    /// Adds the trials of all cases on each program that [`RedisServer::find`] knows. `setup` receives the
+    /// Adds the trials of all cases on each program that [`RedisServer::find`] knows. A case receives the
     /// program in place of a URL, to start private servers.
     #[must_use]
     pub fn on_own_redis(mut self, setup: impl Fn() -> Setup<C>) -> Self {
@@ -414,6 +415,7 @@ impl Trials {
             let list = list_trials(&prefix, &arguments, &required);
             trials.extend(list.trials);
 
+            // Each line of the summary begins with the module of its suite, padded to a column.
             let width = if prefix.is_empty() { 0 } else { 12 };
             summary.extend(
                 list.summary
@@ -462,16 +464,17 @@ enum Plan {
 
 impl Plan {
     fn into_trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
+        // With `--ignored` or `--include-ignored`, the trials of a missing backend fail; see below.
         let wants_ignored_trials = arguments.ignored || arguments.include_ignored;
-        // A trial is flagged as ignored only for `--list` and `--ignored`, which select by the flag. In a
-        // normal run it starts and reports itself as ignored, because only then does the harness show the
-        // reason.
+        // Whether the trial neither runs its case nor fails in a normal run.
         let ignored = match &self {
             Self::Run(_) => false,
             Self::Gated(_) => true,
             Self::Missing { is_required, .. } => !is_required,
         };
 
+        // The harness gets the flag only for `--list` and `--ignored`, which select by it. In a normal run,
+        // the trial starts and reports itself as ignored, because only then does the harness show the reason.
         let has_ignored_flag = ignored && (arguments.list || arguments.ignored);
         let thread_name = format!("[{backend}] {name}");
 

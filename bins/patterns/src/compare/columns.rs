@@ -37,6 +37,7 @@ pub(super) enum Figure {
 impl Column {
     /// The columns in which at least one row of the comparison has a number.
     pub(super) fn all_of(comparison: &Comparison) -> Vec<Self> {
+        // The first row with results says what the pattern counts, such as `decisions`.
         let figures = comparison.rows.iter().find_map(Row::figures);
         let unit_name = figures.map_or("requests", |figures| &figures.unit);
 

@@ -31,6 +31,7 @@ pub(super) fn render(results: &Results) -> String {
         count => format!("{count} patterns compared"),
     };
 
+    // Writing to a `String` cannot fail, so the results of `write!` are ignored throughout this file.
     let mut body = format!(
         "<h1>{title}</h1>\n<p class=\"soft\">{}</p>\n",
         escape(&findings::environment(results))

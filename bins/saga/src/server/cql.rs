@@ -9,6 +9,7 @@ use binkit::{
 };
 use saga::CqlLog;
 
+/// The connection to the keyspace that holds the saga logs.
 pub(super) struct Keyspace {
     cql: Cql,
     /// The keyspace that was created for the run.

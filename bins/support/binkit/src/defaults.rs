@@ -109,7 +109,8 @@ pub fn concurrency_and_batch(
 /// With fewer, the server is idle while the client prepares the next batch.
 const MIN_WORKERS_FOR_BATCHES: usize = 4;
 
-/// Whether rounding the run up to whole batches adds at most a thousandth to it.
+/// Whether rounding the run up to whole batches adds at most a thousandth to it. A run that is limited by
+/// time needs no rounding.
 fn fills_batches(run: &RunArgs, batch: usize) -> bool {
     let batch = batch as u64;
     run.duration.is_some() || run.requests.is_multiple_of(batch) || run.requests >= 1_000 * batch
@@ -132,6 +133,7 @@ fn flags_win_over_defaults_and_keep_their_meaning() {
         run: RunArgs,
     }
 
+    // The number of workers and the batch size for these flags, and this value of `--batch`.
     let chosen = |backend, flags: &str, batch| {
         let run = Flags::parse_from(["test"].into_iter().chain(flags.split_whitespace())).run;
         let (run, batch) = concurrency_and_batch("pubsub", backend, &run, batch);
@@ -144,5 +146,6 @@ fn flags_win_over_defaults_and_keep_their_meaning() {
     assert!(matches!(chosen(Redis, "", Some(7)), (Some(4..), 7)));
     assert_eq!(chosen(Redis, "--concurrency 3", None), (Some(3), 1));
     assert!(matches!(chosen(Redis, "--rate 10", None), (Some(64..), 1)));
+    // 123 requests do not fill a default batch.
     assert!(matches!(chosen(Redis, "--requests 123", None), (_, 1)));
 }

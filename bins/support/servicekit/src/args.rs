@@ -87,6 +87,7 @@ impl Service {
         let mut kinds = Vec::new();
         for url in text.split_whitespace() {
             match Config::parse(url) {
+                // A cluster counts as the same kind as a single server.
                 Ok(config) => kinds.push(config.scheme().as_str().trim_end_matches("-cluster")),
                 // Not a server. Opening it shows whether it is another storage.
                 Err(_) => return Ok(()),

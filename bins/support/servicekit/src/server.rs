@@ -41,6 +41,7 @@ impl Server {
         if is_exposed {
             tracing::warn!(
                 "every client that reaches {bound} can {}; restrict this with --tokens",
+                // What an anonymous client can do with this service, in words.
                 service.open
             );
         }

@@ -85,6 +85,7 @@ impl PendingWrite {
     /// Runs the job, stores its outcome, and returns whether it has succeeded. Fails if SQLite has rolled
     /// back the whole transaction.
     fn run_job(&mut self, connection: &Connection) -> rusqlite::Result<bool> {
+        // Each write runs only once, so the job is always there.
         let Some(job) = self.job.take() else {
             return Ok(false);
         };

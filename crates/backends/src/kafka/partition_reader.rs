@@ -37,7 +37,8 @@ pub struct PartitionReader {
 /// How a record follows the previous one of its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
-    /// No record is missing. Offsets may be: transactions and compaction leave gaps.
+    /// No record is missing. Offsets may still have been skipped, because transactions and compaction leave
+    /// gaps.
     Continuous,
     /// The brokers have deleted records before they were read.
     Deleted {
@@ -161,6 +162,8 @@ mod tests {
 
     #[test]
     fn only_deleted_or_replaced_records_break_continuity() {
+        // The expected offset, the offset of the record, the first offset that the brokers have, and the
+        // result.
         let cases = [
             (10, 10, Some(0), Continuity::Continuous),
             (10, 12, Some(10), Continuity::Continuous),

@@ -166,6 +166,7 @@ impl Cluster {
         let mut error_reply = None;
         let mut failure = None;
         while let Some(result) = requests.join_next().await {
+            // A task that panicked or was cancelled counts as a broken connection.
             match result.unwrap_or_else(|_| Err(Failure::broken())) {
                 Ok(reply @ Value::ServerError(_)) => error_reply = Some(Ok(reply)),
                 Ok(reply) => success = Some(Ok(reply)),
@@ -215,6 +216,7 @@ impl Cluster {
                 self.refresh_soon();
                 self.owner(slot).ok().map(Target::new)
             }
+            // The cluster is changing, and the refusal names no node to try.
             Refusal::Other => {
                 self.refresh_soon();
                 None
@@ -269,6 +271,7 @@ impl Cluster {
         self.slot_map().epoch
     }
 
+    /// The masters in turn. Advancing the turn needs the write lock.
     fn any_master(&self) -> Arc<Node> {
         self.slot_map_mut().next_master()
     }

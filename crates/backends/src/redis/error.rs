@@ -291,10 +291,13 @@ mod tests {
 
     use super::*;
 
+    /// Checks on a cluster, where a redirect is not a mistake in the URL.
     fn check(error: impl Into<RedisError>, kind: ErrorKind, retry: Retry) {
         check_on("redis-cluster", error, kind, retry);
     }
 
+    /// Checks the kind and the retry of the converted error, that its text is one line in lower case, and
+    /// that it keeps its source unless it was a `Failure`.
     fn check_on(backend: &'static str, error: impl Into<RedisError>, kind: ErrorKind, retry: Retry) {
         let error = error.into();
         let mapped = redis_error(backend, "acquire", error.clone());

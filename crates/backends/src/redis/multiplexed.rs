@@ -135,6 +135,7 @@ impl MultiplexedConnection {
             let shared = &guard.shared;
             let failure = tokio::select! {
                 biased;
+                // A caller has ended the connection, and has recorded the reason.
                 () = shared.ended.notified() => return,
                 failure = read_replies(shared, reader) => failure,
                 failure = write_requests(shared, writer) => failure,
@@ -167,6 +168,7 @@ impl MultiplexedConnection {
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<PendingReply, Failure> {
         debug_assert!(reply_count > 0, "a request has at least one command");
+        // Reserve room for the replies. `outstanding` is the number from before this request.
         let outstanding = self.shared.outstanding.fetch_add(reply_count, Ordering::Relaxed);
 
         // A single request that exceeds the limit is accepted if it is alone.
@@ -182,6 +184,8 @@ impl MultiplexedConnection {
 
         let mut queue = self.shared.queue();
         if let Some(failure) = &queue.end_reason {
+            // `unsent` marks the failure as safe to retry. The reservation is not undone, since the
+            // connection accepts nothing more.
             return Err(failure.clone().unsent());
         }
 
@@ -489,7 +493,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn what_many_tasks_send_is_written_in_one_piece() {
+    async fn requests_of_many_tasks_share_a_write() {
         let pieces = Arc::new(Mutex::new(Vec::new()));
         let written = || pieces.lock().unwrap().iter().sum::<usize>();
         let (reader, _server) = duplex(64);
@@ -506,6 +510,7 @@ mod tests {
             yield_now().await;
         }
 
+        // The 20 tasks are spawned on the only worker thread, so all are ready before the writing task runs.
         let sender = Arc::clone(&connection);
         tokio::spawn(async move {
             for _ in 0..20 {
@@ -518,12 +523,13 @@ mod tests {
             yield_now().await;
         }
 
-        // The runtime may poll its sockets in between.
+        // One write for `a`, and ideally one for the 20 others. The runtime may interrupt these to poll its
+        // sockets, which splits that write in two.
         assert!(pieces.lock().unwrap().len() <= 3, "{:?}", pieces.lock().unwrap());
     }
 
     #[tokio::test]
-    async fn only_what_was_sent_is_ambiguous() {
+    async fn a_broken_connection_is_ambiguous_only_for_sent_requests() {
         let (connection, mut server) = pair();
         let deadline = Instant::now() + LONG;
         let sent = send(&connection, &[b'x'; 1_000], 1);
@@ -563,6 +569,7 @@ mod tests {
                 .unwrap();
         };
         let (replies, ()) = tokio::join!(connection.wait(largest, Instant::now() + LONG), reply);
+        // Once the replies have arrived, there is room for the refused request.
         assert_eq!(replies.unwrap().len(), MAX_PENDING_REPLIES);
         send(&connection, b"b", 1);
         expect(&mut server, b"b").await;
@@ -579,6 +586,8 @@ mod tests {
             expect(&mut server, b"a").await;
             server.write_all(received.as_bytes()).await.unwrap();
 
+            // In the second case, the request succeeds with the first `OK`. Only the surplus one ends the
+            // connection.
             if let Err(failure) = connection.wait(pending, Instant::now() + LONG).await {
                 assert_eq!(failure.retry(), retry);
             }

@@ -24,7 +24,7 @@ pub(super) struct Plot {
     pub(super) y_title: String,
     /// Lines and areas, in the coordinates of the stretched SVG.
     pub(super) lines: String,
-    /// Marks and labels above them, in the coordinates of the page.
+    /// Marks and labels that are drawn over the lines, in the coordinates of the outer SVG.
     pub(super) labels: String,
     pub(super) hover_strips: Vec<HoverStrip>,
 }
@@ -64,6 +64,7 @@ impl Plot {
                  <text class=\"tick{minor}\" x=\"{x:.2}%\" y=\"{below}\" text-anchor=\"middle\">{}</text>\n",
                 tick.label,
                 x = 100.0 * tick.position,
+                // The labels of the ticks are one line of text below the axis.
                 below = height + 18.0,
             );
         }
@@ -93,6 +94,7 @@ impl Plot {
             description = self.description,
             y_title = self.y_title,
             x_title = self.x_title,
+            // The title of the axis is one line below the labels of its ticks.
             below = height + 36.0,
         )
     }
@@ -193,6 +195,7 @@ fn svg_x(share: f64) -> String {
 /// The style that distinguishes a curve: a colour and, for a class of outcomes such as `allowed`, a mark.
 #[derive(Clone, Debug)]
 pub(super) struct Style {
+    /// The CSS classes that set the colour and the dashes.
     pub(super) css: String,
     /// The SVG path of the mark; empty if there is none.
     shape: &'static str,

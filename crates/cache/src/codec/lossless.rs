@@ -41,7 +41,7 @@ macro_rules! accept_primitives {
 }
 
 /// Implements the methods that begin a sequence, a map or a struct. Their elements are not directly in a
-/// `Some`.
+/// `Some`, so the methods return a serializer without `in_some`. They ignore their arguments.
 macro_rules! begin_compounds {
     ($($method:ident($($arg:ident: $type:ty),*);)*) => {$(
         fn $method(self, $($arg: $type),*) -> Result<Self, fmt::Error> {

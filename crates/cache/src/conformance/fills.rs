@@ -117,6 +117,7 @@ async fn a_refresh_is_stored_when_it_is_newer(f: Fixture) {
 
 async fn a_refresh_is_stored_when_the_row_has_not_changed(f: Fixture) {
     f.load("k", row("v", 7)).await;
+    // The entry is stale now, but has not expired. The refresh makes it fresh again.
     f.advance(40 * SECOND).await;
     assert_eq!(f.load("k", row("v", 7)).await, FillResponse::Stored);
     assert_eq!(f.entry("k").await.fresh_ms, 30_000);
@@ -131,6 +132,7 @@ async fn a_refresh_does_not_go_back_in_version(f: Fixture) {
 
 async fn a_refresh_without_a_row_does_not_replace_a_cached_row(f: Fixture) {
     f.load("k", row("v", 8)).await;
+    // An absent row has the lowest version.
     assert_eq!(f.load("k", no_row()).await, OLDER);
     assert_eq!(f.value("k").await.as_deref(), Some("v"));
 }

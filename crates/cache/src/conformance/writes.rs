@@ -1,8 +1,9 @@
 //! Conformance cases for `put` and `remove`, which need no lease and ignore the floor (the version that a
 //! fill must exceed after an invalidation).
 //!
-//! The fixture `f` wraps the store. `f.load` takes a lease and fills an entry. `row(value, version)` is fresh
-//! for 30 seconds and expires after 60.
+//! The fixture `f` wraps the store. A *lease* is the right to fill an entry; the number in `f.lease` and
+//! `f.fill` is its token. `f.load` takes a lease and fills an entry. `row(value, version)` is fresh for 30
+//! seconds and expires after 60.
 
 use super::{Case, Fixture, MINUTE, no_row, row, version};
 use crate::{FillResponse, Floor, LeaseResponse, Refusal};
@@ -46,6 +47,7 @@ async fn a_put_ignores_the_floor_and_ends_it(f: Fixture) {
     f.invalidate("k", Floor::at(version(9)), MINUTE).await;
     f.put("k", row("old", 2)).await;
     assert_eq!(f.value("k").await.as_deref(), Some("old"));
+    // Version 3 is below the former floor of 9, so this shows that the floor is gone.
     assert_eq!(f.load("k", row("newer", 3)).await, FillResponse::Stored);
 }
 

@@ -28,7 +28,8 @@ pub struct Command {
 pub enum Action {
     /// Places a new order.
     Place(Order),
-    /// Changes the price or the quantity of a resting order: see [`Book::replace`](crate::Book::replace).
+    /// Changes the price or the quantity of a *resting* order, one that waits in the book: see
+    /// [`Book::replace`](crate::Book::replace).
     Replace {
         /// The order to change.
         order: OrderId,

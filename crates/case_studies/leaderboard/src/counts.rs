@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const BLOCK_BITS: u32 = 8;
 const BLOCK_LEN: usize = 1 << BLOCK_BITS;
 
-/// A count takes at most a few hundred additions. A change of points updates two counters, or up to six if it
-/// crosses blocks.
+/// The number of participants for each number of points. A query takes at most a few hundred additions. A
+/// change of points updates two counters, or up to six if it crosses blocks.
 #[derive(Debug)]
 pub(super) struct Counts {
     /// Counters by points, by 256 points, and by 65,536 points. During a change, a counter may be one below
@@ -42,7 +42,7 @@ impl Counts {
 
             if from > 0 {
                 if from_index == to_index {
-                    // The sums above are equal too.
+                    // The participant stays within this counter, and so within those of all higher levels.
                     return;
                 }
                 level[from_index as usize].fetch_sub(1, Ordering::Relaxed);
@@ -65,10 +65,12 @@ impl Counts {
                 start.next_multiple_of(BLOCK_LEN)
             };
 
+            // A start beyond the end of the level gives no counters.
             let counters = level.get(start..end.min(level.len())).unwrap_or_default();
             for counter in counters {
                 sum = sum.wrapping_add(counter.load(Ordering::Relaxed));
             }
+            // Continue one level up, with the first block that was not added here.
             start = end / BLOCK_LEN;
         }
 

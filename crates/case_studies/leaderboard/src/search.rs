@@ -1,5 +1,6 @@
-//! Finds participants by a part of their name. It reads the table page by page, so it works on every store
-//! and never blocks reports for long.
+//! Finds participants by a part of their name. It reads the table of a season page by page, so it works on
+//! every store, and never blocks reports of new points for long. A *place* is the position of a row in that
+//! table, counted from 1.
 
 use backends::Result;
 

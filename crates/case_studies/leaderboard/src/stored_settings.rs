@@ -43,6 +43,7 @@ impl StoredSettings {
         Ranking::new(self.settings.scoring, &self.options)
     }
 
+    /// The season that is running at `now`.
     pub(crate) fn season(&self, now: Time) -> Season {
         self.season.at(&self.schedule, now)
     }
@@ -85,6 +86,7 @@ impl StoredSettings {
     }
 }
 
+/// When new seasons begin. A calendar takes precedence over a fixed length.
 fn schedule(settings: &Settings, options: &Options) -> Schedule {
     match (&options.calendar, settings.season_length) {
         (Some(calendar), _) => Schedule::Calendar(calendar.clone()),

@@ -29,8 +29,7 @@ pub(super) const LOCK: &str = "notification.lock";
 /// A notification is acknowledged once it is on disk, and a message is recorded there before it is sent. So
 /// nothing is lost in a crash, and what may have been sent is sent again as a
 /// [`repeat`](crate::OutgoingMessage::repeat).
-///
-/// The notifications in progress are in memory, too, so one process at a time can open the queue of a
+/// The notifications in progress are in memory, too, so only one process at a time can open the queue of a
 /// directory.
 ///
 /// ```no_run
@@ -78,8 +77,8 @@ impl Disk {
         Ok(Self(JournaledQueue::new(journal, settings, clock, stored)))
     }
 
-    /// The secret of this directory, which is `new` if it has none yet. Links that are signed with it stay
-    /// valid after a restart.
+    /// The secret of this directory. If it has none yet, `new` is stored and returned. Links that are signed
+    /// with it stay valid after a restart.
     ///
     /// # Errors
     ///

@@ -84,6 +84,7 @@ async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>
         )
         .await?;
 
+    // The store of recipients cannot be closed, so it is never replaced.
     let check_store = async |_: Arc<MemoryRecipientStore>| Ok(());
     let store = backend
         .in_memory(name, check_store, || Ok(Arc::<MemoryRecipientStore>::default()))

@@ -119,12 +119,14 @@ impl Zone {
     }
 
     /// When its clocks show `local`, in whole seconds; `None` if that is before 1970. If they skip it in
-    /// spring, the result is as much later. If they show it twice in autumn, the first time counts.
+    /// spring, it is moved forward by the length of the gap. If they show it twice in autumn, the first time
+    /// counts.
     pub(crate) fn resolve(self, local: DateTime) -> Option<Time> {
         let instant = self.rules().to_ambiguous_timestamp(local).compatible().ok()?;
         from_unix_seconds(instant.as_second())
     }
 
+    /// The data of this zone; that of UTC for an invalid index.
     fn data(self) -> &'static ZoneData {
         let zones = all_zones();
         zones.get(usize::from(self.0)).unwrap_or(&zones[0])
@@ -155,6 +157,7 @@ pub(crate) fn from_unix_seconds(seconds: i64) -> Option<Time> {
     Some(Time::ZERO + Duration::from_secs(u64::try_from(seconds).ok()?))
 }
 
+/// Converts seconds since 1970, clamped to the range of `Timestamp`.
 fn timestamp(second: i64) -> Timestamp {
     let nearest = if second < 0 {
         Timestamp::MIN

@@ -89,6 +89,7 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
     access.check_origin(&request)?;
 
     let body = request::body(request, MAX_FORM_SIZE).await?;
+    // A missing token is treated as a wrong one.
     let token = field(&body, "token").unwrap_or_default();
     let token = token.trim();
     let next = return_path(access.public_url(), field(&body, "next"));

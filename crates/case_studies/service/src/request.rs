@@ -129,7 +129,7 @@ fn invalid_field(name: &str, reason: &str) -> Problem {
 ///
 /// # Errors
 ///
-/// Returns a 400 if the header is not text.
+/// Returns a 400 if the header is not text of 1 to 255 characters.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let Some(key) = headers.get("idempotency-key") else {
         return Ok(None);

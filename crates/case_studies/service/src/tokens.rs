@@ -83,8 +83,8 @@ impl Tokens {
         self.0.is_empty()
     }
 
-    /// The owner of a token. The table is seeded at random, so the time of a look-up reveals nothing about
-    /// other tokens.
+    /// The owner of a token. The `HashMap` hashes with a random seed, so the time of a look-up reveals
+    /// nothing about other tokens.
     #[must_use]
     pub fn of(&self, token: &str) -> Option<&Caller> {
         self.0.get(token)
@@ -166,7 +166,7 @@ impl Role {
     }
 }
 
-/// In any case of letters.
+/// Parses the name of a role, in upper or lower case.
 impl FromStr for Role {
     type Err = Error;
 

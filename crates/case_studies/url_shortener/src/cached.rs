@@ -74,6 +74,7 @@ impl<S: Store> Cached<S> {
         code: &Code,
         write: impl Future<Output = Result<T>> + Send,
     ) -> Result<T> {
+        // The guard invalidates the entry if this future is dropped before it has done so itself.
         let mut guard = InvalidateOnDrop(Some((self.cache.clone(), *code)));
         let written = write.await;
         // This fails only if the cache is closed.

@@ -323,6 +323,7 @@ mod tests {
     #[test]
     fn every_number_has_a_code_of_its_own_and_comes_back() {
         for numbering in [Numbering::Sequential, Numbering::Scattered(KEY)] {
+            // The first and the last 20,000 numbers, and then 20,000 that are spread over the whole range.
             let ends = (0..20_000).chain(Numbering::CODES - 20_000..Numbering::CODES);
             let mut seen = HashSet::new();
             for number in ends.chain((0..20_000).map(|step| step * 176_080_727)) {
@@ -335,6 +336,8 @@ mod tests {
             assert_eq!(seen.len(), 59_999, "zero is there twice");
             assert_eq!(numbering.code(Numbering::CODES), None);
 
+            // `number_each` must agree with single calls: two groups of four, one with an alias, and three
+            // more.
             let mut codes: Vec<_> = (0..11).map(|number| numbering.code(number).unwrap()).collect();
             codes[5] = Code::new("an-alias").unwrap();
             let mut numbers = [None; 11];
@@ -348,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_in_sequence_count_and_what_is_no_code_has_no_number() {
+    fn sequential_codes_count_in_base_62_and_invalid_codes_have_no_number() {
         let code = |number| Numbering::Sequential.code(number).unwrap().to_string();
         assert_eq!(
             [code(0), code(61), code(62), code(Numbering::CODES - 1)],

@@ -90,6 +90,7 @@ impl Store for RedisStore {
     }
 
     async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
+        // There is no cursor if the link `after` does not exist.
         let Some(mut cursor) = self.0.cursor(after).await? else {
             return Ok(Vec::new());
         };

@@ -103,6 +103,7 @@ mod tests {
         assert!(is("xSh1Ty0") && is("00tw4T0") && is("p0rn000"));
         assert!(!is("abcdefg") && !is("sh-it00"));
         assert!(is_reserved("API") && is_reserved("stats") && !is_reserved("apis"));
+        // Routes are case-sensitive, so the code `Metrics` collides with none.
         assert!(is("metrics") && is("healthz") && !is("Metrics"));
     }
 }

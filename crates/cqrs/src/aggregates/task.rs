@@ -103,6 +103,7 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         let hash = key_hash::<A>(key);
         let mut shard = self.states.lock(hash);
 
+        // `entry.waiting` is `Some` exactly while a task runs for the aggregate.
         let (entry, _) = self.states.entry(&mut shard, hash, key)?;
         match &mut entry.waiting {
             Some(waiting) if waiting.len() >= MAX_WAITING => {
@@ -280,6 +281,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
 
             let state = round.state.as_ref().unwrap_or(&self.loaded.state);
             match catch_unwind(AssertUnwindSafe(|| state.handle(&job.command))) {
+                // The caller resumes the panic, unless it has dropped the future.
                 Err(panic) => _ = job.response.send(Err(panic)),
                 Ok(Ok(events)) if !events.is_empty() => self.add_events(&mut round, job, events),
                 // A refusal, or nothing to do.
@@ -321,6 +323,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
             .flatten()
             .peekable();
 
+        // Returns `None` if there are no events.
         events.peek()?;
         let mut state = self.loaded.state.clone();
         for event in events {
@@ -373,6 +376,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
     async fn append(&self, events: &mut NewEvents) -> Result<Appended, AppendError> {
         let store = &self.inner.store;
         let expected = self.loaded.last_event.version;
+        // The append needs a command id, by which it can be found after a lost response.
         let id = events.ensure_id();
         let version_after = expected + events.len() as u64;
         // Whether an earlier attempt may have succeeded. If so, a search for `id` tells.

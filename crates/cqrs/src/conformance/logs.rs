@@ -65,6 +65,7 @@ async fn a_log_is_read_in_parts(fixture: Fixture) {
     }
 
     let end = fixture.append("a", 3_000, &["last"]).await.position;
+    // The log has 3,001 events. A store may return fewer than `limit`, but at least one.
     for (after, limit) in [
         (0, 1),
         (0, 10_000),
@@ -123,6 +124,7 @@ async fn follow(store: Arc<dyn DynStore>, writers_finished: Arc<AtomicBool>) -> 
     }
 }
 
+/// Two readers follow the logs while 16 writers append, and miss no event.
 async fn nothing_appears_behind_a_reader(fixture: Fixture) {
     let writers_finished = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = [&fixture.store, &fixture.other]
@@ -163,6 +165,7 @@ async fn nothing_appears_behind_a_reader(fixture: Fixture) {
     }
 }
 
+/// One append is paused halfway while 40 others are made. A reader must not move past its events.
 async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
     let writers_finished = Arc::new(AtomicBool::new(false));
     let reader = tokio::spawn(follow(Arc::clone(&fixture.store), Arc::clone(&writers_finished)));
@@ -230,9 +233,11 @@ async fn assert_append_wakes_reader(fixture: &Fixture, writer: &Arc<dyn DynStore
     for round in 0..20 {
         let store = Arc::clone(&fixture.store);
         let before = seen.clone();
+        // The yield lets the reader begin to wait before the append.
         let waiting = tokio::spawn(async move { store.news(&before).await });
         tokio::task::yield_now().await;
 
+        // Five streams take turns, so each is at version `round / 5`.
         let appended = writer
             .append(
                 &stream_id(&format!("a{}", round % 5)),

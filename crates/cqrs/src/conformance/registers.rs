@@ -30,6 +30,7 @@ async fn a_register_keeps_what_was_written_last(fixture: Fixture) {
         assert_eq!(expect_ok(fixture.registers.load("a").await), Some(register));
     }
 
+    // Names are case-sensitive.
     assert_eq!(expect_ok(fixture.registers.load("A").await), None);
 }
 
@@ -40,6 +41,7 @@ async fn a_write_over_another_revision_changes_nothing(fixture: Fixture) {
     );
     expect_ok(fixture.registers.save("a", 0, vec![2]).await);
 
+    // The register is at revision 1, so an older and a newer one both fail.
     for revision in [0, 2] {
         assert_eq!(
             error_kind(fixture.registers.save("a", revision, vec![3]).await),

@@ -132,6 +132,7 @@ pub(super) fn append(
     expected: u64,
     events: &NewEvents,
 ) -> rusqlite::Result<Result<Appended, AppendError>> {
+    // Ids are checked before the version, so that a repeated command is not reported as a conflict.
     let found = find_stream(connection, log, name)?;
     if let Some(found) = &found {
         for (id, _) in events.commands() {
@@ -210,6 +211,7 @@ fn insert_commands(
 ) -> rusqlite::Result<()> {
     let sql = "INSERT INTO cqrs_commands (stream, command, version, place) VALUES (?1, ?2, ?3, ?4)";
     for (command, events_up_to_end) in events.commands() {
+        // The version and the number of the last event of this command.
         let end = command_end(last, events.len(), events_up_to_end);
         let version = end.version as i64;
         let number = end.position.number as i64;
@@ -315,6 +317,7 @@ fn query_batch(
 
         let number_in_log = (event % LOG_STRIDE) as u64;
 
+        // This is the extra row.
         if count == limit {
             return Ok(batch.build_partial());
         }

@@ -60,7 +60,8 @@ impl<'a> AppendBatch<'a> {
         }
     }
 
-    /// Text in PostgreSQL has no zero bytes. One append with such a name would fail all of its batch.
+    /// Refuses a name with a zero byte, which text in PostgreSQL cannot have. One append with such a name
+    /// would fail all of its batch.
     pub(super) fn check(stream: &StreamId, events: &NewEvents) -> Result<()> {
         if stream.as_str().contains('\0') || events.iter().any(|(kind, _)| kind.name().contains('\0')) {
             let text = "the name of a stream or an event contains a zero byte";
@@ -127,6 +128,7 @@ impl<'a> AppendBatch<'a> {
         not(feature = "tokio-postgres-0_7"),
         expect(dead_code, reason = "for transactions of users")
     )]
+    /// Executes the appends within a transaction of the user.
     pub(super) async fn append_in(
         &self,
         inner: &Inner,
@@ -156,6 +158,7 @@ impl<'a> AppendBatch<'a> {
     /// Reads the row of one append, whose commands begin at the index `first_command`. The columns are the
     /// outcome, the repeated command (counted from 1), and the version and number of the last event.
     fn response(&self, row: &Row, first_command: usize) -> Result<Response> {
+        // Columns 2 and 3: the version and the number.
         let last = parse_appended("append", row, 2, self.shard.cast_unsigned())?;
 
         match column::<i32>("append", row, 0)? {
@@ -164,6 +167,7 @@ impl<'a> AppendBatch<'a> {
                 version: last.version,
             })),
             _ => {
+                // A command was appended before. `last` is then the end of its first execution.
                 let ordinal = column::<i32>("append", row, 1)? as usize;
                 let id = self
                     .commands

@@ -40,6 +40,7 @@ pub(super) struct ReadQuery<'a> {
     shard: i32,
     /// `None` for all events of the shard.
     stream: Option<&'a str>,
+    /// The read begins after this version of the stream, or else after this number of the shard.
     after: i64,
     /// One more than the number of events to return, which shows whether there are more.
     row_limit: i64,
@@ -81,6 +82,7 @@ impl<'a> ReadQuery<'a> {
         )
     }
 
+    /// The arguments `$1` to `$4` of the statement.
     pub(super) fn values(&self) -> [Value<'_>; 4] {
         let filter: Value<'_> = match &self.stream {
             Some(stream) => (stream, Type::TEXT),
@@ -167,8 +169,8 @@ impl Inner {
 
         let batch = self.read(&read).await?;
 
-        // If the server has changed since the store was opened, it may lack events that an aggregate in
-        // memory has applied. The error makes that aggregate load its state anew.
+        // If the server has restarted or failed over since the store was opened, it may lack events that an
+        // aggregate in memory has applied. The error makes that aggregate load its state anew.
         let has_server_changed = batch.server() != NonZeroU64::new(self.first_server);
         if batch.is_empty() && after > 0 && has_server_changed {
             let end = self.stream_version(stream).await?;

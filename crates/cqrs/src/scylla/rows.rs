@@ -177,6 +177,7 @@ impl Tables {
             let values = (self.store, shard.cast_signed(), segment(next), next.cast_signed());
 
             let batches: Vec<(i64, i64)> = self.cql.rows("read", &self.statements.counts, values).await?;
+            // Each batch has the number of its first event, and its count of events. Stop at a gap.
             for (number, count) in batches {
                 if number.cast_unsigned() != end + 1 {
                     return Ok(end);

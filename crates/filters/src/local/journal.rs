@@ -54,6 +54,7 @@ pub(super) struct ReopenedJournal {
     pub(super) journal: Journal,
     /// The value in its [header](JournalHeader::late_keys).
     pub(super) late_keys: u64,
+    /// The keys in the journal, in order.
     pub(super) hashes: Vec<u64>,
 }
 
@@ -63,6 +64,7 @@ pub(super) struct JournalHeader {
     pub(super) epoch: u64,
     /// The current boot of the system; 0 if unknown.
     pub(super) boot_id: u64,
+    /// The fingerprint of the hasher that made the hashes.
     pub(super) hasher: u64,
     /// The size, in keys, of the extra filter that takes the keys added to a static (immutable) filter. The
     /// journal must be read into a filter of this size. Keys that changed no bits of the filter have no
@@ -164,7 +166,8 @@ impl Journal {
 
     /// Adds keys, including those whose earlier write failed.
     pub(super) fn append(&mut self, hashes: &[u64]) -> io::Result<()> {
-        // Continue even without keys: a key that is already in the filter may be one whose write failed.
+        // Do not return early if `hashes` is empty. The caller leaves out keys that the filter has already,
+        // but the write of such a key may have failed, and has to be repeated or reported.
         self.check_intact()?;
         self.unwritten.extend_from_slice(hashes);
 
@@ -309,6 +312,7 @@ mod tests {
         synced: false,
     };
 
+    /// The keys that `replay` reads. Also checks that `late_keys` comes from the stored header.
     fn replayed(bytes: &[u8], header: JournalHeader) -> Option<Vec<u64>> {
         replay(bytes, header).map(|(header, hashes)| {
             assert_eq!(header.late_keys, 9);
@@ -316,6 +320,7 @@ mod tests {
         })
     }
 
+    /// The bytes of a journal with these keys, with the mark of a clean shutdown if `close` is set.
     fn written(hashes: &[u64], header: JournalHeader, close: bool) -> Vec<u8> {
         let scratch = testkit::Scratch::new().unwrap();
         let path = scratch.path().join("journal");
@@ -329,8 +334,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_comes_back() {
+    fn a_journal_is_replayed_only_if_it_is_complete_and_its_header_matches() {
         let hashes = vec![1, u64::MAX, 3];
+        // The header of a process after a reboot.
         let later = JournalHeader { boot_id: 6, ..HEADER };
         let open = written(&hashes, HEADER, false);
         assert_eq!(replayed(&open, HEADER), Some(hashes.clone()));
@@ -373,7 +379,7 @@ mod tests {
         journal.append(&[1]).unwrap();
         journal.mark_broken();
 
-        // The filter contains key 1, so announcing it again adds nothing.
+        // An append without keys must fail too: that is the call for a key that the filter has already.
         assert!(journal.append(&[]).is_err() && journal.append(&[2]).is_err());
         assert!(
             journal.sync_handle().is_err(),
@@ -382,9 +388,10 @@ mod tests {
         assert!(journal.close().is_err());
     }
 
-    /// It lacks the capacity for late keys, which is needed to interpret the keys.
+    /// Version 1 of the header lacks `late_keys`, without which the keys cannot be read into the right
+    /// filter.
     #[test]
-    fn a_journal_of_the_first_format_is_not_believed() {
+    fn a_journal_of_format_version_1_is_rejected() {
         let mut bytes = b"PJRN\x01\0\0\0".to_vec();
         [HEADER.epoch, HEADER.boot_id, HEADER.hasher]
             .iter()
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_dropped_and_damage_is_not_believed() {
+    fn a_torn_last_record_is_dropped_and_a_damaged_journal_is_rejected() {
         let bytes = written(&[1, 2, 3], HEADER, false);
         assert_eq!(replayed(&bytes[..bytes.len() - 5], HEADER), Some(vec![1, 2]));
 

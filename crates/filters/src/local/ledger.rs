@@ -30,6 +30,7 @@ pub(super) struct Ledger {
     free_slots: Vec<u32>,
     /// The number of slots in the file.
     slot_count: u32,
+    /// The records of the current system call, kept to reuse the allocation.
     buffer: Vec<u8>,
 }
 
@@ -144,6 +145,7 @@ mod tests {
     #[test]
     fn a_key_remains_until_its_slot_is_reused() {
         let scratch = testkit::Scratch::new().unwrap();
+        // Opens the file as the next process would, and returns the sorted keys that it inherits.
         let open = |hasher| {
             let (ledger, inherited) = Ledger::open(scratch.path(), hasher).unwrap();
             let mut hashes = inherited.hashes.to_vec();
@@ -155,6 +157,7 @@ mod tests {
         assert!(inherited.is_empty());
 
         let [one, _] = [[1, 2, 3].as_slice(), &[4, 5]].map(|hashes| ledger.insert(hashes).unwrap());
+        // The keys 1 to 3 are released, but stay in the file.
         ledger.release(&one);
         assert_eq!(open(1).1, [1, 2, 3, 4, 5]);
         ledger.insert(&[6]).unwrap();
@@ -176,6 +179,7 @@ mod tests {
 
         let path = scratch.path().join("ledger");
         let mut bytes = fs::read(&path).unwrap();
+        // Damage the second slot, and cut the third one short.
         bytes[RECORD_LEN] ^= 1;
         fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
 

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use super::ledger::Ledger;
 use crate::membership::PendingWrite;
 
-/// The keys of announced writes: those still running, and those in doubt until their time is over.
+/// The keys of the writes that are not settled: those still running, and those in doubt until their time is
+/// over.
 pub(super) struct PendingWrites {
     clock: Box<dyn Clock>,
     /// How long a write stays in doubt.
@@ -42,7 +43,7 @@ struct Writes {
     /// The writes that the last process left. They do not count towards the limit, because this process
     /// cannot settle them.
     inherited: Option<WriteInDoubt>,
-    /// The file from which the next process reads them; `None` without a directory.
+    /// The file from which the next process reads the keys of unsettled writes; `None` without a directory.
     ledger: Option<Ledger>,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
 //! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
-//! `needs` skips a case on backends without a capability.
+//! `needs` skips a case on backends without a capability. In a pattern, `*` matches one segment of a topic,
+//! and `>` all remaining ones.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -50,6 +51,7 @@ async fn a_publisher_may_subscribe(fixture: Fixture) {
         next_payload(&mut subscription).await,
         next_payload(&mut subscription).await,
     ];
+    // The messages come from two handles, so their order is not fixed.
     received.sort();
     assert_eq!(received, ["1", "2"]);
 }
@@ -119,6 +121,7 @@ async fn a_renewed_subscription_gets_new_messages(fixture: Fixture) {
         fixture.publish("a.b", round).await;
         assert_eq!(next_payload(&mut subscription).await, round);
         drop(subscription);
+        // No subscription exists now. That of the next round must not get this message.
         fixture.publish("a.b", "nobody's").await;
     }
 }
@@ -156,6 +159,7 @@ async fn a_subscription_begins_in_the_middle_without_holes(fixture: Fixture) {
     let publishing = tokio::spawn(async move { publisher.publish_numbers("a", 3_000).await });
     let mut subscription = fixture.subscribe("a").await;
     publishing.await.unwrap_or_else(|error| panic!("{error}"));
+    // The subscription gets at least this message, even if it began after all the others.
     fixture.publish("a", "3000").await;
 
     let mut last = next_message(&mut subscription).await.origin().sequence;

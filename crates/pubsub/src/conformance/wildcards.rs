@@ -2,7 +2,8 @@
 //!
 //! Each case gets a [`Fixture`] with two handles of a fresh bus, and panics if the bus breaks its contract.
 //!
-//! The names of the cases call `*` a star, and `>` a rest.
+//! A topic consists of *tokens* separated by dots. The names of the cases call `*`, which matches one token,
+//! a *star*. They call a final `>`, which matches one or more, a *rest*.
 
 use super::{Case, Fixture, next_payload};
 

@@ -208,6 +208,7 @@ impl KafkaBuilder {
         )?);
 
         let topics = Topics::new(names, self.topic_settings, kafka.clone());
+        // A new subscription wakes the discovery task by this.
         let new_subscription = Arc::<Notify>::default();
 
         let shared = Arc::new(Inner {

@@ -48,8 +48,8 @@ impl Offsets {
         }
     }
 
-    /// Creates the state of a restarted partition. It commits `start` even without messages, to overwrite an
-    /// older offset.
+    /// Creates the state of a partition whose reading begins anew at `start`. It commits `start` even without
+    /// messages, to overwrite an older offset.
     pub(super) fn restarted(start: i64) -> Self {
         Self {
             // One less than `start`, so that `take_uncommitted` sees an advance.
@@ -166,12 +166,14 @@ mod tests {
         assert_eq!((offsets.commit_offset(), offsets.take_uncommitted()), (5, None));
         [7, 8, 12].into_iter().for_each(|offset| offsets.push(offset));
 
+        // Finishes `offset`, checks that the commit offset is then `next`, and returns it if it has advanced.
         let mut finish = |offset, next| {
             offsets.finish(offset);
             assert_eq!(offsets.commit_offset(), next, "after {offset}");
             offsets.take_uncommitted()
         };
 
+        // Offsets 5 and 6 are holes, so the commit offset has advanced to 7. Offset 9 was never delivered.
         assert_eq!(finish(12, 7), Some(7));
         assert_eq!(finish(8, 7), None);
         assert_eq!(finish(9, 7), None);
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_group_begins_is_committed_with_its_first_message() {
+    fn an_unknown_start_offset_is_committed_with_the_first_message() {
         let mut offsets = Offsets::new(-1);
         assert_eq!(offsets.take_uncommitted(), None);
         offsets.push(3);

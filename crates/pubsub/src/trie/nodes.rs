@@ -69,6 +69,7 @@ impl Nodes {
         self.wildcard_patterns as usize
     }
 
+    /// Returns the number of nodes, without the root.
     pub(super) fn len(&self) -> usize {
         self.others.len()
     }

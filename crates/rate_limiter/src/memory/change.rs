@@ -34,8 +34,8 @@ pub(super) trait Change<R: Rule> {
         }
     }
 
-    /// Applies the change to a word, without checking whether its state is ahead. `None` if the new state
-    /// cannot be packed.
+    /// Unpacks a word, applies the change, and packs the result. Does not check whether its state is ahead.
+    /// `None` if the new state cannot be packed.
     #[inline(always)]
     fn apply_unpacked(&self, word: u64, now: u64) -> Option<(u64, Self::Result)> {
         let mut state = R::State::unpack(word);

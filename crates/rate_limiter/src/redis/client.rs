@@ -18,7 +18,7 @@ const NAME_DIGITS: usize = 16;
 /// Returns the time in microseconds.
 pub(super) type TimeSource = Box<dyn Fn() -> u64 + Send + Sync>;
 
-/// What is needed to turn requests into commands.
+/// Turns requests into calls of the scripts, and sends them.
 pub(super) struct Client {
     /// The beginning of all keys.
     pub(super) prefix: Box<[u8]>,
@@ -84,7 +84,8 @@ impl Client {
     ) -> Vec<Result<Response>> {
         let hash = &self.scripts.for_one(limit).hash;
         let mut batch = Batch::with_capacity(requests.len());
-        // A request with invalid arguments is not sent. Its error waits in `invalid`, with its index.
+        // `sent` has the requests that are in `batch`. A request with invalid arguments is not sent: its
+        // error waits in `invalid`, with its index.
         let mut sent = Vec::with_capacity(requests.len());
         let mut invalid = Vec::new();
 
@@ -127,8 +128,8 @@ impl Client {
         results
     }
 
-    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Servers that do not know
-    /// the script receive it.
+    /// Sends `batch`, which contains the requests `sent`, and returns the replies. Requests that fail because
+    /// a server does not know the script are repeated in rounds, which also give the server the script.
     async fn send_each(
         &self,
         connection: &RedisConnection,
@@ -154,6 +155,8 @@ impl Client {
                 load_script(connection, text).await;
             }
 
+            // The first `text_count` requests carry the text, which the server then caches. The others follow
+            // by hash.
             let (first_indices, other_indices) = unknown.split_at(text_count.min(unknown.len()));
             let by_text = self.encode_with_text(limit, first_indices.iter().map(|index| sent[*index]));
             let by_hash = batch.select(other_indices);
@@ -190,6 +193,7 @@ impl Client {
     /// The arguments of the script, as [`script`] describes them.
     pub(super) fn arguments(&self, limit: &Limit, operation: Operation) -> Result<Vec<u64>> {
         let now = self.now.as_ref().map(|now| now());
+        // A state with *slots* is stored with an id for each quota, so the script needs these ids.
         let mut arguments = if limit.has_slots() {
             script::arguments_with_ids(limit, operation, now, limit.part_ids())?
         } else {

@@ -25,8 +25,8 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 ///
 /// An IPv6 client is identified by its /64 prefix, because a customer usually has all addresses of it. An
 /// IPv4 address in IPv6 form is treated as the IPv4 address, also after NAT64 with the prefix `64:ff9b::/96`.
-/// An address in `64:ff9b:1::/48`, the block for local translators, counts as a whole. If your translator has
-/// another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
+/// An address in `64:ff9b:1::/48`, the block for local translators, is used with all its 128 bits. If your
+/// translator has another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
 ///
 /// ```
 /// use std::net::SocketAddr;

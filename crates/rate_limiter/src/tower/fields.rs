@@ -14,7 +14,8 @@ use crate::{Limit, Quota};
 /// The largest integer that a structured field can hold.
 const MAX_INTEGER: u64 = 999_999_999_999_999;
 const MAX_NAME_LEN: usize = 64;
-/// Space for a name with every character escaped, a quota, and two integers.
+/// Space for a name with every character escaped, a rate of two integers after it, the integers `r` and `t`,
+/// and punctuation. An integer has at most 20 digits.
 const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
 
 /// What the quota counts, sent as the parameter `qu`.
@@ -248,6 +249,7 @@ struct FieldBuffer {
 impl FieldBuffer {
     #[inline]
     fn push(&mut self, bytes: &[u8]) {
+        // `MAX_FIELD_LEN` has room for the longest field, so nothing is left out.
         if let Some(space) = self.bytes.get_mut(self.len..self.len + bytes.len()) {
             space.copy_from_slice(bytes);
             self.len += bytes.len();
@@ -288,6 +290,7 @@ pub(super) fn escape(text: &str) -> String {
 
 /// The rate as text, such as `10/s`.
 fn rate(quota: &Quota) -> String {
+    // The first word of a quota such as `10/s burst 5`.
     let text = quota.to_string();
     text.split(' ').next().unwrap_or_default().to_owned()
 }

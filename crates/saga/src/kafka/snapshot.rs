@@ -1,8 +1,8 @@
-//! Snapshots of sagas as of a mark, in parts that fit into records.
+//! Snapshots of sagas as of a mark, in parts that fit into Kafka messages.
 //!
-//! Compaction writes a *mark* record to the topic, and then a snapshot of all sagas as they were at the mark.
-//! The topic before the mark can then be deleted. A snapshot is split into *parts*, each of which is one
-//! Kafka message. Below, a *record* is an entry in the history of a saga.
+//! Compaction writes a message called the *mark* to the topic, and then a snapshot of all sagas as they were
+//! at the mark. The topic before the mark can then be deleted. A snapshot is split into *parts*, each of
+//! which is one Kafka message. In the rest of this file, a *record* is an entry in the history of a saga.
 //!
 //! ```text
 //! part: sagas, up to the end
@@ -155,12 +155,13 @@ mod tests {
     use crate::{Append, Lease, Phase};
 
     #[test]
-    fn sagas_come_back_from_parts_that_fit_into_records() {
+    fn sagas_are_restored_from_parts_of_limited_size() {
         let lease = Lease {
             owner: "me".into(),
             until: 9,
         };
 
+        // A saga with records of these lengths.
         let saga = |id: &str, lengths: &[usize]| {
             let mut stored = StoredSaga::begin(&id.into(), &lease, &vec![7; lengths[0]], 1);
             for (index, length) in (1..).zip(&lengths[1..]) {
@@ -181,6 +182,7 @@ mod tests {
         };
 
         let half = PART_BYTES / 2;
+        // The length of the largest record. It exceeds `PART_BYTES`, so its part does too.
         let max_bytes = 900_000;
 
         let sagas = [
@@ -197,6 +199,7 @@ mod tests {
             parts.len()
         );
 
+        // Each part is read twice, which must change nothing.
         let mut read_back = BTreeMap::new();
         for part in parts.iter().flat_map(|part| [part, part]) {
             read(part, &mut read_back).unwrap();
@@ -208,6 +211,7 @@ mod tests {
                 .eq(sagas.iter().map(|stored| StoredSaga::clone(stored)))
         );
 
+        // A part without its last byte is damaged.
         assert_eq!(read(&parts[0][..parts[0].len() - 1], &mut BTreeMap::new()), None);
 
         assert_eq!(

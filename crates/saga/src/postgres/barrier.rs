@@ -118,6 +118,7 @@ impl PostgresBarrier {
         // Null for the first call, an empty string if the step was undone, or else the earlier response.
         let stored_response: Option<&str> = column("act", first_row("act", &rows)?, 0)?;
         match stored_response {
+            // The compensation came first, so this late call must have no effect.
             Some("") => return Err(StepError::refused(LATE_STEP)),
             Some(response) => return Ok(serde_json::from_str(response)?),
             None => {}

@@ -25,8 +25,9 @@ struct PartCursor {
     is_finished: bool,
     /// The saga of the last entry that was read.
     last_id: String,
-    /// The number of that entry.
+    /// The number of that entry, which tells entries with the same id apart.
     last_number: i32,
+    /// Whether the part may have unread entries.
     has_more: bool,
 }
 
@@ -66,6 +67,7 @@ pub(super) async fn list(
 
     let lists_all = filter == ListFilter::All;
     let list = if lists_all { ALL_PARTS } else { OPEN_PARTS };
+    // A list is stored like a part: each of its entries names a part.
     let parts = inner
         .read_entries(&context, list, BEFORE_FIRST_ENTRY, usize::MAX)
         .await?;
@@ -154,7 +156,7 @@ impl Merge<'_> {
             self.add_page(context, index, page).await?;
         }
 
-        // After the first reads, a part that is needed again is read to its end.
+        // Only the first reads are small. A part that is needed again is read to its end.
         self.entries_per_read = entries_per_read.max(MAX_PART_ENTRIES as usize);
         Ok(())
     }
@@ -227,6 +229,7 @@ async fn check_entry(
         number: row.number,
     };
 
+    // A head names its own entry. Any other entry with that id does not belong to the saga.
     let found = inner.read_head(&context, &context.statements.head, &saga).await?;
     let Some(found) = found.filter(|found| found.entry == entry) else {
         // The entry has no saga: that was forgotten, never began, or is about to begin. The entry is removed

@@ -26,6 +26,7 @@ pub(crate) struct LiveLatency {
 /// The share that stands for all of the time.
 const FULL_SHARE: u64 = 1_024;
 const MIN_SHARE: u64 = 8;
+/// The additive increase after a batch that did not slow live traffic down.
 const SHARE_STEP: u64 = 8;
 /// The batch size while there is live traffic. It is small, so that live messages never wait long behind one
 /// batch.
@@ -70,7 +71,8 @@ impl ReplayThrottle {
             (self.batch * 2).min(LIVE_BATCH)
         };
 
-        // Up to an eighth slower is normal variation.
+        // Up to an eighth slower is normal variation. With live traffic, the replay never gets more than half
+        // of the time.
         self.share = if current > baseline + baseline / 8 {
             (self.share / 2).max(MIN_SHARE)
         } else {
@@ -99,11 +101,13 @@ mod tests {
             baseline: 100,
             current: 105,
         };
+        // Slow live traffic shrinks the share, so the pause grows.
         let before = replay.pause_after(1_000, Some(fast), false);
         (0..10).for_each(|_| _ = replay.pause_after(1_000, Some(slow), false));
 
         let slowed = replay.pause_after(1_000, Some(slow), false);
         assert!(slowed > 4 * before, "{slowed} {before}");
+        // Fast live traffic lets the share grow to half: the pause is then as long as the batch.
         (0..100).for_each(|_| _ = replay.pause_after(1_000, Some(fast), false));
         assert_eq!(
             (replay.pause_after(1_000, Some(fast), false), replay.batch()),
@@ -112,6 +116,8 @@ mod tests {
 
         assert_eq!(
             (
+                // No pause without live traffic, nor while the hints grow. Each of these calls doubles the
+                // batch.
                 replay.pause_after(1_000, None, false),
                 replay.pause_after(1_000, Some(slow), true)
             ),

@@ -32,6 +32,7 @@ async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) 
     let mut handled = handle(&first, 100).await;
     expect_ok(first.flush().await);
 
+    // The consumer crashes with these entries unacknowledged.
     let lost = take(&first, 10).await;
     first.abandon();
     let next = expect_ok(Consumer::join(&fixture.other, "g", options()).await);
@@ -59,6 +60,7 @@ async fn what_a_dead_consumer_had_goes_to_the_others_in_order(fixture: Fixture) 
 async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     const LEASE: Duration = Duration::from_millis(300);
 
+    // Without this capability, the servers decide when a member is dead, and `LEASE` has no effect.
     if !fixture.stream.capability().leases {
         return;
     }
@@ -99,6 +101,7 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
         fetch(&mut first, remaining.len()).await,
         remaining.iter().copied().collect()
     );
+    // Before its lease ended, `first` had fetched all entries, including the three that it did not get again.
     assert_eq!(fetched.len(), ids.len());
     expect_ok(first.leave().await);
 }
@@ -135,6 +138,7 @@ async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
         // The entries are being handled when the consumer is closed.
         let taken = take(&consumer, 20).await;
 
+        // `join!` polls `close` too before this continues, so `close` begins with the entries unacknowledged.
         let handle = async {
             tokio::task::yield_now().await;
             consumer.ack_all(&taken)
@@ -148,6 +152,7 @@ async fn a_leaving_member_hands_over_without_repeats(fixture: Fixture) {
         }
     }
 
+    // A fifth consumer handles the rest.
     let remaining = 400 - delivery_counts.len();
     let handled = handle(&fixture.join("g").await, remaining).await;
     for number in handled.into_values().flatten() {
@@ -168,6 +173,7 @@ async fn an_entry_that_kills_goes_to_the_dead_letters_alone(fixture: Fixture) {
     let options = || options().attempts(3).dead_letters(Arc::clone(&fixture.dead));
     let mut handled = Vec::new();
 
+    // Each round starts a consumer, which crashes as soon as it meets the poison entry.
     let mut crashes = 0;
     while handled.len() < 59 {
         let consumer = fixture.join_with("g", options()).await;

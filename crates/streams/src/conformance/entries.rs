@@ -90,6 +90,7 @@ async fn each_group_gets_everything_and_each_member_a_part(fixture: Fixture) {
         let mut remaining = 40;
         while remaining > 0 {
             for (share, member) in shares.iter_mut().zip([&one, &other]) {
+                // A member without partitions gets nothing, so a timeout counts as no entries.
                 let taken = timeout(Duration::from_millis(50), member.take(remaining))
                     .await
                     .map_or_else(|_| Vec::new(), expect_ok);
@@ -209,6 +210,7 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
 
     assert_eq!(
         expect_ok(groups),
+        // Each group has its name, the number of waiting records, and the number of consumers.
         [Group::new("billing", 60, 0), Group::new("invoices", 0, 1)]
     );
 
@@ -232,7 +234,7 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
     expect_ok(new.flush().await);
 
     if !fixture.stream.capability().leases {
-        // Such servers keep records for a time, not for groups.
+        // Servers without this capability keep records for a time, whichever groups need them.
         return;
     }
 
@@ -243,7 +245,7 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
 
     let mut first = take_one(&recreated).await;
     while number(&first) < 100 {
-        // The last records that all groups have handled may still be there.
+        // The ten records that were appended last, with the payloads 0 to 9, may still be there.
         assert!(number(&first) < 10 && recreated.ack(&first));
         first = take_one(&recreated).await;
     }

@@ -54,6 +54,7 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
     );
     let rank = |wanted: usize| order.iter().position(|number| *number == wanted);
     assert!(rank(7) < rank(0), "the other key had to wait: {order:?}");
+    // `again` counts the redeliveries.
     assert_eq!((consumer.stats().failed, consumer.stats().again), (3, 3));
 }
 
@@ -85,6 +86,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     assert_eq!(tries, 3);
     let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", options()).await);
     let letter = take_one(&inspector).await;
+    // The origin of a dead letter says where and why its entry failed.
     let origin = Origin::of(letter.record()).unwrap_or_else(|| panic!("no origin: {letter:?}"));
 
     let expected_origin = Origin {
@@ -115,6 +117,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let redriven = expect_ok(redrive(&fixture.dead, &fixture.stream).await);
     assert_eq!((redriven.back, redriven.others), (1, 1));
 
+    // The entry returns as a first attempt, and without the headers of a dead letter.
     let redelivered = take_one(&consumer).await;
     assert_eq!(
         (
@@ -139,7 +142,7 @@ async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
     let mut remaining = COUNT;
     while remaining > 0 {
         for delivery in take(&consumer, COUNT).await {
-            // The time that handling takes.
+            // Waits for a quarter of the timeout, as a handler would. The future never completes.
             let _ = timeout(ack_timeout / 4, pending::<()>()).await;
             assert!(consumer.ack(&delivery) && delivery.attempt() == 1, "{delivery:?}");
             remaining -= 1;
@@ -170,7 +173,7 @@ async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
     }
 
     let (slow, silent) = slow.zip(silent).unwrap_or_else(|| panic!("both came"));
-    // Extend this one until the other has come again, which takes longer than the time limit.
+    // Keep extending `slow` until `silent` has timed out and is delivered again.
     let redelivered = loop {
         match timeout(ack_timeout / 4, consumer.take(1)).await {
             Ok(taken) => break expect_ok(taken).remove(0),
@@ -210,6 +213,7 @@ async fn a_key_may_have_several_out_and_keeps_its_order_after_a_failure(fixture:
         !consumer.extend(&first[3]) && !consumer.ack(&first[4]),
         "entries after the failed one were not taken back"
     );
+    // Entry 1 precedes the failed one, so it is still in progress.
     assert!(consumer.ack(&first[1]));
 
     let mut order = Vec::new();

@@ -1,4 +1,5 @@
-//! What operators do with dead letters.
+//! What operators do with *dead letters*: records that a group has given up on. A *redrive* sends them back
+//! to their stream.
 //!
 //! Each function is a case of the conformance suite. Its [`Fixture`] has an empty stream, a second handle of
 //! it (`other`), and a stream for dead letters. `keys(n, k)` stands for `n` records whose payloads count from
@@ -62,6 +63,7 @@ async fn letters_stay_until_they_are_sent_back_or_discarded(fixture: Fixture) {
         expect_ok(letters.list(100, |_| true).await),
         [all[0].clone(), all[3].clone()]
     );
+    // The letter that was sent back waits for its group.
     assert_eq!(expect_ok(fixture.stream.waiting("billing").await), 1);
 }
 
@@ -81,6 +83,7 @@ async fn a_letter_goes_back_to_the_group_that_failed_alone(fixture: Fixture) {
     assert_eq!(handle(&billing, 1).await["k0"], [1]);
     expect_ok(billing.flush().await);
     assert_eq!(expect_ok(fixture.stream.waiting("billing").await), 0);
+    // `mails` gets both: its own letter, and the new record.
     assert_eq!(handle(&fixture.join("mails").await, 2).await["k0"], [0, 1]);
 }
 

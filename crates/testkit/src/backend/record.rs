@@ -117,6 +117,7 @@ mod tests {
 
     #[test]
     fn a_process_is_told_from_a_dead_one() {
+        // Systems without `/proc` skip this test.
         let Some(this_process) = identity(std::process::id().into()) else {
             return;
         };

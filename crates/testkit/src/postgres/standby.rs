@@ -134,6 +134,7 @@ impl PostgresStandby {
         // `poll` repeats after an outer `Err`. A failed statement is an inner one, which ends the wait at
         // once.
         poll(TIMEOUT, || match self.sql(&format!("SELECT {condition}")) {
+            // `t` is how PostgreSQL prints true.
             Ok(result) if result == "t" => Ok(Ok(())),
             Ok(_) => Err(io::Error::other(format!(
                 "still false after {TIMEOUT:?}: {condition}"

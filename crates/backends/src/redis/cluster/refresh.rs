@@ -84,6 +84,7 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
         sleep_until(not_before).await;
     }
 
+    // If both attempts fail, the old map stays. The next failed request asks for another refresh.
     for select_nodes in [Cluster::connected_nodes, Cluster::nodes_and_seeds] {
         let Some(cluster) = guard.cluster.upgrade() else {
             return;

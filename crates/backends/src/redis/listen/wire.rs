@@ -124,6 +124,7 @@ impl Reader<'_> {
         let mut number = 0;
         loop {
             match self.bytes.get(cursor) {
+                // The limit prevents an overflow. A further digit is invalid.
                 Some(digit @ b'0'..=b'9') if number <= MAX_LEN => {
                     number = number * 10 + usize::from(digit - b'0');
                 }
@@ -206,6 +207,8 @@ mod tests {
         let mut out = Vec::new();
         let mut at = 0;
 
+        // The length that `Incomplete` last asked for. It must exceed what has arrived, but not the end of
+        // the frame, or a reader would wait for bytes that never come.
         let mut needed = 0;
         for arrived in (0..FRAMES.len())
             .step_by(piece)
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_read_however_it_arrives() {
+    fn frames_are_parsed_from_pieces_of_any_size() {
         let expected = [
             r#"Named foo foo "\r\n""#,
             r#"Pattern f* foo """#,

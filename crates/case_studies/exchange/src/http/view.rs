@@ -115,6 +115,7 @@ impl<'a> OrderView<'a> {
         Self {
             id: &order.id,
             number: order.number,
+            // An order names its symbol by an index.
             symbol: symbols.get(order.symbol as usize).map_or("", String::as_str),
             side: side.into(),
             kind: kind.into(),

@@ -152,12 +152,14 @@ pub(super) async fn patch(
     save(&service, &name, request, IfMissing::Refuse).await
 }
 
+/// What `save` does if the board does not exist.
 #[derive(PartialEq)]
 enum IfMissing {
     Create,
     Refuse,
 }
 
+/// Applies the settings in the body to a board, and responds with the board as it is then.
 async fn save(service: &Service, name: &str, request: Request, if_missing: IfMissing) -> HandlerResult {
     let changes = Changes::parse(&request::body(request, MAX_BODY_BYTES).await?)?;
 
@@ -243,6 +245,7 @@ pub(super) async fn report(
     or_error_page(&service, &headers, result)
 }
 
+/// Reads the points in the body of a request, and adds them to the board.
 async fn receive_points(
     service: &Service,
     board: &str,
@@ -288,6 +291,7 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
     struct Body {
         counted: usize,
         repeated: bool,
+        /// For a table such as CSV, which columns were used and which were ignored.
         #[serde(flatten)]
         layout: Option<Layout>,
     }
@@ -392,6 +396,7 @@ pub(super) async fn remove_participant(
     let boards = &service.boards;
     let existed = match parameter(&uri, "season").as_deref() {
         None => boards.remove_participant(&name, &id, service.now()).await,
+        // `None` stands for all seasons.
         Some("all") => boards.remove_participant_from(&name, None, &id).await,
         Some(_) => {
             let season = requested_season(&uri, &service.board(&name).await?)?;

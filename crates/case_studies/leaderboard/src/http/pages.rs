@@ -67,6 +67,7 @@ pub(super) async fn script() -> Response {
     typed(
         StatusCode::OK,
         "text/javascript; charset=utf-8",
+        // `FOLLOW` is the code for following server-sent events, which the services share.
         format!("{FOLLOW}{SCRIPT}").into(),
     )
 }
@@ -112,11 +113,13 @@ pub(super) async fn create(State(service): State<Arc<Service>>, request: Request
 async fn create_board(service: &Service, request: Request) -> Result<String, Problem> {
     let body = request::body(request, MAX_FORM_BYTES).await?;
     let mut fields = request::form(&body, &NEW_BOARD_FIELDS)?;
+    // A missing name becomes the empty one, which is refused below as invalid.
     let name = fields.remove("name").unwrap_or_default().trim().to_owned();
     let changes = Changes::parse(form_as_json(fields).as_bytes())?;
 
     // Saving would overwrite a board of the same name. The lock keeps other requests of this process from
-    // creating one between the check and the save.
+    // creating one between the check and the save. `catch_up` waits until this process has read the boards
+    // that other processes have created.
     let _settings_guard = service.settings_lock.lock().await;
     service.catch_up().await?;
     let now = service.now();
@@ -173,6 +176,7 @@ pub(super) async fn board(
     selection: Selection,
 ) -> HandlerResult {
     let is_present_season = season == board.info.season.number;
+    // Only the first page of the present leaders is updated by the script.
     let is_live = is_present_season && matches!(selection, Selection::Leaders { after: 0 });
     let listing = read_listing(service, board, season, selection)
         .await
@@ -283,6 +287,7 @@ async fn read_matches(
     // is on the first page however far down the row is.
     let is_first_page = after == 0;
     if is_first_page && !matches.rows.iter().any(|row| *row.id == *text) {
+        // With 0 neighbours, the result is the row of the participant alone, if there is one.
         let exact_match = service.boards.around(name, season, &text, 0).await?;
         matches.rows.extend(exact_match);
     }
@@ -314,6 +319,7 @@ async fn read_matches(
 fn session_control(service: &Service, headers: &HeaderMap) -> &'static str {
     let roles = [Role::Read, Role::Write, Role::Operate];
 
+    // A service without tokens has no login.
     if service.access.is_open() {
         ""
     } else if roles.into_iter().any(|role| service.access.may(headers, role)) {

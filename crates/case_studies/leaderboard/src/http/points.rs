@@ -57,6 +57,7 @@ impl Format {
             Self::JsonLines => {
                 json::read_lines(without_byte_order_mark(body), &mut batch).map_err(Problem::from)?;
             }
+            // The CSV reader gets the byte order mark too, because it detects the encoding.
             Self::Csv => layout = Some(csv::read(body, &mut batch).map_err(Problem::from)?),
             Self::Form => read_form(body, &mut batch)?,
         }

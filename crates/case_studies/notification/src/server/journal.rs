@@ -35,6 +35,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ServerJournal {
     pub(super) writer: LeasedWriter,
+    /// The keys of recently accepted notifications, by which duplicates are recognized.
     pub(super) idempotency_keys: Mutex<IdempotencyKeys>,
     /// The encoded recipients, by their numbers.
     pub(super) recipients: Mutex<BTreeMap<u32, Box<[u8]>>>,
@@ -141,7 +142,8 @@ impl Journal for ServerJournal {
             return Box::pin(async { Err(error) });
         }
 
-        // Held until the keys are in the batch, so that a duplicate is not acknowledged before the original.
+        // The lock of the idempotency keys is held until they are in the batch, so that a duplicate is not
+        // acknowledged before the original.
         let has_keys = entries.iter().any(|new| new.idempotency_key.is_some());
         let mut keys = has_keys.then(|| self.idempotency_keys.lock());
 
@@ -151,8 +153,9 @@ impl Journal for ServerJournal {
                 let id = new.entry.id;
 
                 if let (Some(keys), Some(key)) = (&mut keys, &new.idempotency_key) {
-                    // `claim` also evicts old keys from memory. They are removed from the server in the same
-                    // batch.
+                    // `claim` reserves the key for `id`, or returns the id of the notification that has it
+                    // already. It also evicts old keys from memory, which are removed from the server in the
+                    // same batch.
                     let on_expired = |expired| batch.remove(Key::Idempotency(expired));
                     if let Some(earlier_id) = keys.claim(now, key, id, settings, on_expired) {
                         receipts.push(Receipt {

@@ -119,6 +119,7 @@ impl Server {
                 result => return result,
             };
 
+            // `set_waiting` logs the reason, so it is called only when that changes.
             if reason != last_reason {
                 self.set_waiting(&*reason);
                 last_reason = reason;
@@ -173,6 +174,7 @@ impl Server {
     ///
     /// [`ServerError::Ended`] if the task of the server has panicked.
     pub async fn close(self) -> Result<(), ServerError> {
+        // Dropping the sender tells the task to shut down.
         drop(self.shutdown);
         self.task.await.map_err(|error| ServerError::Ended(error.into()))
     }

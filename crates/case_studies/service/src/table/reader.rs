@@ -29,11 +29,13 @@ pub struct Table<'a> {
     text: Cow<'a, str>,
     separator: u8,
     header: Header,
+    /// The number of rows above the header, such as a title.
     title_lines: usize,
     /// One for each position.
     columns: Vec<FileColumn>,
     /// The positions that have or had a name, in order. A sheet may have thousands of other columns.
     named_positions: BTreeSet<usize>,
+    /// This and `decimal_mark` replace the detected formats if the caller has set them.
     date_order: Option<DateOrder>,
     decimal_mark: Option<DecimalMark>,
     time_zone: TimeZone,
@@ -289,6 +291,7 @@ impl<'a> Table<'a> {
     /// The records below the header. Files that were joined have the header several times.
     fn records(&self) -> impl Iterator<Item = Record<'_>> {
         Records::new(&self.text, self.separator)
+            // `read` has checked the syntax, so there are no errors.
             .map_while(Result::ok)
             .filter(|record| record.line > self.header.line)
             .filter(|record| !record.cells().eq(&self.header.labels))
@@ -373,7 +376,8 @@ impl Row<'_> {
         formula::unguard(self.record.cell(position))
     }
 
-    /// The text in a column, as [`cell`](Self::cell) returns it.
+    /// The text in a column, as [`cell`](Self::cell) returns it. If several columns have the name, the first
+    /// that is not empty counts.
     #[must_use]
     pub fn get(&self, name: &str) -> &str {
         let mut cells = self.table.positions(name).map(|position| self.cell(position));

@@ -27,8 +27,9 @@ fn record_batch(connection: &Connection, batch: &Batch) -> rusqlite::Result<bool
     let number = batch.number.cast_signed();
     let remembered = Batch::REMEMBERED.cast_signed();
 
-    // The row of this batch may be deleted already: if the writer's last batch came after it, or a batch
-    // that is more than `REMEMBERED` ahead. Batches arrive in order, so it was added before in both cases.
+    // The row of this batch may have been deleted already. That happens once the writer has sent its last
+    // batch, or one that is more than `REMEMBERED` ahead. Batches arrive in order, so this one was added
+    // before in both cases.
     let sql = "SELECT 1 FROM short_click_batches WHERE writer = ?1 AND (number > ?2 AND is_last OR number > ?2 + ?3)";
     let is_outdated = connection
         .prepare_cached(sql)?

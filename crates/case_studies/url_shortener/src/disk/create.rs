@@ -109,6 +109,8 @@ impl OwnedNewLink {
         connection.prepare_cached(sql)?.execute(row).map(drop)
     }
 
+    /// Creates the link or finds the same one, without regard to an idempotency key. `None` if no code is
+    /// left.
     fn create(&self, connection: &Connection, numbering: Numbering) -> rusqlite::Result<Option<Created>> {
         if let Some(alias) = &self.alias {
             return self.create_with_alias(connection, numbering, alias);

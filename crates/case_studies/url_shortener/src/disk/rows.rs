@@ -83,7 +83,8 @@ pub(super) fn number_of(
         .optional()
 }
 
-/// The number below which a list continues; `None` if there is no link `after`.
+/// The number below which a list continues, since lists go from new to old. Without `after`, it is above all
+/// numbers. `None` if there is no link `after`.
 pub(super) fn list_bound(
     connection: &Connection,
     numbering: Numbering,

@@ -64,6 +64,7 @@ impl Changes {
         url_slot: Option<u32>,
         is_live: impl FnOnce() -> bool,
     ) -> bool {
+        // The flag is set before the entry exists, so that no look-up skips the table once it does.
         self.has_any.store(true, SeqCst);
         let mut by_number = self.by_number.write();
 

@@ -42,13 +42,15 @@ impl Responses {
             None => {}
         }
 
-        // Doubling the threshold makes the cost of purging constant for each request.
+        // Doubling the threshold makes the cost of purging constant for each request. The 1,024 more keep a
+        // small table from being purged all the time.
         if self.by_key.len() >= self.purge_at_len {
             self.by_key.retain(|_, response| now < response.expires);
             self.purge_at_len = 2 * self.by_key.len() + 1_024;
         }
 
         let created = create()?;
+        // A refused request has no code, and is not remembered.
         if created.code().is_some() {
             let expires = now.saturating_add(IdempotencyKey::RETENTION_SECS);
             self.by_key.insert(

@@ -54,7 +54,8 @@ impl Slot {
 
         let stored_expiry = match expires {
             None => NEVER,
-            // An expiry at second 0 must not be stored as `NEVER`.
+            // An expiry at second 0 must not be stored as `NEVER`. It becomes second 1, which is just as
+            // past.
             Some(time) => to_stored(time).max(REMOVED),
         };
         self.expires.store(stored_expiry, Relaxed);

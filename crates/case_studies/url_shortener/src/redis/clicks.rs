@@ -35,6 +35,7 @@ impl Client {
             self.keys.click_totals(),
             self.keys.open_writers(),
         ];
+        // `is_last_part` ends this batch, while `batch.is_last` marks the writer's last batch.
         let mut arguments = vec![
             batch.writer.to_string(),
             batch.number.to_string(),
@@ -90,6 +91,7 @@ impl Client {
             );
         }
 
+        // The hash of the first day also has the hours before `first_hour`.
         rows.retain(|row| row.hour >= first_hour);
         rows.sort_unstable();
         Ok(rows)
@@ -115,6 +117,7 @@ impl Client {
             .map_err(Error::mark_idempotent)?;
 
         let totals: [Option<u64>; 3] = self.decode("totals", totals)?;
+        // A field is missing until the first batch is added.
         let [offered, counted, dropped] = totals.map(Option::unwrap_or_default);
         Ok(ClickTotals {
             offered,

@@ -212,6 +212,7 @@ fn limit_referrers(hour: u32, sums: ByReferrer) -> Vec<Clicks> {
     // Bots and imported clicks do not count towards the limit, so they go straight into the result.
     let (mut limited, mut result): (Vec<_>, Vec<_>) = rows.partition(|row| row.referrer.is_limited());
 
+    // The clicks that writers have already counted as "other" do not compete for a place.
     let mut other_clicks: u64 = limited
         .extract_if(.., |row| row.referrer == other)
         .map(|row| row.clicks)
@@ -234,8 +235,9 @@ fn limit_referrers(hour: u32, sums: ByReferrer) -> Vec<Clicks> {
     result
 }
 
-/// Updates all rows, up to [`MAX_IN_FLIGHT`] concurrently. A failed row does not keep the others from being
-/// stored. It gives up after `MAX_IN_FLIGHT` failures, which mean that the database is down.
+/// Runs the writes or deletions of rows, up to [`MAX_IN_FLIGHT`] concurrently. A failed row does not keep the
+/// others from being stored. It gives up after `MAX_IN_FLIGHT` failures, which mean that the database is
+/// down.
 async fn run_concurrently(
     updates: impl Iterator<Item = impl Future<Output = Result<()>> + Send + 'static>,
 ) -> Result<()> {
@@ -307,7 +309,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_row_that_fails_keeps_no_other_from_the_table_unless_all_do() {
+    async fn failed_rows_stop_the_other_updates_only_if_many_fail() {
+        // Ten failures stop nothing. If all rows fail, it stops after `MAX_IN_FLIGHT` failures and as many
+        // rows in flight.
         assert_eq!(attempted(100).await, 1_000);
         assert!(attempted(1).await <= 2 * MAX_IN_FLIGHT);
     }

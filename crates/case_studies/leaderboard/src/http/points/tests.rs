@@ -42,10 +42,12 @@ fn all_formats_and_layouts_are_understood() {
         ),
         ("TEXT/CSV", b"ann,3,\"Ann \"\"A\"\", x\"\n\"ben\", -4,", both),
         ("", br#"{"id":"ben","points":-4}"#, "ben=-4"),
+        // JSON is recognized even if it is sent with the type of a form.
         (FORM, b" {\"points\":-4,\"id\":\"ben\"}", "ben=-4"),
         (FORM, b"id=+ben+&points=-4&name=", "ben=-4"),
         (
             JSON,
+            // A byte order mark, a number as id, and whole points with a decimal point.
             b"\xef\xbb\xbf{\"id\": 1042 ,\"points\": 300.0 }",
             "1042=300",
         ),
@@ -58,10 +60,12 @@ fn all_formats_and_layouts_are_understood() {
         (CSV, b"ann, 3, Ann\nann ,4\n", "ann=3(Ann) ann=4"),
         (
             CSV,
+            // A title above the header, semicolons, a byte that is not UTF-8, and a space between thousands.
             b"Results\r\n\r\nID;Player;Score\r\n7;J\xfcrgen;1 234\r\n",
             "7=1234(Jürgen)",
         ),
         (CSV, b"name,points\nAnn,\"1,234\"\n", "Ann=1234"),
+        // UTF-16 with a byte order mark.
         (CSV, b"\xff\xfea\0,\x003\0\r\0\n\0", "a=3"),
     ];
 
@@ -70,6 +74,7 @@ fn all_formats_and_layouts_are_understood() {
     }
 }
 
+/// The board has two decimals, so points are counted in hundredths.
 #[test]
 fn decimals_are_exact() {
     for (content_type, body, expected) in [
@@ -101,7 +106,7 @@ fn decimals_are_exact() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_line() {
+fn errors_name_their_cause_and_line() {
     let too_many_rows = "a,1\n".repeat(Batch::MAX_LEN + 1);
     let too_many_lines = "{\"id\":\"a\",\"points\":1}\n".repeat(Batch::MAX_LEN + 1);
     let long_id = format!("id={}&points=1", "a+".repeat(100_000));
@@ -143,10 +148,12 @@ fn what_is_wrong_is_named_with_its_line() {
             "id,points\nann,1\nben,2\nTotal,3",
             "line 4: this row adds up",
         ),
+        // A long id that a spreadsheet has rounded.
         (CSV, "id,points\n7.65612E+16,5", "line 2: the id"),
         (CSV, &too_many_rows, "line 10001: a request has up to 10000"),
         (
             CSV,
+            // More than `MAX_LINES` lines are refused as a whole, with line 1 as the position.
             &too_many_rows.repeat(11),
             "line 1: a request has up to 10000",
         ),

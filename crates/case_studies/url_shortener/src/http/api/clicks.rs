@@ -50,6 +50,7 @@ struct ReferrerClicks<'a> {
     clicks: u64,
 }
 
+/// The fields of `ClickTotals`, as JSON.
 #[derive(Serialize)]
 struct TotalsResponse {
     offered: u64,
@@ -68,6 +69,7 @@ pub(super) async fn summary(
     let scope = app.authorize(&request)?;
     let hours = number(request.uri(), "hours", DEFAULT_SUMMARY_HOURS, 1..=MAX_HOURS)? as u32;
     let code = app.find_owned(&code, &scope.owner).await?.link.code;
+    // `bots` is the number of clicks by bots, which the other figures leave out.
     let (rows, bots) = without_bots(app.shortener.clicks(&code, hours).await?);
 
     let mut hourly = BTreeMap::new();
