@@ -89,6 +89,7 @@ impl Source<u64, Bytes> for CountedRows {
     }
 
     async fn load(&self, key: &u64) -> Result<Row<Bytes>> {
+        // Keys from this one on never have a row.
         if *key >= FIRST_ABSENT_KEY {
             self.absent_loads.fetch_add(1, Ordering::Relaxed);
         }

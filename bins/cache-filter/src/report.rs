@@ -48,6 +48,7 @@ pub(crate) fn theoretical_rate(name: FilterName, bytes: u64, keys: u64, position
     /// The size of a block in bytes.
     const BLOCK: u64 = 64;
 
+    // The first argument of each formula is the size of the filter in its own unit: bits, counters or blocks.
     match name {
         FilterName::Local(Kind::Bloom) => Some(rate::bloom(bytes * 8, keys, positions)),
         // Counters have four bits.
@@ -76,6 +77,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         add_error_rates(filter_facts, snapshot.rows, &total, report);
     }
 
+    // Without a filter, each read of an absent row would be a call of the database.
     let saved_calls = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
         "database calls saved",
@@ -180,6 +182,7 @@ pub(crate) fn percent(share: f64) -> String {
     if percent < 1e-12 {
         return "0 %".to_owned();
     }
+    // A number from 1 to 10 needs two decimals. Each lower power of ten needs one more.
     let decimals = (2.0 - percent.log10().floor()).clamp(0.0, 15.0) as usize;
     format!("{percent:.decimals$} %")
 }
@@ -235,7 +238,7 @@ fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report
     /// The fewest operations for a meaningful mean.
     const MIN_SAMPLES: u64 = 30;
 
-    // The calculation needs the times of single keys.
+    // `batch` is the number of keys in one read. The calculation needs the times of single keys.
     if batch > 1 {
         return None;
     }
@@ -251,10 +254,12 @@ fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report
     let clock_ns = report.harness.clock_ns;
     let query = snapshot.query_ns.map(|mean| (mean - clock_ns).max(0.1));
 
-    // Use the reads of absent keys that were not denied, or else the sum of the stages of a miss.
+    // The cost is the time of the reads of absent keys that were not denied, less their query. With too few
+    // such reads, it is the sum of the stages of a miss. The lower bounds keep the cost positive.
     let absent_cost = match not_denied_ns {
         Some(mean) => (mean - clock_ns - query.unwrap_or_default()).max(1.0),
-        // Each of the four stages of a miss includes a reading of the clock.
+        // A miss has four stages: it reads the store, takes a lease, loads the row and fills the entry. Each
+        // includes a reading of the clock.
         None => (snapshot.miss_ns? - 4.0 * clock_ns).max(1.0),
     };
 

@@ -5,7 +5,7 @@ use cache::{Stats, Store};
 
 use crate::{Args, best_hit_rate, database::Rows, row::Value, workload::RunState};
 
-/// Adds the facts that only the cache knows.
+/// Adds the figures that the runner cannot see: those of the cache, its store and its database.
 pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report: &mut Report) {
     let stats = state.cache.stats();
 
@@ -67,6 +67,7 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
     );
 
     report.add_fact(
+        // The store refuses a fill that might be stale. The three counts are the reasons.
         "fills refused",
         format!(
             "{} lease revoked, {} older than a write, {} in doubt",
@@ -76,6 +77,7 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
         ),
     );
 
+    // A stale hit returns an entry that is due for a refresh. A negative hit reports that a row is absent.
     report.add_fact("stale hits", share_of(stats.stale_hits, reads));
     report.add_fact("negative hits", share_of(stats.negative_hits, reads));
 
@@ -88,6 +90,8 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
     report.add_fact("refreshes", refreshes);
 }
 
+/// An *invalidation* tells the store that a write has made an entry outdated. It is less durable than asked
+/// if it has reached fewer replicas or disks than requested.
 fn add_invalidations(stats: &Stats, report: &mut Report) {
     report.add_fact(
         "invalidations",
@@ -111,6 +115,7 @@ fn share_of(count: u64, reads: u64) -> String {
     )
 }
 
+/// Reports the faults that the run has injected.
 fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
     let lost = state.cache.store().lost();
     if lost > 0 {

@@ -20,10 +20,11 @@ use crate::{
     timeline::Timeline,
 };
 
-/// The outcome of a call. For a rejected call, it includes what the dependency would have done.
+/// The outcome of a call. For a rejected call, it includes what the service would have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallOutcome {
     Succeeded,
+    /// It succeeded, but took longer than `LATE_MICROS`.
     Late,
     Failed,
     /// Rejected; the call would have failed or been late.
@@ -36,6 +37,7 @@ pub(crate) enum CallOutcome {
 const LATE_MICROS: u64 = 200_000;
 
 impl CallOutcome {
+    /// `response` is what the service does with the call, or would have done if the circuit had admitted it.
     pub(crate) const fn new(response: Response, was_admitted: bool) -> Self {
         let is_late = response.duration > LATE_MICROS;
         if !was_admitted {
@@ -116,6 +118,7 @@ pub(crate) struct CallStats {
 /// An empty histogram for waiting times in microseconds.
 fn new_wait_histogram() -> Option<Histogram<u64>> {
     const MINUTE: u64 = 60_000_000;
+    // From 1 microsecond to a minute, with two significant digits.
     Histogram::new_with_bounds(1, MINUTE, 2).ok()
 }
 
@@ -134,6 +137,7 @@ impl CallStats {
 
         Ok(Self {
             circuit_time: Stage::new(TIMING_SAMPLE_PERIOD)?,
+            // A shard has a histogram for each interval, so there are few shards, and callers share them.
             shards: (0..callers.clamp(1, 4)).map(|_| shard()).collect(),
             probes: Probes::default(),
             epochs_with_calls: Mutex::default(),
@@ -156,6 +160,7 @@ impl CallStats {
             waits_without_circuit.saturating_record(response.duration);
         }
 
+        // A call at or after the end of the script counts in the last interval.
         let index = usize::try_from(now * INTERVALS as u64 / SCRIPT_MICROS).unwrap_or(INTERVALS);
         let interval = &mut shard.intervals[index.min(INTERVALS - 1)];
         interval.counts[outcome as usize] += 1;
@@ -283,7 +288,8 @@ impl CallStats {
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
 
         let stats = breaker.stats();
-        // A late result is one that came after the circuit had changed its state.
+        // `stats.late` is not `CallOutcome::Late`: it counts results that came after the circuit had changed
+        // its state.
         let ended = stats.successes + stats.failures + stats.late;
         // A disabled circuit counts no calls.
         let expected_ended = if breaker.mode() == Mode::Disabled {

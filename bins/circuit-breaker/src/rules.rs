@@ -123,6 +123,7 @@ impl RuleArgs {
         // The margins in time and in calls are generous, so that a correct circuit passes on any machine.
         let reaction_time = window + self.open_at_most.max(self.open_for) + self.probe_lease + self.ramp_up;
         let has_enough_time = reaction_time + Duration::from_secs(2) < length;
+        // The calls that the rules and the probes need are at most a hundredth of those in the outage.
         let has_enough_calls = self.min_calls <= calls / 100 && u64::from(self.probes) <= calls / 100;
         // The slow calls of the simulated service take at least 300 ms.
         let detects_slow_calls = self.slow_after < Duration::from_millis(300);

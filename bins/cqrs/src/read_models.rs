@@ -1,4 +1,5 @@
-//! The read models.
+//! The read models of the load test, which are built from events: the balances of accounts, and the sales of
+//! products.
 
 use cqrs::{EventError, Projection, Recorded};
 use hashbrown::HashMap;
@@ -17,6 +18,7 @@ pub(crate) struct Balances {
     /// An injected fault, which the checks must find: the read model skips the event with this number,
     /// counted from 1 among the events of accounts.
     pub(crate) skipped_event: Option<u64>,
+    /// The number of events of accounts so far.
     events: u64,
 }
 
@@ -70,6 +72,7 @@ impl Projection for Balances {
 #[derive(Debug)]
 pub(crate) struct Sales {
     pub(crate) products: Vec<Product>,
+    /// The last step of each order that is neither shipped nor cancelled.
     open: HashMap<u64, Step>,
 }
 

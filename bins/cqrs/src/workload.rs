@@ -28,6 +28,7 @@ use crate::{
 /// The run fails if a read model has not caught up within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Commands on the accounts and the orders of a shop. `S` is the event store.
 pub(crate) struct ShopWorkload<S>(pub(crate) Arc<RunState<S>>);
 
 /// The state of a run, which the report also uses.
@@ -35,7 +36,9 @@ pub(crate) struct RunState<S> {
     pub(crate) store: S,
     pub(crate) accounts: Aggregates<Account, S>,
     pub(crate) orders: Aggregates<Order, S>,
+    /// The read model of the accounts.
     pub(crate) balances: View<Balances>,
+    /// The read model of the orders.
     pub(crate) sales: View<Sales>,
     /// Draws the account of a command.
     pub(crate) keys: Keys,
@@ -111,6 +114,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             )
             .await?;
 
+        // `read` is the version of the account in the read model, which must include the command.
         if read.is_none_or(|read| read < result.version) {
             self.stale.fetch_add(1, Ordering::Relaxed);
         }
@@ -120,6 +124,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
     /// Waits until the read models have caught up, and compares the oracle, the stored events and them.
     async fn check(&self, run: &RunFacts) -> cqrs::Result<Vec<Invariant>> {
         let clock = PreciseClock::new();
+        // Reads and sums up all stored events. `logs.fault` says if their order is wrong.
         let logs = Logs::read(&self.store).await?;
         let start = clock.now();
         self.balances.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
@@ -175,7 +180,8 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let (products, open_orders) = self
             .sales
             .read(|sales| (sales.products.clone(), sales.open_orders()));
-        // The read models do not count events, so that field is copied. It is not compared.
+        // `Tally::new` needs a number of events, which the read models do not count. That field is not
+        // compared.
         let found = Tally::new(balances, products, expected.events);
 
         // A read model parks a stream whose event it cannot apply.
@@ -274,6 +280,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 cents,
                 is_deposit,
             } => {
+                // This replaces the previous content of the buffer.
                 decimal_key::write(&mut client.key, account);
 
                 let command = if is_deposit {
@@ -370,11 +377,14 @@ impl Output {
     fn from_error<E>(error: CommandError<E>) -> Self {
         match error {
             CommandError::Failed(error) => Self::Failed(error),
+            // `Refused` is the only other variant of this non-exhaustive enum.
             _ => Self::Refused,
         }
     }
 }
 
+/// Counts the positions at which the lists differ. It is only for the text of an invariant, and ignores a
+/// difference in length.
 fn count_differences<T: PartialEq>(expected: &[T], found: &[T]) -> usize {
     expected
         .iter()

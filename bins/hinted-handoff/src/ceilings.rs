@@ -56,10 +56,12 @@ pub(crate) fn backend(
     const TARGETS: usize = 1;
 
     if let Some(server) = args.redis_config()? {
+        // On Redis, the ceiling is that of bare requests, one for each operation.
         let batch = 1;
         return Ok(servers::redis_ceiling(&server, config.concurrency, batch));
     }
 
+    // Without a server, the hints are stored in a directory.
     if args.backend == Backend::Memory {
         let directory = directory.join("hinted-handoff-ceiling");
         let disk = runtime.block_on(Disk::open(&directory))?;

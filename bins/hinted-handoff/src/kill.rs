@@ -125,6 +125,7 @@ fn a_dropped_worker_is_not_left_running() -> anyhow::Result<()> {
     input.write_all(b"alive")?;
 
     drop(Worker { process });
+    // A write to the pipe fails only once its reader has ended.
     assert!(input.write_all(b"gone").is_err(), "the process still reads");
     Ok(())
 }

@@ -105,7 +105,7 @@ pub(crate) fn in_task<T: Send + 'static>(
     runtime.block_on(runtime.spawn(task))?
 }
 
-/// Appends an entry for each publisher, and returns their number.
+/// Appends an entry for each publisher, in batches, and returns their number.
 pub(crate) async fn fill(stream: &impl Stream, args: &Args) -> anyhow::Result<u64> {
     for first in (0..args.publishers).step_by(APPEND_BATCH as usize) {
         let end = args.publishers.min(first + APPEND_BATCH);
@@ -137,9 +137,11 @@ pub(crate) async fn consume(
         if is_first_batch && timing_start == TimingStart::FirstEntry {
             stopwatch = Stopwatch::start();
         }
+        // `ack_all` returns the number of entries that were acknowledged in time.
         remaining -= consumer.ack_all(&taken) as u64;
     }
 
+    // The time includes storing the acknowledgements, but not leaving the group.
     consumer.flush().await?;
     let seconds = stopwatch.seconds();
     consumer.close().await?;

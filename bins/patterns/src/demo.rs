@@ -165,6 +165,7 @@ impl Demo {
         first_process.wait()?;
         wait_result?;
 
+        // The second process uses the same directory, and so finishes the orders that the first has left.
         let requests = ["--requests", self.requests("5k", "100")];
         let report = self.run_checked(&[&saga_arguments[..], &requests].concat())?;
         let recovered = report
@@ -209,6 +210,7 @@ impl Demo {
         let command = format!("patterns {}", arguments.join(" "));
         let report = self
             .runner
+            // The closure is called while the run lasts. The demo shows no progress.
             .run_load_test(arguments, || {})
             .context(command.clone())?;
 
@@ -218,6 +220,7 @@ impl Demo {
     }
 }
 
+/// The figure with this id in a report; an error if it has none.
 fn measure(report: &ExtendedReport, id: &str) -> anyhow::Result<f64> {
     report
         .measure(id)

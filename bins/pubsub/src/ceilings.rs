@@ -38,6 +38,7 @@ pub(crate) fn measure(
     })
 }
 
+/// Receives and discards messages until the channel closes. Messages that are lost by lagging are ignored.
 async fn receive(mut receiver: broadcast::Receiver<Bytes>) {
     while !matches!(receiver.recv().await, Err(RecvError::Closed)) {}
 }

@@ -94,6 +94,7 @@ impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.backend
+            // The closure says whether the Cargo feature of a backend is compiled in.
             .check(self.url.as_deref(), "realtime-dashboard", |feature| {
                 feature != "kafka" || cfg!(feature = "kafka")
             })?;
@@ -175,6 +176,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 fn only_a_served_run_without_a_limit_lasts_until_it_is_interrupted() {
     for (flags, duration) in [
         ("--serve 0", Some(UNTIL_INTERRUPTED)),
+        // 10M is the default, but typing it still limits the run.
         ("--serve 0 --requests 10M", None),
         ("--serve 0 --requests 5", None),
         ("--serve 0 --duration 1s", Some(Duration::from_secs(1))),

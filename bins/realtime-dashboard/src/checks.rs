@@ -48,6 +48,7 @@ async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
     let workers = 0..run.gate.workers.len();
     let repeat_all = async {
         for worker in workers.clone() {
+            // A report without new scores sends only the worker's unconfirmed ones.
             while run.report_with_unconfirmed(worker, Vec::new()).await.is_err() {
                 sleep(RETRY_INTERVAL).await;
             }
@@ -70,6 +71,7 @@ async fn stop_watcher<B>(run: &RunState<B>) -> Observations {
 
     let watcher = run.watcher.lock().take();
     let observations = match watcher {
+        // A watcher that has panicked has observed nothing.
         Some(watcher) => watcher.await.unwrap_or_default(),
         None => Observations::default(),
     };

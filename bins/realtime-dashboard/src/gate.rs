@@ -67,6 +67,7 @@ impl Gate {
     /// Closes the gate, and waits until no worker is inside. The gate opens again when the result is dropped.
     pub(crate) async fn close(&self) -> ClosedGate<'_> {
         self.is_closed.store(true, Ordering::SeqCst);
+        // The guard exists before the wait, so that a dropped call opens the gate again.
         let closed = ClosedGate(self);
 
         while self.has_worker_inside() {

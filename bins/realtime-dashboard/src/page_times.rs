@@ -30,6 +30,7 @@ impl PageTimes {
     pub(crate) fn new() -> Result<Self, BoxError> {
         Ok(Self {
             recent_boards: Mutex::default(),
+            // Every arrival is timed, without sampling.
             to_page: Stage::new(1)?,
             last_board: watch::Sender::new(None),
         })

@@ -148,6 +148,7 @@ fn new_engine<L: SagaLog + Clone>(
     };
 
     Engine::builder(saga(), shop, limited_log)
+        // The engine refuses no saga for overload.
         .max_running(u64::MAX)
         .build()
 }

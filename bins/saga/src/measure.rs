@@ -109,6 +109,7 @@ fn add_recovery_facts<L: SagaLog + Clone>(
         );
     }
 
+    // A saga is parked if it waits for an operator. The workload counts its own, and recovery the others.
     let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;
     if parked > 0
         && let Some(operator_flags) = operator_flags

@@ -47,6 +47,7 @@ pub(crate) struct NewOrder {
     pub(crate) quantity: u32,
 }
 
+/// Writes an `Arc<str>` as a plain string.
 fn as_text<S: Serializer>(symbol: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(symbol)
 }
@@ -233,7 +234,8 @@ async fn dispatch_responses(mut stream: SplitStream<Socket>, pending: Arc<Mutex<
         let Some(pending) = &mut *pending else { break };
 
         for (id, response) in placed.chain(refused) {
-            // An order that changes later has its response already.
+            // Later changes of an order come as updates too, and find no caller. A caller may also have
+            // stopped waiting.
             if let Some(sender) = pending.remove(id) {
                 let _ = sender.send(response);
             }

@@ -137,6 +137,7 @@ impl Args {
     }
 }
 
+/// Opens the store, and runs the phases that `--work` selects.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_defaults();
     let runtime = Runtime::new()?;
@@ -204,6 +205,7 @@ fn create_workload(args: &Args, store: &StoreAccess, ledger: &Ledger) -> CreateW
     }
 }
 
+/// Measures how fast links are created, and records their codes in `ledger`.
 fn create(
     args: &Args,
     store: &StoreAccess,
@@ -211,6 +213,7 @@ fn create(
     server_ceiling: Option<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
+    // The ceiling is a plain table, measured alone. It finds a link by its URL, but not a URL by its code.
     let ceiling = alone(
         &config,
         "a table of URLs behind locks, without the way back",
@@ -246,6 +249,7 @@ fn add_memory_fact(report: &mut Report, growth: u64, ledger: &Ledger) {
     report.add_fact(&format!("memory of links to {URL_LEN} bytes"), value);
 }
 
+/// Measures how fast the links in `ledger` are followed.
 fn resolve(
     args: &Args,
     store: StoreAccess,
@@ -256,6 +260,7 @@ fn resolve(
     let config = args.run.config(None).in_batches(batch);
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
+    // Both ceilings count single links, and are converted to operations of `batch` links.
     let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
     let server_ceiling = server_ceiling.map(|ceiling| binkit::in_batches(ceiling, batch));
 
@@ -312,6 +317,7 @@ fn add_rates_of_links(report: &mut Report, batch: usize, concurrency: usize) {
     }
 }
 
+/// Creates `--links` links of one owner, and measures searches among them.
 fn search(
     args: &Args,
     runtime: &Runtime,
@@ -340,6 +346,7 @@ fn search(
     let first_search_time = runtime.block_on(async {
         workload.create_links().await?;
         let start = clock.now();
+        // Only its time matters here. The measured searches check their results.
         workload.first_search().await?;
         anyhow::Ok(clock.now().since(start))
     })?;

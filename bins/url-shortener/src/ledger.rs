@@ -74,7 +74,8 @@ impl Ledger {
         }))
     }
 
-    /// Records a code. Codes of another length are only counted.
+    /// Records the code of the link `number`. A code that does not have seven bytes is only counted as
+    /// malformed.
     #[inline]
     pub(crate) fn put(&self, number: u64, code: &Code) {
         let Ok(digits) = <[u8; CODE_LEN]>::try_from(code.as_bytes()) else {
@@ -85,6 +86,7 @@ impl Ledger {
         let is_well_formed = digits.iter().all(u8::is_ascii_alphanumeric);
         self.0.malformed.fetch_add(u64::from(!is_well_formed), Relaxed);
 
+        // A number beyond the capacity of the ledger is not recorded.
         let Some(entry) = usize::try_from(number)
             .ok()
             .and_then(|number| self.0.codes.get(number))
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_that_comes_twice_is_found() {
+    fn duplicate_and_malformed_codes_break_the_invariants() {
         let ledger = Ledger::new(10);
         let broken = || {
             ledger
@@ -171,6 +173,7 @@ mod tests {
         assert_eq!((broken(), ledger.end()), (0, 6));
         assert_eq!(ledger.get(1), Code::new("000000a"));
         assert_eq!(ledger.get(2), None);
+        // A duplicate breaks the first invariant, and a code of the wrong length then breaks the second.
         ledger.put(6, &Code::new("000000a").unwrap());
         assert_eq!(broken(), 1);
         ledger.put(7, &Code::new("short").unwrap());

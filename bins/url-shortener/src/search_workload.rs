@@ -99,7 +99,9 @@ impl SearchWorkload {
         let text = match number % 3 {
             // The last 12 characters of the URL.
             0 => String::from_utf8_lossy(&url(self.seed, number)[28..]).into_owned(),
+            // In lower case, since a search has to ignore case.
             1 => title(number).to_lowercase(),
+            // A link without a code was not created. Its search finds no match for it, and counts as missed.
             _ => code.map_or_else(String::new, |code| code.to_string()),
         };
 

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_read() {
+    fn display_round_trips_and_malformed_levels_are_refused() {
         let fsync = |local, replicas| Ack::Fsync { local, replicas };
         for ack in [
             Ack::None,

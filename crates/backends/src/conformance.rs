@@ -76,6 +76,7 @@ pub async fn names_separate(
     unique: &str,
     mut visit: impl AsyncFnMut(&str) -> Result<u64>,
 ) {
+    // Invalid names: empty, with a control character, and too long.
     for name in ["", "a\nb", &"a".repeat(201)] {
         assert_eq!(kind_of(visit(name).await), ErrorKind::Invalid, "{name:?}");
     }
@@ -104,6 +105,7 @@ pub async fn names_separate(
 
     done(backend.close().await);
     done(backend.close().await);
+    // Closing twice was no error, and a closed backend opens nothing.
     assert_eq!(kind_of(visit(&format!("{unique}-late")).await), ErrorKind::Closed);
     assert_eq!(kind_of(backend.health().await), ErrorKind::Closed);
 }

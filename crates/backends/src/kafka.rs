@@ -204,6 +204,8 @@ impl Kafka {
         let timeout = message_timeout(&self.config);
         let broker = Arc::clone(&self.metadata_broker);
         let result = blocking(op, move || queries::topics(&producer, &broker, &names, timeout)).await;
+        // The request only reads, so it is safe to repeat after an unknown outcome. Each topic has a result
+        // of its own.
         let topics = result.map_err(Error::mark_idempotent)?.into_iter();
         Ok(topics
             .map(|topic| topic.map_err(|code| kafka_error(op, KafkaError::AdminOp(code))))
@@ -238,6 +240,7 @@ impl Kafka {
     /// Each of `topics` is a name and the number of partitions.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn wait_for_leaders(&self, topics: Vec<(String, i32)>, max_wait: Duration) {
+        // Without a driver there is nothing to wait for, and sending reports the error.
         if let Ok(producer) = self.producer.driver("publish") {
             // The task ends early if the runtime does.
             let _ = tokio::task::spawn_blocking(move || leaders::wait(&producer, &topics, max_wait)).await;
@@ -393,7 +396,8 @@ pub fn drop_later(client: impl Send + 'static) {
 mod tests {
     use super::*;
 
-    /// With the default configuration, brokers take 9 s to detect that one of them has failed.
+    /// With the default configuration, brokers take 9 s to detect that one of them has failed. The default
+    /// timeout has to leave as long again for the takeover and the retry.
     #[test]
     fn a_message_has_time_until_another_broker_takes_over() {
         let message_timeout = |url| message_timeout(&Config::parse(url).unwrap());

@@ -48,7 +48,9 @@ pub struct Tiered<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock = Coarse
     shared: T,
     /// The maximum age of a copy.
     max_age: Duration,
+    /// Draws the tokens of leases.
     rng: SeededRng,
+    /// The task that applies invalidations to the copies.
     subscriber: JoinHandle<()>,
 }
 
@@ -164,6 +166,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     fn store_copy(&self, key: &K, token: LeaseToken, entry: &Entry<V>) {
         // `fresh_ms` is negative for a stale entry, whose copy is stale at once.
         let fresh = Duration::from_millis(u64::try_from(entry.fresh_ms).unwrap_or_default());
+        // The copy must not outlive the entry, which expires in `expires_ms`.
         let keep = self.max_age.min(Duration::from_millis(entry.expires_ms));
         let copy = LocalCopy {
             value: entry.value.clone(),
@@ -184,7 +187,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     }
 }
 
-/// Returns the entry that the copy represents.
+/// Returns the entry that the copy represents. The value and `fresh_until` are those of the shared store,
+/// which the copy carries. The other fields are those of the copy's own entry in memory.
 fn unwrap_copy<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
     let LocalCopy { value, fresh_until } = copy.value?;
     let Entry {
@@ -312,6 +316,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
             if entry.is_none() {
                 missing_indices.push(index);
             }
+            // For a key without a copy, this is a placeholder that the shared store's response replaces.
             results.push(Ok(entry));
         }
 
@@ -335,7 +340,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     async fn lease(&self, key: &K, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
         let leased = self.shared.lease(key, request).await?;
         if let LeaseResponse::Filled(_) = leased {
-            // The entry is newer than the copy.
+            // No lease is granted, since another caller has filled the entry. That entry is newer than the
+            // copy.
             self.copies.memory.remove_now(key);
         }
         Ok(leased)
@@ -344,7 +350,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     async fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
         let filled = self.shared.fill(key, token, fill).await;
 
-        // The next reader creates the copy, under a lease of its own.
+        // Any copy is outdated now. The next reader creates a new one, under a lease of its own.
         self.copies.memory.remove_now(key);
         filled
     }

@@ -329,7 +329,7 @@ impl Builder {
         }
     }
 
-    /// The settings, without validation.
+    /// The settings, without validation. The times in `Timing` are microseconds.
     pub(crate) fn settings(&self) -> Settings {
         // In `TripThresholds`, 0 disables a rule.
         let has_rate_rule = self.failure_percent.is_some() || self.slow_calls.is_some();
@@ -361,6 +361,7 @@ impl Builder {
             on_panic: self.on_panic,
             on_not_ready: self.on_not_ready,
             on_drop: self.on_drop,
+            // For the random jitter of open intervals.
             seed: seed(),
         }
     }

@@ -23,8 +23,11 @@ pub(crate) struct Telemetry {
 pub(crate) enum CallEnd {
     Success,
     Failure,
+    /// The outcome counts neither as a success nor as a failure.
     Ignored,
+    /// The call ended after the circuit had changed, so its outcome had no effect.
     Late,
+    /// The circuit did not let the call through.
     Rejected,
 }
 
@@ -122,7 +125,7 @@ fn call_counter(name: &str, outcome: &'static str) -> backends::telemetry::kit::
     Counter::new("patterns.circuit_breaker.calls", &labels)
 }
 
-/// Reports that a store did not respond.
+/// Reports that a circuit cannot reach its fleet: the store through which processes share its state.
 #[cfg(feature = "fleet")]
 pub(crate) fn fleet_unreachable(circuit: &str, error: &backends::Error) {
     #[cfg(feature = "tracing")]

@@ -259,7 +259,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     /// Reads the events of the command `id` once. `last` is the version of its last event.
     async fn read_command(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let stream = StreamId::new(A::CATEGORY, key)?;
-        // Only a command with several events has an id for its first one.
+        // A command with several events stores its first one under an id derived from its own. If there is
+        // none, the command has one event, at `last`.
         let first = self
             .store
             .find(&stream, id.of_first_event())
@@ -274,6 +275,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 .store
                 .read(&stream, after_version, (last - after_version) as usize)
                 .await?;
+            // A read may return fewer events than requested. An empty one means that the store has no more.
             let Some(end) = batch.last().map(|event| event.version()) else {
                 break;
             };
@@ -302,6 +304,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             snapshots.load(stream, loaded).await;
         }
 
+        // An error in a read from the first event is final: starting over would not help.
         let mut is_from_start = loaded.last_event.version == 0;
         loop {
             let batch = match self

@@ -172,6 +172,7 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_distinguished_from_damage() {
+        // A valid filter of a kind that this release does not know.
         let header = Header {
             kind: 200,
             positions: 1,
@@ -188,6 +189,8 @@ mod tests {
         new_format[4] += 1;
 
         let mut damaged = new_kind.clone();
+        // A flipped bit in the header no longer matches the checksum. `PFLT` below is a header that is cut
+        // off after its magic bytes.
         damaged[16] ^= 1;
         let kind = |bytes: &[u8]| AnyFilter::decode(bytes, 7).unwrap_err().kind();
         assert_eq!([kind(&new_kind), kind(&new_format)], [ErrorKind::Unsupported; 2]);

@@ -148,8 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_their_table() {
+    fn word_at_returns_the_selected_word_and_panics_on_an_empty_table() {
         for len in [1, 2, 63, 1_000] {
+            // Each word is its own index.
             let words: Vec<usize> = (0..len).collect();
             for probe in [0, 1, u64::MAX / 2, u64::MAX - 1, u64::MAX] {
                 assert_eq!(*word_at(&words, probe), reduce(probe, len as u64) as usize);

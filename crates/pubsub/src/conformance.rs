@@ -55,6 +55,7 @@ impl Fixture {
     }
 
     async fn subscribe(&self, pattern: &str) -> Subscription {
+        // The capacity is so large that no message is dropped for a slow subscriber.
         self.subscribe_with(pattern, Options::new().capacity(100_000))
             .await
     }

@@ -293,6 +293,7 @@ impl Inner {
 
         // The subscriptions of this bus learn of the new topics now, not at the next discovery.
         if !self.readers.is_empty() {
+            // A consumer must not subscribe to a topic that some broker does not know yet.
             self.topics.wait_for_brokers(&topics).await;
             self.readers.announce_topics(&topics.into());
         }

@@ -2,8 +2,8 @@
 //! that of other limits. As a [`Rule`], it dispatches to the algorithm of each part.
 //!
 //! Methods that take a `word` work on a *packed* state: one that fits in 64 bits. `WINDOW_TAG` and
-//! `COUNTER_TAG` in its highest bits say what kind of state it is; a word without a tag is a bucket. Times
-//! are microseconds.
+//! `COUNTER_TAG` in its highest bits say what kind of state it is; a word without a tag is a bucket.
+//! `change_untagged` removes the tag for the algorithm, and puts it on the new word. Times are microseconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -370,6 +370,7 @@ impl Part {
             | Algorithm::LeakyBucketQueue => self.quota.max_within(elapsed),
             // Whole windows, and parts of one before and one after them.
             Algorithm::FixedWindow | Algorithm::SlidingWindowCounter => tokens * (windows + 2),
+            // No span of one period has more than the quota, and `windows + 1` such spans cover the time.
             Algorithm::SlidingWindowLog => tokens * (windows + 1),
         }
     }
@@ -425,6 +426,7 @@ impl Part {
         match (&self.rule, state) {
             // The only state that is expensive to copy.
             (AnyRule::SlidingWindowLog(rule), AnyState::Log(log)) => rule.peek(log, now, cost),
+            // Taking from a copy gives the decision, and leaves the state unchanged.
             _ => self.take(&mut state.clone(), now, cost),
         }
     }
@@ -482,6 +484,7 @@ impl Rule for Limit {
             Some(AnyRule::SlidingWindowCounter(rule)) if COUNTER_TAG.is_tag_of(word) => {
                 COUNTER_TAG.change_untagged(word, |word| rule.take_packed(word, now, cost))
             }
+            // A queue, a log, several parts, or a word of another kind.
             _ => self.unpack_and_take(word, now, cost),
         }
     }
@@ -543,6 +546,7 @@ impl Rule for Limit {
                     part.mend(state, now);
                 }
             }
+            // The state belongs to another limit, and the next `take` resets it.
             (Parts::All(_), _) => {}
         }
     }
@@ -558,7 +562,7 @@ impl Rule for Limit {
             Some(AnyRule::SlidingWindowCounter(rule)) if COUNTER_TAG.is_tag_of(word) => {
                 rule.is_ahead(PackedKind::untagged(word), now)
             }
-            // A state of another kind is reset.
+            // The word is not a packed state of this rule, so it cannot be compared with the time.
             _ => false,
         }
     }
@@ -579,6 +583,7 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
     let decision = peek_all(parts, states, now, cost);
     for (part, state) in parts.iter().zip(states) {
         match decision {
+            // The result of each part is known from `peek_all`, and is already in `decision`.
             Decision::Allowed { .. } => {
                 part.take(state, now, cost);
             }

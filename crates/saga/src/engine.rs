@@ -83,6 +83,7 @@ struct Inner<T, S, L> {
     parallel_pairs: Vec<(usize, usize)>,
     log: L,
     clock: Arc<dyn Clock>,
+    /// The name of this engine in the leases of its sagas.
     owner: Arc<str>,
     lease_micros: u64,
     /// Limits concurrent attempts at steps of recovered sagas.
@@ -252,6 +253,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress. They continue while the process
     /// runs, and are recovered afterwards.
     pub async fn close(&self) -> Result<()> {
+        // `true` means that all sagas have ended in time.
         if self.0.running.close(self.0.drain_timeout).await {
             return Ok(());
         }
@@ -434,6 +436,8 @@ where
     F: Future<Output: Send + 'static> + Send + 'static,
 {
     fn drop(&mut self) {
+        // A future that was never polled has not begun its saga. Without a runtime, the saga is left to
+        // recovery.
         if self.was_polled
             && let Some(future) = self.future.take()
             && let Ok(runtime) = Handle::try_current()

@@ -41,7 +41,7 @@ pub fn log(bytes: &[u8]) {
 fn read_and_round_trip(record: &[u8]) -> Option<Event<'_>> {
     let (at, event) = Event::read(record).ok()?;
 
-    // Writing cuts off a long reason.
+    // Writing cuts off a long reason, so only short records come back unchanged.
     if record.len() <= 1_000 {
         let mut written = Vec::new();
         event.write(at, &mut written);
@@ -56,7 +56,9 @@ mod tests {
     use super::*;
     use crate::{codec::put_bytes, plan::PlannedStep};
 
+    /// Encodes a log of three steps: its first record, and then `events`.
     fn sample(events: &[Event<'_>]) -> Vec<u8> {
+        // `after` is a bit set of predecessors: `b` and `c` both follow `a`.
         let steps = [("a", 0), ("b", 1), ("c", 1)].map(|(name, after)| PlannedStep {
             name: name.into(),
             predecessors: StepSet::from_bits(after),
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn any_log_is_refused_or_leads_to_a_state() {
+    fn mutated_logs_replay_without_a_panic_or_unknown_steps() {
         let done = Event::Done {
             step: 0,
             value: Some(b"1"),

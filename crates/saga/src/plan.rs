@@ -100,6 +100,7 @@ impl Plan {
         &self.steps
     }
 
+    /// The name of the step with this index; empty if there is no such step.
     pub(crate) fn name(&self, step: usize) -> &str {
         self.steps.get(step).map_or("", |step| &step.name)
     }
@@ -114,7 +115,7 @@ impl Plan {
         self.forward.first()
     }
 
-    /// The steps whose predecessors are all in `done`.
+    /// The steps whose predecessors are all in `done`. This includes steps that are done themselves.
     pub(crate) fn ready(&self, done: StepSet) -> StepSet {
         let mut ready = StepSet::EMPTY;
         for (index, step) in self.steps.iter().enumerate() {

@@ -112,6 +112,7 @@ impl Replay {
             }),
             Event::Retried => self.stuck.clear(),
             Event::Settled { step, .. } => self.stuck.retain(|stuck| stuck.step != step),
+            // Other events do not change which steps wait for an operator.
             _ => {}
         }
 

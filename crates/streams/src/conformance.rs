@@ -67,6 +67,7 @@ impl Fixture {
             .collect()
     }
 
+    /// Joins `group` with the options of `options()`.
     async fn join(&self, group: &str) -> Consumer {
         self.join_with(group, options()).await
     }
@@ -117,7 +118,8 @@ async fn expect_nothing(consumer: &Consumer) {
     }
 }
 
-/// Takes and acknowledges `count` entries. Returns the payloads of each key in their order.
+/// Takes and acknowledges `count` entries. Returns the numbers of each key's records, in the order of
+/// delivery.
 async fn handle(consumer: &Consumer, count: usize) -> BTreeMap<String, Vec<usize>> {
     let mut numbers_by_key = BTreeMap::<String, Vec<usize>>::new();
     let mut remaining = count;
@@ -146,6 +148,7 @@ fn key(delivery: &Delivery) -> String {
 fn number(delivery: &Delivery) -> usize {
     String::from_utf8_lossy(delivery.payload())
         .parse()
+        // Any other payload gets a number that no case expects.
         .unwrap_or(usize::MAX)
 }
 

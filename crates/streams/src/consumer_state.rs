@@ -35,8 +35,9 @@ pub(crate) struct ConsumerState {
     pub(crate) acks_stored: Notify,
     /// Notified when entries were taken away from their handlers.
     pub(crate) interrupted: Notify,
-    /// Number of calls of [`Consumer::flush`], and of those that are done.
+    /// The number of calls of [`Consumer::flush`].
     pub(crate) flushes_requested: AtomicU64,
+    /// How many of these calls are done.
     pub(crate) flushes_done: AtomicU64,
     pub(crate) lifecycle: Mutex<Lifecycle>,
     pub(crate) counts: Counts,
@@ -99,10 +100,12 @@ impl ConsumerState {
         self.time(Instant::now())
     }
 
+    /// Converts an instant to the time of the queue.
     pub(crate) fn time(&self, at: Instant) -> Time {
         Time::ZERO + at.duration_since(self.origin)
     }
 
+    /// Converts a time of the queue to an instant.
     pub(crate) fn instant(&self, at: Time) -> Instant {
         self.origin + at.since(Time::ZERO)
     }
@@ -117,6 +120,7 @@ impl ConsumerState {
         self.stop(true);
     }
 
+    /// Begins to close. A drop also takes effect if the consumer is closing already.
     fn stop(&self, is_dropped: bool) {
         let mut lifecycle = self.lifecycle.lock();
         match &mut *lifecycle {
@@ -143,6 +147,7 @@ impl ConsumerState {
 
         drop(lifecycle);
 
+        // The queue forgets all entries, since no driver is left to store their acknowledgements.
         self.queue.lock().end();
         self.entries_ready.notify_waiters();
         self.acks_stored.notify_waiters();

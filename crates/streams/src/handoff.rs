@@ -121,7 +121,8 @@ struct Inner<T> {
     settings: HandoffBuilder,
     /// Identifies this run. The header `hint-run` of a hint is this text, followed by the number of the hint.
     run: Box<str>,
-    /// The numbers of this run's hints that are not released yet.
+    /// The numbers of this run's hints that still count in `hints_per_key` and in the bytes. A hint is *released*
+    /// when it is taken out of both, which must happen only once.
     counted: Mutex<CountedHints>,
     /// The number of waiting hints of each key, by the hash of the key, in `SHARDS` maps. The hash 0 stands
     /// for a message without a key, which is not counted here.
@@ -141,8 +142,8 @@ struct State {
     is_target_down: AtomicBool,
     /// Number of hints, including those that are reserved and not stored yet.
     pending: AtomicU64,
-    /// Number of those from earlier runs. Their keys are unknown, so every message waits until they are
-    /// delivered.
+    /// Number of the pending hints that are from earlier runs. Their keys are unknown, so every message waits
+    /// until they are delivered.
     inherited: AtomicU64,
 }
 
@@ -466,6 +467,7 @@ impl<T> Inner<T> {
             return Some(self.reserve(key_hash));
         }
 
+        // A message without a key has no order to keep.
         if key_hash == NO_KEY_HASH {
             return None;
         }
@@ -521,6 +523,7 @@ impl<T> Inner<T> {
             Some(pending.saturating_sub(count))
         });
 
+        // The update always succeeds, and returns the previous number.
         if before.is_ok_and(|before| before <= count) {
             self.oldest_hint_millis.store(0, Ordering::Release);
             self.drained.notify_waiters();
@@ -539,6 +542,7 @@ impl<T> Inner<T> {
     /// Stores a message as a hint.
     async fn store_hint(&self, record: Record, mut reservation: KeyReservation<'_, T>) -> Result<()> {
         let now = self.now();
+        // The headers that make the message a hint do not count, so the replay later releases the same size.
         let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
         let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
         // The first hint sets the time of the oldest one. For any later one the exchange fails, and returns

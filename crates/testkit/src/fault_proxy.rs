@@ -186,8 +186,8 @@ impl FaultProxy {
     /// Current connections continue: [`cut`](Self::cut) ends them.
     pub fn refuse(&self) {
         self.shared.change(|state| state.accept_mode = AcceptMode::Refuse);
-        // The acceptor blocks in `accept`, and this connection wakes it. It responds with
-        // `is_listening = false`.
+        // The acceptor blocks in `accept`, and this connection only wakes it. It then closes the listener,
+        // and clears `is_listening`.
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT));
         self.shared.wait_until(|state| !state.is_listening);
     }
@@ -227,6 +227,7 @@ impl Drop for FaultProxy {
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT));
 
         if let Some(acceptor) = self.acceptor.take() {
+            // A panic of the acceptor is ignored: a second one in `drop` could abort the test.
             let _ = acceptor.join();
         }
     }
@@ -262,6 +263,7 @@ impl Shared {
         let mut listener = Some(listener);
         loop {
             // Blocks until a client connects. `refuse` and `drop` connect just to wake this thread.
+            // While the listener is closed, this is `None` at once.
             let accepted = listener.as_ref().map(TcpListener::accept);
 
             let state = self.state();

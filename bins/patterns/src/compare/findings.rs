@@ -67,6 +67,7 @@ pub(super) fn warnings(results: &Results) -> Vec<String> {
         warnings.push("This is a debug build, which is many times slower: build with --release.".to_owned());
     }
 
+    // The load average counts as busy above half of the CPUs.
     let busy_load = results.machine.cpus as f64 / 2.0;
     if let Some(load) = results.machine.load.filter(|load| *load > busy_load) {
         warnings.push(format!(
@@ -197,7 +198,8 @@ fn advice(comparison: &Comparison) -> Vec<(String, String)> {
     advice
 }
 
-/// What each backend was. A variant that needs other settings of the server has an entry of its own.
+/// Describes the server or disk behind each backend. A variant that needs other settings of the server has an
+/// entry of its own.
 fn storages(comparison: &Comparison) -> Vec<(String, String)> {
     let mut storages = Vec::new();
     for first in comparison.first_row_per_backend() {
@@ -221,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    /// The figures of three rounds with these throughputs.
+    /// The figures of three rounds with this lowest, median and highest throughput.
     fn figures([min_per_s, per_s, max_per_s]: [f64; 3]) -> Figures {
         Figures {
             rounds: 3,

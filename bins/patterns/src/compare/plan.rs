@@ -1,8 +1,9 @@
 //! Turns the flags of `patterns compare` into a plan for each pattern: the cases to run, each a variant on a
 //! backend, with their command lines; and the backends that are left out.
 //!
-//! A *variant* is one choice within a pattern, such as an algorithm. A *round* runs each case once. A
-//! [`Source`] says where the server of a case comes from, and a [`Storage`] is that server once it runs.
+//! A *variant* is one choice within a pattern, such as an algorithm. A *round* runs each case once. An *overview*
+//! is `compare all`, which runs only the main variants of every pattern. A [`Source`] says where the server
+//! of a case comes from, and a [`Storage`] is that server once it runs.
 
 use std::time::Duration;
 
@@ -165,7 +166,7 @@ impl Plan {
         }
     }
 
-    /// The number of runs.
+    /// The number of runs: one for each case in each round.
     pub(super) fn runs(&self) -> usize {
         self.cases.len() * self.rounds as usize
     }
@@ -204,6 +205,7 @@ impl Plan {
         arguments
     }
 
+    /// The flags of the pattern that all of its cases share, before the user's flags override them.
     fn workload(&self) -> Vec<String> {
         let mut flags = words(self.pattern.workload);
 
@@ -218,6 +220,7 @@ impl Plan {
 
     /// The flag that ends a run, like `--requests 10M` or `--duration 3s`.
     fn length_flag(&self, kind: Kind) -> Vec<String> {
+        // An overview gives slow backends a hundredth of the requests, since all of them would take hours.
         let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
         let divisor = if is_reduced { 100 } else { 1 };
         let requests = self.requests.map(|requests| requests.div_ceil(divisor));
@@ -225,6 +228,7 @@ impl Plan {
         let flag = match (self.pattern.length, requests) {
             (Length::Duration, None) => format!("--duration {}", seconds(self.duration)),
             (Length::Duration, Some(requests)) => format!("--requests {}", short_count(requests)),
+            // This command takes only a count, so a duration is converted at the pattern's nominal rate.
             (Length::Count { flag, per_second }, _) => {
                 let for_duration = (per_second as f64 * self.duration.as_secs_f64()).ceil() as u64;
                 format!("{flag} {}", short_count(requests.unwrap_or(for_duration)))
@@ -236,6 +240,7 @@ impl Plan {
 }
 
 fn find_pattern(typed: &str) -> Result<&'static Pattern, Usage> {
+    // An unknown name becomes empty, which matches no pattern and gives the error below.
     let name = programs::canonical_name(typed).unwrap_or_default();
     PATTERNS
         .iter()
@@ -473,6 +478,7 @@ mod tests {
                 rounds: 1,
                 requests: None,
                 duration: MIN_RUN_DURATION,
+                // Not the default, so that `--seed` is among the arguments.
                 seed: 7,
                 is_overview: false,
                 user_flags: Vec::new(),

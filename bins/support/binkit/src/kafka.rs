@@ -108,6 +108,7 @@ impl Brokers {
     ///
     /// Returns the errors of the brokers.
     pub async fn remove_topics(&self) -> anyhow::Result<()> {
+        // A new connection, since the bus of the run may be closed.
         let bus = connect_bus(&self.config, &self.prefix).await?;
         Ok(bus.remove_topics().await?)
     }

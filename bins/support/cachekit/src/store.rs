@@ -81,7 +81,7 @@ impl<T> TimedStore<T> {
         self.loss.has_ended.store(true, Ordering::Relaxed);
     }
 
-    /// The time that the calls took.
+    /// Lines for the report with the time that each kind of call took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
         let stages = [
             ("store: reads", &self.reads),

@@ -126,9 +126,10 @@ mod tests {
             start.elapsed()
         };
 
-        // Enough errors for all requests within that time.
+        // The broker denies being the leader, often enough for all requests of the short wait.
         let errors = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 1_000];
         brokers.request_errors(RDKafkaApiKey::ListOffsets, &errors);
+        // While the errors last, the wait takes all its time. Without them, it ends early.
         let short = Duration::from_millis(300);
         assert!(measure_wait(short) >= short);
         brokers.clear_request_errors(RDKafkaApiKey::ListOffsets);

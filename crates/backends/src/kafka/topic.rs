@@ -58,9 +58,9 @@ pub struct TopicSpec<'a> {
 }
 
 impl Topic<'_> {
-    /// Creates the topic if it is missing; only that requires the permission to create topics. Returns the
-    /// number of partitions and whether this call created the topic, once all partitions have a leader, or
-    /// should have one.
+    /// Creates the topic if it is missing; only that requires the permission to create topics. Then waits for
+    /// a few seconds at most until all partitions have a leader. Returns the number of partitions, and
+    /// whether this call created the topic.
     ///
     /// A dropped call may have created the topic.
     ///
@@ -218,6 +218,7 @@ impl Topic<'_> {
             return Ok(None);
         };
 
+        // A topic without partitions counts as missing.
         let partitions = match result? {
             Some(topic) => topic.partitions.cast_unsigned(),
             None => 0,
@@ -249,6 +250,7 @@ impl Topic<'_> {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
     /// brokers do not reply.
     pub async fn settings(&self, max_wait: Duration) -> Result<HashMap<String, String>> {
+        // The default options are replaced, to limit the wait to `max_wait`.
         let (admin, _) = self.admin()?;
         let options = AdminOptions::new().request_timeout(Some(max_wait.min(self.kafka.request_timeout())));
         let results = admin
@@ -326,8 +328,8 @@ impl Deref for Admin {
 }
 
 impl Drop for Admin {
-    /// Dropping the client takes up to 100 ms. So a separate thread gets a reference to it, and does that if
-    /// its reference is the last one.
+    /// Dropping the client takes up to 100 ms. A separate thread therefore gets a second reference, which
+    /// usually outlives this one, so that the client is dropped there.
     fn drop(&mut self) {
         drop_later(Arc::clone(&self.0));
     }

@@ -146,6 +146,7 @@ impl<C: SharedCall> RequestGuard<'_, C> {
         let mut open = lock(&self.coalescer.open_groups);
         let existing = open.find(runtime.id(), matches);
         let index = existing.unwrap_or_else(|| open.add(runtime.id(), new_call()));
+        // One group too many does not stay open: it is sent at once, with this key alone.
         let is_surplus = index >= MAX_OPEN_GROUPS;
 
         let group = &mut open.groups[index];
@@ -172,7 +173,8 @@ impl<C: SharedCall> RequestGuard<'_, C> {
     /// The number of keys at which a group is sent at once.
     ///
     /// It is half of the requests in progress. With all of them in one group, this process and the server
-    /// would take turns at being idle. With two groups, each of them works on one.
+    /// would take turns at being idle. With two groups, the server works on one while this process works on
+    /// the other.
     fn full_group_len(&self) -> usize {
         let half = self.concurrency.div_ceil(2);
         half.max(MIN_FULL_GROUP).min(C::MAX_KEYS)
@@ -318,6 +320,8 @@ mod tests {
     #[tokio::test]
     async fn a_group_has_matching_requests_up_to_its_limit_and_no_dropped_ones() {
         let coalescer = Coalescer::default();
+        // `a`, `c` and `d` fill a group of kind 0, so `e` begins another. `c` is dropped before its group is
+        // sent.
         let requests = [(0, "a"), (1, "b"), (0, "c"), (0, "d"), (0, "e"), (1, "f")];
         let [a, b, c, d, e, f] = requests.map(|(kind, key)| join(&coalescer, kind, key));
         drop(c);
@@ -353,6 +357,8 @@ mod tests {
         let handle = runtime.handle().clone();
         let _context = handle.enter();
 
+        // The runtime never runs, so this group is still open when it shuts down. The second request comes
+        // after that.
         let mut before = join(&coalescer, 0, "a");
         drop(runtime);
         let mut after = join(&coalescer, 0, "b");

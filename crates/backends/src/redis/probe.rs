@@ -175,6 +175,7 @@ impl Redis {
 
         let mut worst = FsyncSupport::Honest;
         while let Some(result) = probes.join_next().await {
+            // Joining fails only if the task has panicked or was cancelled.
             let support = result.unwrap_or_else(|_| Err(Failure::broken().into_error(backend, OP)));
             worst = worst.max(support.map_err(Error::mark_idempotent)?);
         }
@@ -340,6 +341,7 @@ fn verdict(policy: Policy, samples: &[Sample]) -> Option<FsyncSupport> {
         Policy::EverySecond if replies_too_often(samples) => Some(FsyncSupport::AnswersEarly),
         // An unreadable policy may be `always`, under which fast replies are honest.
         Policy::Unreadable if replies_too_often(samples) => Some(FsyncSupport::Unknown),
+        // The remaining arms are for `EverySecond` and `Unreadable`.
         _ if any_on_disk && waits_about_a_second(samples) => Some(FsyncSupport::Honest),
         _ => None,
     }
@@ -399,6 +401,8 @@ mod tests {
         milliseconds.iter().map(sample).collect()
     }
 
+    /// Checks the verdicts for waits of these lengths: under `everysec`, and under a policy that cannot be
+    /// read. `None` means that more samples are needed.
     fn check(milliseconds: &[u64], of_every_second: Option<FsyncSupport>, of_hidden: Option<FsyncSupport>) {
         let samples = took(milliseconds);
         assert_eq!(
@@ -415,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_apart_is_honest_and_five_in_a_second_are_early() {
+    fn replies_a_second_apart_are_honest_and_five_in_a_second_are_early() {
         use FsyncSupport::{AnswersEarly, Honest, Unknown};
 
         check(&[], None, None);
@@ -433,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn other_policies_need_one_answer() {
+    fn policies_always_and_no_are_judged_by_one_reply_or_by_the_timeout() {
         assert_eq!(verdict(Policy::Always, &took(&[1])), Some(FsyncSupport::Honest));
         assert_eq!(verdict(Policy::No, &took(&[1])), Some(FsyncSupport::AnswersEarly));
         assert_eq!(verdict_after_timeout(Policy::No, &[]), FsyncSupport::NoFsync);

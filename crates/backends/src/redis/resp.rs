@@ -134,6 +134,7 @@ struct Partial {
 impl Decoder {
     /// The first reply in `bytes` and its length; `None` if it is incomplete.
     pub(super) fn decode(&mut self, bytes: &[u8]) -> Result<Option<(Reply, usize)>, ProtocolError> {
+        // An earlier call found this reply incomplete. It is parsed below, once its last value has arrived.
         if let Some(partial) = &mut self.partial {
             let is_complete = partial.skip_values(bytes)?;
             if !is_complete {
@@ -150,6 +151,7 @@ impl Decoder {
         match parse_value(bytes, &mut offset, 0)? {
             Some(value) => Ok(Some((Reply::Value(value), offset))),
             None => {
+                // A reply has begun. The next call skips through it from its start, as one value.
                 if !bytes.is_empty() {
                     self.partial = Some(Partial {
                         parsed_len: 0,
@@ -334,10 +336,12 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_read_as_the_driver_reads_them_however_they_arrive() {
+    fn replies_in_pieces_of_any_size_parse_as_in_the_redis_crate() {
         let mut expected = Vec::new();
         let mut rest = REPLIES;
         while !rest.is_empty() {
+            // The `redis` crate parses the first reply in `rest`. `parse_value` only finds where the next
+            // begins.
             expected.push(redis::parse_redis_value(rest).unwrap());
             let mut offset = 0;
             parse_value(rest, &mut offset, 0).unwrap();
@@ -374,6 +378,8 @@ mod tests {
             );
         }
 
+        // An array that claims `MAX_LEN` items is merely incomplete. Reserving room for all would take
+        // gigabytes.
         assert_eq!(Decoder::default().decode(b"*536870912\r\n:1\r\n"), Ok(None));
     }
 }

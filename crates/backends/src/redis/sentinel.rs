@@ -60,6 +60,7 @@ impl Sentinels {
     ) -> Result<Address, Failure> {
         let stream = settings.dial_to(node, deadline).await?;
         let connection = settings.multiplex(stream);
+        // Whatever fails here, the caller's own command has not been sent to any server.
         let as_unsent = |failure: Failure| match failure.kind() {
             ErrorKind::Timeout => not_reachable(node, "the sentinel does not reply"),
             _ => failure.unsent(),

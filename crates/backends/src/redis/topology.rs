@@ -191,7 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_read_and_a_node_without_a_name_is_the_one_asked() {
+    fn a_node_without_a_host_gets_the_host_of_the_node_that_replied() {
+        // Two ranges. The replica of the first has an empty host, and the master of the second a null one.
         let reply = "*2\r\n*4\r\n:0\r\n:5460\r\n*3\r\n$4\r\nhost\r\n:7000\r\n$2\r\nid\r\n*2\r\n$0\r\n\r\n:7001\r\n\
             *3\r\n:5461\r\n:16383\r\n*2\r\n$-1\r\n:7002\r\n";
         let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
@@ -210,7 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_the_name_that_it_should_have_is_known_by_its_address() {
+    fn a_node_with_an_unknown_host_name_gets_the_ip_of_its_metadata() {
+        // The host is `?`, and the metadata has an IP address.
         let reply = "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$1\r\n?\r\n:7000\r\n$2\r\nid\r\n\
             *2\r\n$2\r\nip\r\n$8\r\n10.0.0.7\r\n";
         let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
@@ -224,6 +226,7 @@ mod tests {
     fn an_invalid_slot_map_is_an_error() {
         let source = at("asked", 1);
         for reply in [
+            // No list, a range that is no list, and a range whose first slot is after its last.
             "+OK\r\n",
             "*1\r\n:1\r\n",
             "*1\r\n*3\r\n:5\r\n:4\r\n*2\r\n$1\r\nh\r\n:1\r\n",

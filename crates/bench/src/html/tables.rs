@@ -92,6 +92,7 @@ fn format_measured(text: &str, found: f64) -> String {
     match metric {
         "error_rate" | "rate" => percent(found),
         "throughput" => format!("{}/s", quantity(found)),
+        // All other metrics are latencies, in nanoseconds.
         _ => latency(found),
     }
 }

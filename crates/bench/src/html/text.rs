@@ -173,7 +173,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_that_are_none_are_dashes() {
+    fn non_finite_figures_are_shown_as_dashes() {
+        // These values are no figures. A huge but finite value, below, is one.
         for none in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
             assert_eq!(
                 [latency(none), quantity(none), percent(none), duration(none)],
@@ -221,6 +222,7 @@ mod tests {
             (12.34, "12.3\u{a0}s"),
             (179.9, "3 min 0 s"),
             (7_500.0, "2 h 5 min"),
+            // This overflows in nanoseconds.
             (f64::MAX, MISSING),
         ] {
             assert_eq!(duration(seconds), text);

@@ -55,7 +55,8 @@ pub(super) fn section(report: &ExtendedReport) -> String {
         "one axis of time"
     };
 
-    // A long run has fewer spans than intervals.
+    // The report has figures for each *interval* of time. In a long run, several intervals are merged into
+    // one span.
     let merge_note = if spans.len() < report.timeline.len() {
         " Intervals are merged for this plot: p50 is a mean of theirs, p99 and max are their highest."
     } else {
@@ -152,6 +153,7 @@ impl Timeline<'_> {
             .map(|span| self.segment(span, axis.y(span.ops_per_s)))
             .collect();
 
+        // `lines` is the SVG of all shapes, from back to front, and `labels` that of the texts.
         let mut lines = self.background(RATES_HEIGHT) + &areas + &step_line("outline", &outline);
         let mut labels = self.pause_label() + &self.phase_labels();
         if let Some(offered) = offered {
@@ -208,6 +210,7 @@ impl Timeline<'_> {
             legend += &styles[class].legend_entry(&classes[class].name);
         }
 
+        // What remains between the stack and the total rate belongs to the other classes.
         let mut other_bands = Vec::new();
         for (span, stacked_rate) in self.spans.iter().zip(stacked_rates) {
             let band = self.band(span, axis.y(span.ops_per_s), axis.y(stacked_rate));
@@ -299,6 +302,7 @@ impl Timeline<'_> {
 
     /// The label of the longest pause, if that is wide enough.
     fn pause_label(&self) -> String {
+        // A pause needs 3 % of the width.
         let min_seconds = 0.03 * self.seconds;
         let Some(pause) = self.pauses.first().filter(|pause| pause.seconds() > min_seconds) else {
             return String::new();
@@ -317,7 +321,7 @@ impl Timeline<'_> {
         )
     }
 
-    /// The names of the phases that are wide enough.
+    /// The names of the phases that are wide enough: more than 7 % of the plot.
     fn phase_labels(&self) -> String {
         let mut labels = String::new();
         for phase in self.phases.iter().filter(|phase| phase.to - phase.from > 0.07) {

@@ -116,6 +116,7 @@ fn percentile(latency: &Latency, quantile: f64) -> String {
         .map_or_else(String::new, |ns| nanos(ns as f64))
 }
 
+/// Writes a line for each class of outcomes, such as `allowed`, with its count and its share.
 fn write_outcomes(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     match report.batch_description() {
         Some(batch) => write_heading(f, &format!("outcomes, each of {batch}"))?,
@@ -170,6 +171,8 @@ fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
         return writeln!(f, "  none was timed");
     };
 
+    // The table has a row of headings, a row for each percentile, and a row of means. All columns have the
+    // same percentiles, so the first one names the rows.
     let headings = columns.iter().map(|(heading, _)| (*heading).to_owned());
     write_latency_row(f, "", &columns, headings)?;
 
@@ -263,6 +266,7 @@ fn write_invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     Ok(())
 }
 
+/// Writes the thresholds: bounds that the user has set on figures of the run.
 fn write_thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     if !report.thresholds.is_empty() {
         write_heading(f, "thresholds")?;
@@ -281,6 +285,7 @@ fn write_thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     Ok(())
 }
 
+/// Writes the facts: figures that are specific to the pattern under test.
 fn write_facts(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     if !report.facts.is_empty() {
         write_heading(f, "more figures")?;
@@ -319,6 +324,7 @@ fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result
 fn write_resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     let summary = &report.summary;
 
+    // Only a run with a planned rate has an offered load.
     if let Some(offered) = summary.offered_per_s {
         write!(
             f,
@@ -328,6 +334,7 @@ fn write_resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
         )?;
 
         if let (Some(planned), Some(on_schedule)) = (summary.planned, summary.on_schedule) {
+            // Dropped operations were too late to run, and have a count of their own.
             let started = summary.operations + summary.dropped;
             write!(
                 f,

@@ -30,7 +30,9 @@ const DROP_AFTER: Duration = Duration::from_millis(1);
 /// once in this many operations.
 const DEADLINE_CHECK_INTERVAL: u64 = 1_024;
 
-/// Starts a task for each worker, and the pacer: the thread that releases each operation when it is due.
+/// Starts a task for each worker, and the pacer: the thread that releases each operation when it is due. Each
+/// task returns its worker when the phase ends. `late` says whether an operation that no worker starts in
+/// time is dropped.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
     workers: Workers,
@@ -123,6 +125,7 @@ impl OpenLoop {
             let Some((index, due_at)) = self.take_operation() else {
                 break;
             };
+            // `phase.next_index` stays above the highest index that a worker has taken.
             phase.next_index.fetch_max(index + 1, Ordering::Relaxed);
 
             let delay = phase.clock.now().since(due_at);
@@ -217,6 +220,8 @@ fn wait_until(phase: &Phase, due_at: Time, rate: f64) -> bool {
             return true;
         }
 
+        // A long sleep ends early by the delay of waking up. The last moments follow the rate, as described
+        // above.
         if remaining > 2 * WAKEUP_DELAY {
             thread::sleep((remaining - WAKEUP_DELAY).min(MAX_SLEEP));
         } else if rate > MAX_YIELDING_RATE {

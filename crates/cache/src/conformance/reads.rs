@@ -65,6 +65,7 @@ async fn values_of_any_text_come_back_unchanged(f: Fixture) {
 }
 
 async fn the_lowest_and_the_highest_version_come_back_unchanged(f: Fixture) {
+    // The high versions are near 2^53, where a double stops being exact.
     for expected in [Version::ABSENT, version(1), version((1 << 53) - 2), Version::MAX] {
         f.put(
             "k",
@@ -96,6 +97,7 @@ async fn keys_of_any_text_are_kept_apart(f: Fixture) {
 async fn an_entry_reports_its_remaining_times(f: Fixture) {
     f.load("k", row("v", 1)).await;
 
+    // The clock advances by 12 s after each row. `fresh_ms` is negative once the entry is stale.
     for (fresh_ms, expires_ms) in [
         (30_000, 60_000),
         (18_000, 48_000),
@@ -160,6 +162,7 @@ async fn an_absent_row_is_forgotten_when_it_expires(f: Fixture) {
     assert_eq!(f.get("k").await, None);
 }
 
+/// `fresh_until` is a point in time in milliseconds, so it moves only when the entry is filled again.
 async fn fresh_until_is_constant_until_the_entry_is_replaced(f: Fixture) {
     f.load("k", row("v", 1)).await;
     let first = f.entry("k").await.fresh_until;
@@ -169,7 +172,7 @@ async fn fresh_until_is_constant_until_the_entry_is_replaced(f: Fixture) {
     assert_eq!(f.entry("k").await.fresh_until, first + 40_000);
 }
 
-/// The 300 keys are in scrambled order, and spread over all nodes of a cluster.
+/// The 300 keys are spread over all nodes of a cluster. Multiplying by a prime scrambles their order.
 async fn get_many_keeps_the_order_of_the_keys(f: Fixture) {
     let numbers: Vec<String> = (0..300).map(|i| format!("k{}", i * 7_919 % 300)).collect();
     for number in &numbers {

@@ -45,6 +45,7 @@ impl<K, V> CqlSource<K, V> {
         select.set_page_size(PAGE_SIZE);
         select.set_is_idempotent(true);
 
+        // `self.select` is the statement of loads.
         if let Some(consistency) = self.select.get_consistency() {
             select.set_consistency(consistency);
         }

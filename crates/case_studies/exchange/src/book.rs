@@ -98,7 +98,8 @@ struct Slot {
     is_post_only: bool,
 }
 
-// A page of levels is removed when its word in the set of prices becomes empty.
+// `Levels` allocates the levels in pages, and `PriceSet` has a bit for each price. A page is removed when its
+// word of bits becomes empty, so both must cover the same number of prices.
 const _: () = assert!(levels::PAGE_LEN == price_set::BITS as usize);
 
 /// The slot index that ends a list.
@@ -153,6 +154,7 @@ impl Book {
             return Err(Refusal::Quantity);
         }
 
+        // `limit` is the worst price at which the order may trade.
         let limit = if kind == Kind::Market {
             self.market_limit(side)
         } else {
@@ -260,7 +262,7 @@ impl Book {
             return Err(Refusal::WouldTrade);
         }
 
-        // Any other change is a new order in the old slot.
+        // Any other change is a new order in the old slot, which keeps its id. It first trades what it can.
         self.unlink(index);
         let (filled, value) = self.match_order(owner, side, price, remaining, &mut on_match);
         if filled == remaining {
@@ -332,8 +334,8 @@ impl Book {
         })
     }
 
-    /// How many shares an order of `owner` would trade at once at this price or better ones, and what they
-    /// cost.
+    /// How many of `quantity` shares an order of `owner` would trade at once at `limit` or better prices, and
+    /// what they cost.
     #[must_use]
     pub fn fillable(&self, owner: u32, side: Side, limit: u32, quantity: u32) -> (u32, u64) {
         let mut remaining = quantity;
@@ -376,6 +378,7 @@ impl Book {
     /// Whether no further order can rest.
     #[inline]
     const fn is_full(&self) -> bool {
+        // Slot 0 holds no order, so a full table has `MAX_ORDERS + 1` slots.
         self.first_free == NO_SLOT && self.slots.len() > MAX_ORDERS
     }
 

@@ -97,6 +97,8 @@ impl Replay {
     /// execute a command of the journal.
     pub fn read<'a>(&mut self, journal: &'a [u8], mut on_event: impl FnMut(Event)) -> Result<&'a [u8]> {
         let mut rest = journal;
+        // The first call reads the header. A market is an exchange with the names of its traders and the ids
+        // of their orders.
         let market = match &mut self.market {
             Some(market) => market,
             None => match read_header(&mut rest) {
@@ -185,6 +187,7 @@ fn replay_plain_commands(
         match Command::read(&mut after_command) {
             Ok(command) => market.replay(Entry::Command(command), on_event)?,
             Err(DecodeError::Truncated) => return Ok(None),
+            // A marker that is cut off is no valid command either, but more bytes will complete it.
             Err(DecodeError::Malformed) if is_partial_marker(input) => return Ok(None),
             Err(DecodeError::Malformed) => return Err(corrupt("the journal is damaged")),
         }

@@ -81,6 +81,7 @@ impl Writer {
     /// Writes the index of `value` among all `values` of its type.
     fn variant<T: PartialEq>(&mut self, values: &[T], value: &T) {
         let index = values.iter().position(|other| other == value);
+        // The lists have every variant. If one were missing, the reader would refuse `u8::MAX`.
         self.byte(index.map_or(u8::MAX, |index| index as u8));
     }
 }
@@ -174,6 +175,7 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
+    /// Encodes the settings, and checks that they are read back unchanged.
     fn write(settings: &Settings, options: &Options) -> Vec<u8> {
         let mut writer = Writer::default();
         writer.settings(settings, options);
@@ -191,8 +193,10 @@ mod tests {
             ..Settings::default()
         };
         let none = Options::default();
+        // The length of the title, the title, the scoring, and two numbers that are zero without a season.
         assert_eq!(write(&basic, &none), [&[1, b'A', 1][..], &[0; 16]].concat());
 
+        // Each of the four cases below uses one thing that release 0.1.0 lacks.
         let lowest = Settings {
             scoring: Scoring::Lowest,
             ..Settings::default()
@@ -222,7 +226,7 @@ mod tests {
                 },
             ),
         ] {
-            // That release begins by reading the title.
+            // Release 0.1.0 begins by reading the title, and so refuses these bytes.
             assert_eq!(Reader::new(&bytes).text(), None);
         }
     }

@@ -99,7 +99,7 @@ impl RedisBoard {
 
     async fn send(&self, op: &'static str, batch: &Batch) -> Result<Vec<Value>> {
         let replies = self.redis.connection()?.send(op, batch).await;
-        // Reports can be repeated as safely as reads, so an unknown outcome does not matter.
+        // A report only raises scores, so it is as safe to repeat as a read. Errors are marked accordingly.
         replies
             .into_iter()
             .map(|reply| reply.map(Reply::into_value).map_err(Error::mark_idempotent))
@@ -271,6 +271,7 @@ fn hash_tag(part: u32) -> u32 {
         let slot = u32::from(hash_slot(tag.to_string().as_bytes()));
         slot * CLUSTER_PARTS / HASH_SLOTS
     };
+    // Every range has such a number, so the default is not reached.
     (0..).find(|tag| range_of(*tag) == part).unwrap_or_default()
 }
 
@@ -281,6 +282,7 @@ mod tests {
     #[test]
     fn parts_lie_evenly_on_the_masters_of_a_cluster() {
         for masters in [1, 2, 4, 5, 10, 20] {
+            // Counts the parts on each master, if the masters serve equal ranges of slots.
             let mut parts = vec![0; masters as usize];
             for part in 0..CLUSTER_PARTS {
                 let slot = u32::from(hash_slot(

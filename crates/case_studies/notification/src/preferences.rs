@@ -20,7 +20,8 @@ use crate::{
     quiet::Quiet,
 };
 
-/// Rows are allocated in segments, each when the first of its recipients needs one.
+/// Rows are allocated in segments, each when the first of its recipients needs one. All segments together
+/// hold 2^26 recipients.
 const ROWS_PER_SEGMENT: usize = 1 << 16;
 const SEGMENTS: usize = 1 << 10;
 
@@ -74,12 +75,14 @@ impl Flags {
         self.0 & SHARED_ADDRESS != 0
     }
 
+    /// The flags as a store keeps them, without the bit for a shared address.
     pub(crate) const fn to_stored(self) -> u64 {
         self.0 & !SHARED_ADDRESS
     }
 }
 
-/// A counter that is odd while a worker is between reading the flags and handing the message over.
+/// A counter that is odd while a worker is between reading the flags and handing the message over to its
+/// provider.
 #[derive(Debug, Default)]
 // Each gate has a cache line of its own, since its worker writes it for each message.
 #[repr(align(128))]
@@ -242,6 +245,7 @@ impl Preferences {
         &self.gates[index]
     }
 
+    /// Sets `bits` in the flags, and waits for all workers that may have read the flags before that.
     async fn set_and_wait_for_workers(&self, recipient: RecipientId, bits: u64) -> Result<()> {
         self.row_or_allocate(recipient)?
             .flags

@@ -148,6 +148,7 @@ impl Provider for Recording {
             Some(Fault::Gone) => Some(Outcome::Gone {
                 why: "550 no such user".into(),
             }),
+            // The message arrives, but the sender does not learn that.
             Some(Fault::Unknown) => {
                 self.keep(message);
                 Some(Outcome::Unknown {
@@ -210,6 +211,7 @@ impl Faults {
         if !(0.0..=100.0).contains(&percent) {
             return None;
         }
+        // One percent is 10,000 parts per million.
         *parts_per_million = (percent * 10_000.0).round() as u32;
         Some(())
     }

@@ -77,6 +77,7 @@ impl Store for DiskStore {
         let created = self
             .disk
             .write("create", move |connection| new.create_once(connection, numbering));
+        // `None` means that the store has no code left.
         created.await?.ok_or_else(|| full("disk"))
     }
 
@@ -120,6 +121,8 @@ impl Store for DiskStore {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
         let links = self.disk.read("list", move |connection| {
+            // The list is newest first, so it continues below the number of `after`. If `after` is unknown,
+            // it is empty.
             let Some(below_number) = list_bound(connection, numbering, after.as_ref())? else {
                 return Ok(Vec::new());
             };
@@ -167,7 +170,8 @@ impl Store for DiskStore {
         let changed = self.disk.write("change", move |connection| {
             let Some(number) = number_of(connection, numbering, &code)? else { return Ok(false) };
 
-            // A link with another URL is no longer the one that its owner gets for that URL.
+            // A value that is NULL leaves its column unchanged. A link that gets another URL stops being
+            // shared, so that requests for the old URL no longer get it.
             let sql = "UPDATE short_links SET is_shared = is_shared AND url = coalesce(?3, url),
                 url = coalesce(?3, url), title = coalesce(?4, title), passes_query = coalesce(?5, passes_query)
                 WHERE number = ?1 AND owner = ?2 AND NOT is_removed";

@@ -64,6 +64,8 @@ async fn another_version_than_expected_changes_nothing(fixture: Fixture) {
     );
     fixture.append("a", 0, &["1", "2"]).await;
 
+    // The stream is at version 2. The last number is 2^53 - 1, the end of the range in which a double is
+    // exact.
     for expected in [0, 1, 3, u64::MAX >> 11] {
         assert_eq!(
             expect_conflict(
@@ -78,10 +80,12 @@ async fn another_version_than_expected_changes_nothing(fixture: Fixture) {
 
     assert_eq!(fixture.texts("a").await, ["1", "2"]);
     assert_eq!(fixture.append("a", 2, &["3"]).await.version, 3);
+    // The logs of all shards have no event of the refused appends either.
     assert_eq!(fixture.logs().await.concat().len(), 3);
 }
 
 async fn both_handles_know_the_version(fixture: Fixture) {
+    // The handles take turns, so each has to see the appends of the other.
     for version in 0..6 {
         let store = if version % 2 == 0 {
             &fixture.store
@@ -104,6 +108,7 @@ async fn both_handles_know_the_version(fixture: Fixture) {
 }
 
 async fn nothing_appended_changes_nothing(fixture: Fixture) {
+    // An append without events still checks the version, and returns the end of the stream.
     let none = NewEvents::new();
     assert_eq!(
         expect_ok(fixture.store.append(&stream_id("a"), 0, &none).await).version,
@@ -129,6 +134,8 @@ async fn an_event_stands_where_the_append_said(fixture: Fixture) {
         let batch = expect_ok(
             fixture
                 .store
+                // The position is that of the last appended event. `read_shard` starts after the given
+                // number.
                 .read_shard(at.position.shard, at.position.number - 1, 1)
                 .await,
         );
@@ -155,6 +162,8 @@ async fn large_events_are_kept(fixture: Fixture) {
 
 async fn names_of_streams_are_text(fixture: Fixture) {
     let long = "n".repeat(400);
+    // Names that a backend might confuse: by case, padding, quoting, Unicode normalization, wildcards or
+    // truncation.
     let names = [
         "a",
         "A",
@@ -190,7 +199,7 @@ async fn a_long_stream_is_read_in_parts(fixture: Fixture) {
     }
 
     for limit in [1, 7, 1_000, 5_000] {
-        // Versions around those at which a backend may keep marks.
+        // Versions around multiples of 1,024, where a backend may have an entry in its index of a stream.
         for after in [0, 1, 1_023, 1_024, 1_025, 2_047, 2_048, EVENTS - 1] {
             let batch = expect_ok(fixture.store.read(&stream_id("a"), after, limit).await);
             // A store may return fewer events than the limit, but at least one.

@@ -86,6 +86,7 @@ impl Aggregate for Counter {
 type Counters = Aggregates<Counter, Arc<dyn DynStore>>;
 
 async fn of_writers_at_one_version_one_wins(fixture: Fixture) {
+    // Each round adds one event, so the stream is at the version `round`.
     for round in 0..20 {
         let mut writers = JoinSet::new();
         for writer in 0..8 {
@@ -128,6 +129,7 @@ async fn count(fixture: &Fixture, services: Vec<Counters>, tasks: usize, command
                     .execute("a", Count::Up)
                     .await
                     .unwrap_or_else(|error| panic!("{error:?}"));
+                // Each event adds one, so the count equals the version unless an update was lost.
                 assert_eq!(result.events, [Counted(result.version)]);
                 acknowledged.push(result.version);
             }
@@ -162,7 +164,7 @@ async fn sixty_four_tasks_on_one_aggregate_lose_nothing(fixture: Fixture) {
 }
 
 async fn two_services_on_one_aggregate_lose_nothing(fixture: Fixture) {
-    // The two services conflict all the time, so no command may run out of retries.
+    // The two services conflict all the time. The high limit keeps a command from running out of retries.
     let service = |store| Counters::builder(store).retries(10_000).build();
     count(
         &fixture,
@@ -177,6 +179,7 @@ async fn a_command_that_is_sent_twice_at_once_is_done_once(fixture: Fixture) {
     let services = [Counters::new(&fixture.store), Counters::new(&fixture.other)];
     let first_executions = Arc::new(AtomicU64::new(0));
 
+    // In each round, six senders send one command with the same id. One executes it, and all get its version.
     for round in 1..=20_u32 {
         let mut senders = JoinSet::new();
         for sender in 0..6 {
@@ -211,7 +214,8 @@ async fn a_refusal_is_decided_on_the_present_state(fixture: Fixture) {
         .await
         .unwrap_or_else(|error| panic!("{error:?}"));
 
-    // This service has not seen the other event yet, and would allow another one.
+    // `two` has not seen that event, so a decision on its own state would allow the command. It has to
+    // refuse.
     let refused = two.execute("a", Count::UpTo(1)).await;
     assert!(
         matches!(refused, Err(CommandError::Refused(LimitReached))),

@@ -88,6 +88,7 @@ impl<R: Reaction> Attempts<R> {
                 let stream = event.stream().into();
                 let position = event.position();
 
+                // This is the first attempt at the event.
                 if let Err(failure) = shared.attempt(&event, 1).await {
                     return Some(Report::failed(stream, position, failure));
                 }
@@ -198,9 +199,9 @@ impl<R: Reaction> AttemptContext<R> {
             }
         };
 
-        // A stream that catches up is stored at the position after its last success, which may hold an event
-        // of another stream. There is nothing to retry then, and a report without a failure lets it catch up
-        // from there.
+        // After a success, a stream continues at the very next position of the shard, which may hold an event
+        // of another stream. There is nothing to retry then. A report without a failure lets the stream catch
+        // up from there.
         let Some(event) = batch.get(0).filter(|event| event.stream() == &*stream) else {
             return Report {
                 stream,
@@ -231,6 +232,7 @@ impl<R: Reaction> AttemptContext<R> {
 
         let reason = error.to_string();
         if error.retry() == Retry::Never {
+            // The event is *parked*: it waits for the next round.
             telemetry::parked(&self.name, event, attempt, &EventError::new(error));
             return Err(Failure::Permanent { reason });
         }

@@ -47,7 +47,8 @@ pub(super) struct Writer {
     shard: u32,
     /// The last known event. The index is complete up to it.
     end: u64,
-    /// Whether `end` is up to date, as far as is known. After an error, the log may have changed.
+    /// Whether `end` is believed to be the end of the log. If not, the writer catches up before its next
+    /// write.
     is_current: bool,
     /// The last events of some streams, up to `end`.
     heads: HashMap<StreamId, StreamHead>,
@@ -137,6 +138,7 @@ impl Writer {
             let row = large::put(&inner.tables, plan.id, plan.batch.clone()).await?;
             let is_inserted = self.insert(inner, plan.end, &row).await?;
             if !is_inserted {
+                // Another writer was first, so nothing refers to the pieces of this batch.
                 large::discard(&inner.tables, &row).await;
                 self.is_current = false;
                 continue;
@@ -203,7 +205,7 @@ impl Writer {
                 Err(error) => return Err(last_error.unwrap_or(error)),
             }
 
-            // Reads the one row at this number, to see whose batch it is.
+            // Reads the row at this number, to see whose batch it is. A limit of 0 fetches a single row.
             match Rows::new(tables, Source::Log(self.shard), first, 0).next().await {
                 Ok(Some(found)) => return Ok(found.batch == row),
                 // A node may still be working on it. Inserting the same batch at the same number again is
@@ -227,6 +229,7 @@ impl Writer {
 
         let mut batches = 0;
         while let Some(mut row) = rows.next().await? {
+            // The index needs the row as it is stored too, so it is copied before the full batch is taken.
             let stored = row.batch.clone();
             let full_batch = row.take_full_batch(tables).await?;
             self.update_heads(row.number, &full_batch)?;
@@ -263,7 +266,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Updates the known streams from a batch of another writer.
+    /// Updates the cached heads from a batch of the log, whose first event has the number `first`. Streams
+    /// that are not cached stay so.
     fn update_heads(&mut self, first: u64, batch: &[u8]) -> Result<()> {
         let mut number = first - 1;
         for append in stored_append::read(batch).ok_or_else(damaged)? {
@@ -326,6 +330,8 @@ impl Writer {
             ..
         } = job;
 
+        // Repeated commands are checked first: a repeat carries an outdated version, and would be reported as
+        // a conflict.
         for (command, _) in events.commands() {
             if let Some(last_event) = known.commands.get(&(stream, command)) {
                 let first = last_event.to_appended(self.shard);
@@ -350,7 +356,7 @@ impl Writer {
             plan.heads.insert(stream.clone(), *head);
         }
 
-        // Later appends of this batch may repeat these commands.
+        // Notes the last event of each command, so that a repeat later in this batch is recognised.
         let appended = head.to_appended(self.shard);
         for (command, count) in events.commands() {
             let Appended { version, position } = command_end(appended, events.len(), count);

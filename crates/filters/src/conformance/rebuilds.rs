@@ -4,9 +4,11 @@
 //! before its row is written, and *settled* once the database has responded. A rebuild *carries over*
 //! unsettled keys, because its scan may miss their rows.
 //!
-//! `fixture` wraps the filter. `fixture.rebuild(n, scan)` builds it for `n` keys. `keys(seed, count)` returns
-//! a set of hashes, and `absent_keys()` some that are never added. A [`ScriptedScan`] runs steps in the
-//! middle of a rebuild.
+//! `fixture` wraps the filter. `fixture.rebuild(n, scan)` builds it for `n` keys. `assert_maybe` checks that
+//! the filter reports keys as possibly present, and `assert_absent` that it denies them, apart from false
+//! positives. `keys(seed, count)` returns the first `count` hashes of a fixed sequence for each seed, and
+//! `absent_keys()` some that are never added. A [`ScriptedScan`] runs steps in the middle of a rebuild; each
+//! returns the next batch of keys.
 
 use std::{
     future::{poll_fn, ready},
@@ -87,10 +89,11 @@ async fn rows_that_a_scan_gives_twice_count_once(fixture: Fixture) {
     fixture.assert_maybe(&keys(1, 5_000)).await;
 
     let state = fixture.state().await;
+    // The count of 5,000 keys may be an estimate.
     assert!((4_700..=5_300).contains(&state.len), "{state:?}");
 }
 
-/// A scan that returns everything in one call.
+/// A scan that returns all keys in one call, and reports its end (`false`) in the same call.
 struct SingleBatchScan(Vec<u64>);
 
 impl Scan for SingleBatchScan {
@@ -159,7 +162,8 @@ async fn keys_announced_at_every_step_of_a_rebuild_are_found(fixture: Fixture) {
         for step in 0..20 {
             let in_scan = fixture.clone();
             scan = scan.then(move || async move {
-                // Each write is finished, but not in this scan.
+                // The write is settled, and the scan never returns its keys. So only the announcement can
+                // bring them into the new filter.
                 in_scan.announce(&keys(100 + step, 50)).await.settle();
                 in_scan.assert_maybe(&keys(100 + step, 50)).await;
                 Ok(keys(1, 50))
@@ -239,6 +243,7 @@ async fn a_failed_first_scan_leaves_nothing_known(fixture: Fixture) {
     fixture.assert_maybe(&absent_keys()).await;
 
     let state = fixture.state().await;
+    // Epoch 0 means that there is no filter, which is why no key was denied above.
     assert!(state.epoch == 0 && !state.rebuilding, "{state:?}");
     fixture.rebuild(100, keys(1, 100)).await;
     fixture.assert_absent(&absent_keys()).await;

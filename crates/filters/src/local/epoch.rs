@@ -1,6 +1,7 @@
 //! Epochs: the successive versions of a local filter. Each rebuild creates a new one.
 //!
-//! Static kinds cannot take keys after their build. Such *late keys* go to an additional Bloom filter.
+//! A *static* kind of filter is built from all keys at once, and cannot take more afterwards. Such *late
+//! keys* go to an additional Bloom filter.
 //!
 //! A stored epoch consists of an encoded filter and a *journal* of the keys that were added to it later.
 
@@ -34,7 +35,7 @@ pub(super) struct Epoch {
 }
 
 impl Epoch {
-    /// Creates an empty filter.
+    /// Creates an empty filter. `late_keys` is the number of late keys that a static kind has room for.
     pub(super) fn new(number: u64, kind: Kind, plan: Plan, late_keys: u64) -> Result<Self> {
         let mutable_part = if kind.is_static() {
             // The static part is built only after the scan of the database. Check its plan now, so that an
@@ -87,6 +88,7 @@ impl Epoch {
                 .is_some_and(|part| part.contains_hash(hash))
     }
 
+    /// Like `contains` for each of `hashes`, with the results in `found`.
     pub(super) fn contains_many(&self, hashes: &[u64], found: &mut Vec<bool>) {
         self.mutable_part.contains_hashes(hashes, found);
 
@@ -124,7 +126,8 @@ impl Epoch {
         Ok(())
     }
 
-    /// Encodes the part that the journal does not contain.
+    /// Encodes the static part, or the only part of another kind. Late keys are left out, since the journal
+    /// has them. `hasher` identifies the hash function of the keys.
     pub(super) fn encode(&self, hasher: u64) -> Vec<u8> {
         self.static_part
             .get()

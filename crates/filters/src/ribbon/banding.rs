@@ -1,4 +1,5 @@
-//! Gaussian elimination for a Ribbon filter, over bits (addition is exclusive or).
+//! Gaussian elimination for a Ribbon filter, over bits (addition is exclusive or). The solution has `BITS`
+//! bits for each slot.
 //!
 //! Each key, given by its scrambled (*mixed*) hash, is an equation: 32 coefficients that begin at a start *slot*,
 //! and the *sum* that the selected slots must have. Equations are reduced until each slot has at most one row
@@ -17,7 +18,7 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Band {
     rows: Vec<u64>,
-    /// The slots of the rows that were added for the current start.
+    /// The slots of the rows that the current call of `try_add` has added, so that it can undo them.
     added_slots: Vec<usize>,
     /// The number of equations that follow from others. Most are duplicates.
     pub(super) redundant: usize,
@@ -134,6 +135,7 @@ fn new_row<const BITS: usize>(mixed: u64, slots_left: usize, next_block: &[u32; 
 
     // Coefficients beyond the segment select slots that are solved already. Move their values into the sum.
     if slots_left < WIDTH {
+        // `dot` reads two adjacent blocks. At offset 0, the coefficients select only from the first.
         let blocks = [*next_block, [0; BITS]];
         let solved_part = dot::<BITS>(blocks.as_flattened(), coefficients >> slots_left, 0);
         sum ^= pack::<BITS>(solved_part);

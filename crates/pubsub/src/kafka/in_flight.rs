@@ -40,7 +40,7 @@ struct Entry {
     /// The errors, each with the index of its message.
     failed: Vec<(u32, KafkaError)>,
     waker: Option<Waker>,
-    /// The caller no longer waits; the last report frees the entry.
+    /// Whether the caller no longer waits. The last report then frees the entry.
     is_abandoned: bool,
 }
 

@@ -104,6 +104,7 @@ fn run_thread(
     let mut consumer: Consumer = match config.create_with_context(Rebalances::default()) {
         Ok(consumer) => consumer,
         Err(error) => {
+            // The caller may have given up.
             let _ = reply.send(Err(kafka_error("subscribe", error)));
             return;
         }

@@ -84,6 +84,8 @@ async fn two_releases_admit_no_more_than_both_allow(f: Fixture) {
     ] {
         for (key, old, new) in deployments(old, new) {
             let mut admitted = 0;
+            // The two releases take turns. The 80 requests take less than a second, in which no quota that
+            // counts for `max` gains a token.
             for limit in [&old, &new].into_iter().cycle().take(80) {
                 admitted += u64::from(f.allows(&key, limit, 1).await);
                 f.advance(Duration::from_millis(12)).await;
@@ -100,6 +102,8 @@ async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
         "sliding-window-counter",
         "sliding-window-log",
     ] {
+        // The daily part stays the same while another part is added, removed, moved or changed. So 6 of its
+        // 10 tokens are left after 4 were taken.
         let day = format!("{algorithm} 10/day");
         let second = format!("{algorithm} 1000/s");
 
@@ -119,6 +123,8 @@ async fn parts_that_do_not_change_keep_their_state(f: Fixture) {
         }
     }
 
+    // The other direction: the old release sees what the new one took, and then the new one sees that none is
+    // left.
     let old = parse("gcra 10/day").named("api");
     let new = parse("gcra 1000/s, gcra 10/day").named("api");
     assert!(f.allows("both", &new, 4).await);
@@ -154,6 +160,7 @@ async fn a_named_limit_decides_as_an_unnamed_one(f: Fixture) {
     // Here the key already holds the state of another release's limit. That must not affect the comparison,
     // and must be left as it is: of its 1,000 tokens a year, 100 remain at the end.
     let other = parse("sliding-window-log 5000/day, gcra 1000/365day").named("api");
+    // `logs` is the compared limit, and also the key.
     let logs = "sliding-window-log 150/s, fixed-window 300/3s, sliding-window-log 400/5s";
     assert!(f.allows(logs, &other, 900).await);
     f.advance(Duration::from_secs(10)).await;
@@ -175,6 +182,7 @@ async fn compare(f: &Fixture, text: &str, steps: u32) {
     let mut taken_at = 0;
     for step in 0..steps {
         random = next_random(random);
+        // The pause and the request come from different bits of the random number.
         f.advance(Duration::from_micros((random >> 40) % 12_000)).await;
 
         let request = match (random >> 32) % 32 {

@@ -95,7 +95,7 @@ impl Probe {
     }
 }
 
-/// Writes random keys one by one, and counts how many of them a script finds. This needs no further
+/// Writes random keys one by one, and returns whether one script finds them all. This needs no further
 /// permissions.
 async fn script_finds_all_keys(connection: &RedisConnection, prefix: &[u8]) -> bool {
     let random = RandomState::new();

@@ -227,6 +227,7 @@ impl Script {
             Algorithm::FixedWindow => Self::Window,
             Algorithm::SlidingWindowCounter => Self::Counter,
             Algorithm::SlidingWindowLog => Self::Log,
+            // A token bucket, GCRA, or a leaky bucket as a meter or as a queue.
             _ => Self::Bucket,
         }
     }
@@ -352,6 +353,7 @@ fn push_part(arguments: &mut Vec<u64>, part: &Part) -> Result<()> {
             let [tokens, ..] = numbers;
             tokens <= MAX_TOKENS
         }
+        // A sliding counter.
         _ => true,
     };
 
@@ -529,6 +531,8 @@ mod tests {
 
     #[test]
     fn a_reply_for_many_keys_has_a_response_for_each() {
+        // The replies of four single calls at the time 5: a grant, a denial, a cost that never fits, and a
+        // grant. The combined reply below has that time once, at its start.
         let one_by_one = [
             &[1, 3, 5, 7, 8, 9][..],
             &[0, 0, 5, 7],
@@ -548,6 +552,7 @@ mod tests {
 
         for reply in [
             &[][..],
+            // Two replies that are cut off, two with an unknown status, and a negative time.
             &[5, 0],
             &[5, 1, 3, 7, 8],
             &[5, 3, 0],
@@ -564,6 +569,8 @@ mod tests {
 
     #[test]
     fn any_other_reply_is_corrupt() {
+        // Three that are too short, the reply to a refund, two unknown statuses, a negative time, more tokens
+        // than a `u32` holds, and one that is too long.
         let malformed: [&[i64]; 9] = [
             &[],
             &[1],
@@ -588,6 +595,8 @@ mod tests {
 
     #[test]
     fn arguments_are_the_request_and_the_numbers_of_each_part() {
+        // Each list begins with the operation, the cost and the two times. The code of the algorithm and its
+        // numbers follow, as in the table at the top of this file.
         let take = Operation::Ask(TokenRequest::Take(3));
         let of = |algorithm, quota| arguments(&limit(algorithm, quota), take, None).unwrap();
         assert_eq!(
@@ -619,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lua_cannot_count_is_refused() {
+    fn limits_too_large_for_lua_and_a_zero_cost_are_refused() {
         let refused = |limit: &Limit| {
             arguments(limit, Operation::Ask(TokenRequest::Take(1)), None)
                 .unwrap_err()
@@ -628,16 +637,19 @@ mod tests {
 
         for algorithm in [Algorithm::FixedWindow, Algorithm::SlidingWindowLog] {
             assert_eq!(
+                // More than `MAX_TOKENS`.
                 refused(&limit(algorithm, "31536000000000000/365day")),
                 ErrorKind::Config
             );
         }
 
         assert_eq!(
+            // 285 years to fill the bucket, plus one period, exceed 2^53 microseconds.
             refused(&limit(Algorithm::TokenBucket, "1/365day burst 285")),
             ErrorKind::Config
         );
 
+        // One more than `MAX_PARTS`.
         let many = Limit::all_of((0..256).map(|_| limit(Algorithm::FixedWindow, "1/s"))).unwrap();
         assert_eq!(refused(&many), ErrorKind::Config);
 

@@ -67,6 +67,7 @@ const fn bit_len(address: IpAddr) -> u8 {
 pub(super) fn masked(address: IpAddr, prefix: u8) -> IpAddr {
     match address {
         IpAddr::V4(v4) => {
+            // For a prefix of 0, the shift by all bits overflows, and the mask is empty.
             let mask = u32::MAX
                 .checked_shl(32_u32.saturating_sub(prefix.into()))
                 .unwrap_or(0);

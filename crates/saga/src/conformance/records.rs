@@ -1,8 +1,9 @@
 //! A log returns the appended records once, and in order.
 //!
 //! These are conformance cases. `fixture.log` and `fixture.second_handle` are two handles on one log, and
-//! `fixture.separate_log` is another log. `fixture.begin` starts a saga with the record `first`, and
-//! `append_at(n, ..)` is an append of the record `n`.
+//! `fixture.separate_log` is another log. `fixture.begin` starts a saga whose record 0 is `first`, with a
+//! lease of the owner `one`. `append_at(n, bytes)` is an append of the record with the index `n`, and
+//! `lease(owner, until)` is a lease.
 //!
 //! `begin` takes the id, the lease, the first record and the time. It returns `false` if the id belongs to a
 //! saga with another first record. `append` returns whether a cancel was requested.
@@ -39,6 +40,7 @@ async fn a_saga_begins_once(fixture: Fixture) {
     assert!(
         !fixture
             .second_handle
+            // Another saga under the same id is refused, and changes nothing.
             .begin(&saga, &lease("two", 100), b"another", 1)
             .await
             .unwrap()
@@ -87,6 +89,7 @@ async fn a_repeated_record_is_kept_once(fixture: Fixture) {
 
 async fn a_record_that_leaves_a_gap_is_refused(fixture: Fixture) {
     let saga = fixture.begin("a").await;
+    // The next record would have the index 1.
     for index in [2, 3, 100] {
         let error = fixture
             .log
@@ -164,6 +167,7 @@ async fn a_log_of_another_name_has_sagas_of_its_own(fixture: Fixture) {
 
 async fn ids_are_any_text(fixture: Fixture) {
     let long = "x".repeat(200);
+    // Ids that a backend might take for a number, for SQL, for a hash tag or for a pattern.
     for id in [
         "1",
         "01",
@@ -239,6 +243,7 @@ async fn what_is_not_there_is_not_made_up(fixture: Fixture) {
 
 async fn a_closed_log_says_so(fixture: Fixture) {
     let saga = fixture.begin("a").await;
+    // Health is good before the close, and closing twice is no error.
     fixture.log.health().await.unwrap();
     fixture.log.close().await.unwrap();
     fixture.log.close().await.unwrap();

@@ -86,6 +86,8 @@ mod tests {
         Value::BulkString(text.into())
     }
 
+    /// The fields of a head in the order of `parse_head`: a parked saga of epoch 2 with one record, owned by
+    /// `me` until 2^53, and cancelled.
     fn fields(changed: &str) -> Value {
         let before = ["1", "2", "1", "me", "9007199254740992", "1"];
         Value::Array(before.into_iter().chain([changed]).map(bytes).collect())
@@ -105,6 +107,7 @@ mod tests {
         assert!(read.head.is_cancelled && read.records == [b"first"]);
 
         for (fields, record) in [
+            // A negative time, a record that is no string, too few fields, and no fields.
             (fields("-1"), bytes("first")),
             (fields("7"), Value::Int(1)),
             (Value::Array(vec![bytes("1"), bytes("2")]), bytes("first")),

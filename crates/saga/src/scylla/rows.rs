@@ -1,7 +1,8 @@
 //! Parses the rows of the tables. Rows of another form are errors of the kind `Corrupt`.
 //!
-//! The table of sagas has a row for each record, and the head of the saga in static columns, which every
-//! row repeats. The index has an *entry* for each saga, in *parts* of up to 1,000.
+//! The table of sagas has a row for each record, and the *head* of the saga in static columns, which every
+//! row repeats. The head is its phase, its lease and its number of records. A second table, the *index*,
+//! lists the sagas: it has an *entry* for each, in *parts* of up to 1,000.
 
 use std::sync::Arc;
 
@@ -211,6 +212,7 @@ impl CallContext<'_> {
 fn parse_index_row(columns: IndexColumns) -> IndexRow {
     let (name, number, ended, written_micros, CqlTimestamp(now_millis)) = columns;
     let now_micros = now_millis.saturating_mul(1_000);
+    // Both times come from the reply. A row without a write time counts as old.
     let is_old = match written_micros {
         Some(written_micros) => now_micros.saturating_sub(written_micros) > MAX_CALL_AGE,
         None => true,

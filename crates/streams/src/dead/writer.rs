@@ -20,7 +20,8 @@ const BACKOFF: Duration = Duration::from_millis(500);
 /// Writes one batch of letters at a time. Dropping it aborts the write.
 pub(crate) struct DeadLetterWriter {
     stream: Arc<dyn DynStream>,
-    /// Whether the group that keeps the letters exists, or is not needed.
+    /// Whether the consumer group that keeps the letters from being deleted exists, or is not needed. See
+    /// `create_group`.
     has_group: bool,
     /// The write in progress, if there is one.
     task: JoinSet<WriteOutcome>,
@@ -28,6 +29,7 @@ pub(crate) struct DeadLetterWriter {
     outcome: Option<WriteOutcome>,
     /// Whether the last write has exceeded the time that its caller waited for it.
     is_slow: bool,
+    /// The end of the pause after a refused letter.
     next_write: Instant,
 }
 
@@ -43,7 +45,8 @@ pub(crate) struct WriteOutcome {
 
 impl DeadLetterWriter {
     pub(crate) fn new(stream: Arc<dyn DynStream>) -> Self {
-        // Servers without leases keep records for a time, not for groups.
+        // A server without leases, such as Kafka, keeps records for a fixed time, so it needs no group to
+        // keep them.
         let has_group = !stream.capability().leases;
 
         Self {
@@ -103,6 +106,7 @@ impl DeadLetterWriter {
     pub(crate) fn take_outcome(&mut self) -> Option<WriteOutcome> {
         let outcome = match self.outcome.take() {
             Some(outcome) => outcome,
+            // Returns `None` while the write runs. A panic gives an empty outcome.
             None => self.task.try_join_next()?.unwrap_or_default(),
         };
         self.has_group |= outcome.has_group;

@@ -129,6 +129,8 @@ impl DiskMember {
 }
 
 impl Member for DiskMember {
+    /// Renews the lease, and returns the partitions of this member. `given_up` are those that it has stopped
+    /// reading.
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.shared.check_open("beat")?;
@@ -144,6 +146,7 @@ impl Member for DiskMember {
                 return Err(removed(BACKEND, "beat"));
             }
 
+            // The assignor keeps the members and their leases, and decides who owns the partition.
             let was_member = group.assignor.contains(self.id);
             let mut assignment =
                 group
@@ -174,6 +177,7 @@ impl Member for DiskMember {
         })
     }
 
+    /// Stores the acknowledgements and retries of `request`, and then fetches new entries.
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             {
@@ -186,6 +190,8 @@ impl Member for DiskMember {
                 }
             }
 
+            // The progress is stored before the check for a closed stream, so that these acknowledgements are
+            // kept.
             self.is_dirty |= !request.done.is_empty() || !request.again.is_empty();
             self.save().await?;
             self.shared.check_open("take")?;
@@ -213,6 +219,7 @@ impl Member for DiskMember {
 
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            // The member leaves even if the progress cannot be stored.
             let saved = self.release_partitions().await;
             self.shared.groups.lock()[self.group].assignor.leave(self.id);
             saved

@@ -68,6 +68,7 @@ impl AssignedPartition {
         let notifier = Arc::clone(notifier);
         wakeup.set_nonempty_callback(move || notifier.notify());
 
+        // Reading continues at the lowest unhandled offset.
         let next_offset = progress.as_ref().map_or(0, Progress::low_watermark);
         Some(Self {
             records,
@@ -81,6 +82,7 @@ impl AssignedPartition {
         })
     }
 
+    /// The offset of the next record to read.
     pub(super) fn next_offset(&self) -> u64 {
         self.reader.next_offset() as u64
     }
@@ -109,6 +111,8 @@ impl AssignedPartition {
     pub(super) fn skip_to(&mut self, offset: u64, first_kept: Option<u64>) -> u64 {
         let next = self.next_offset();
         let progress = self.progress.get_or_insert_with(|| Progress::new(offset));
+        // `next` is the first offset that is neither read nor below the lowest unhandled one, the low
+        // watermark.
         let next = next.max(progress.low_watermark());
         if next >= offset {
             return 0;
@@ -138,6 +142,7 @@ impl AssignedPartition {
         }
 
         let tries = progress.tries(offset);
+        // The argument is the end of the delivered range, which is exclusive.
         progress.mark_delivered(offset + 1);
         Some(tries)
     }
@@ -170,6 +175,7 @@ impl AssignedPartition {
             return false;
         }
 
+        // The stored progress now says that a consumer is at work, until `release`.
         progress.mark_active();
         self.is_before_first_delivery = false;
         self.is_dirty = true;

@@ -53,6 +53,7 @@ pub(super) fn take_over(
 
     for (commit, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
         let partition = commit.partition();
+        // A commit without an epoch has a negative one.
         let has_epoch = epoch >= 0;
         let mut progress = committed_progress(commit.offset(), commit.metadata());
 

@@ -158,6 +158,7 @@ impl<P: Permits> Feeder<P> {
             }
             Report::OutOfTime { shortfall } => {
                 self.shortfall = shortfall;
+                // The window ended before its departures did. The slack grows faster than it shrinks.
                 self.slack = (self.slack * 4).min(MAX_SLACK);
                 self.supply_pacer(Vec::new()).await
             }

@@ -103,8 +103,8 @@ impl CqlTable {
         Ok(Arc::new(builder.unique_timestamps().create(&self.name).await?))
     }
 
-    /// Writes the missing rows, continuing where an earlier run stopped. `progress_prefix` prefixes the
-    /// progress messages; with `None`, there are none.
+    /// Writes the missing rows, continuing where an earlier run stopped. `value` gives the content of the row
+    /// with a key. Each progress message begins with `progress_prefix`; with `None`, there are no messages.
     ///
     /// # Errors
     ///

@@ -2,8 +2,11 @@
 //! messages to the sink.
 //!
 //! A subscription goes through the stages `Unassigned` (it has no connection), `Requested`, `Confirmed` (the
-//! server has not yet replied to all that were sent with it) and `Live`. It starts again when its connection
-//! breaks, or when a cluster moves its channel to another node.
+//! server has confirmed it, but not yet all that were sent with it) and `Live`. It starts again when its
+//! connection breaks, or when a cluster moves its channel to another node.
+//!
+//! The *sink* knows each subscription by a number. `linked` tells it that every message of a subscription
+//! arrives from now on, and `lost` that messages may be missing.
 //!
 //! A change of subscriptions is sent in this order: the unsubscriptions, a *fence* if one is needed, and the
 //! subscriptions. The fence unsubscribes from [`FENCE`], a pattern that is never subscribed to. Its reply
@@ -249,7 +252,7 @@ impl Listener {
             }
         }
 
-        // A connection without channels is closed when its next health check is due.
+        // A connection without channels is dropped, which closes it, when its next health check is due.
         self.connections.retain(|connection| {
             now < connection.next_check_at || self.subscriptions.has_any_on(connection.id)
         });
@@ -275,7 +278,8 @@ impl Listener {
                     self.close_connection(index, &Failure::timed_out());
                 }
             } else if now >= connection.next_check_at {
-                // A replica may have been promoted while its master does not reply.
+                // The connection is still being opened. Its node may be a dead master whose replica was
+                // promoted meanwhile.
                 if let Err(failure) = self.check_node_is_usable(index) {
                     self.close_connection(index, &failure);
                 }
@@ -320,6 +324,7 @@ impl Listener {
     fn handle_frames(&mut self, index: usize) -> Result<(), Failure> {
         let connection = &mut self.connections[index];
         let id = connection.id;
+        // The buffer is taken out, so that the loop below can call methods of `self`.
         let mut frames = mem::take(&mut self.frames);
         // Channels that the server has unsubscribed by itself. A series of them is handled together.
         let mut moved = Vec::new();
@@ -329,6 +334,7 @@ impl Listener {
             return Ok(());
         };
 
+        // The frames hold ranges within `bytes`.
         let bytes = socket.take_frames(&mut frames)?;
         for frame in frames.drain(..) {
             let ends_series = !matches!(frame, Frame::Unsubscribed(..));
@@ -529,7 +535,7 @@ impl Listener {
         self.router.refresh_slot_map();
         self.report_lost(&channels, None);
 
-        // Subscribe at the same server: its redirect names the new one.
+        // Subscribe at the same server again: it refuses with a redirect that names the new one.
         let address = self.connections[index].address.clone();
         for channel in channels {
             self.assign_to(channel, address.clone());
@@ -562,6 +568,7 @@ impl Listener {
         self.report_lost(&channels, Some(failure));
         self.unserved.append(&mut channels);
 
+        // If a retry is scheduled already, these channels join it.
         if self.retry_at.is_none() {
             self.retry_at = Some(Instant::now() + self.backoff.pause());
         }

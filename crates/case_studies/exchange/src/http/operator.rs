@@ -62,6 +62,7 @@ async fn list_accounts(State(app): App, request: Request) -> Result<Response, Pr
 
 fn by_worth(market: &Market, offset: usize, limit: usize) -> Accounts {
     let names = market.names();
+    // Symbols are numbered from 0, and the first number without a quote ends them.
     let quotes = (0..).map_while(|symbol| market.quote(symbol));
     let last_prices: Vec<u32> = quotes.map(|quote| quote.last).collect();
 
@@ -125,6 +126,7 @@ async fn set_trading(State(app): App, request: Request) -> Result<Response, Prob
     Ok(json(StatusCode::OK, &trading))
 }
 
+/// Responds with the length of the journal and a digest of the state at that point.
 async fn get_state(State(app): App, request: Request) -> Result<Response, Problem> {
     #[derive(Serialize)]
     struct Body {

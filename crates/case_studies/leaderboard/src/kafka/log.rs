@@ -184,6 +184,7 @@ impl Log {
 
                 // Only the process that wrote the mark has a call waiting for it, and makes the snapshot.
                 if let Some(caller) = self.waiting.remove(&call) {
+                    // The caller may be gone.
                     let _ = caller.send(Response::Snapshot {
                         mark: offset,
                         boards: self.boards.snapshot(),
@@ -323,6 +324,7 @@ mod tests {
 
     const NOW: Time = Time::from_nanos(1);
 
+    /// Points for `entries` participants. Their ids and names are long, which makes the command large.
     fn batch(entries: usize, points: i64) -> Batch {
         let mut batch = Batch::default();
         for number in 0..entries {
@@ -341,6 +343,7 @@ mod tests {
         batch
     }
 
+    /// The command that adds `points` for each of three participants, with the id `request`.
     fn report(request: &str, points: i64) -> Vec<u8> {
         let points = batch(3, points);
         let request = Some(RequestId::new(request, &points));
@@ -353,6 +356,7 @@ mod tests {
         .write("game", NOW)
     }
 
+    /// The command that creates the board.
     fn save(scoring: Scoring) -> Vec<u8> {
         Command::Save(
             Settings {
@@ -364,13 +368,15 @@ mod tests {
         .write("game", NOW)
     }
 
-    /// A log with a board, in which the mark has the offset 3.
+    /// The records of a topic with one board. The mark has the offset 3, the parts of its snapshot have 4 and
+    /// 6, and the snapshot is complete at 7.
     fn records() -> Vec<(Key, Vec<u8>)> {
         let command = |value| (Key::Command { call: 0 }, value);
         let mut log = Log::default();
         let (caller, mut snapshot) = oneshot::channel();
         log.waiting.insert(7, caller);
 
+        // A log reads the records up to the mark, only to produce the snapshot for call 7.
         let mut records = vec![
             command(save(Scoring::Sum)),
             command(report("a", 5)),
@@ -392,7 +398,7 @@ mod tests {
             command(report("c", 7)),
             (Key::Part { mark: 3, number: 1 }, other.to_vec()),
             (Key::Complete { mark: 3, parts: 2 }, Vec::new()),
-            // A request that the snapshot remembers.
+            // A repeat of a request that the snapshot remembers, so it must not count again.
             command(report("a", 5)),
             command(report("d", 8)),
         ]);
@@ -411,6 +417,7 @@ mod tests {
                 assert_eq!(log.progress().gap, is_gap.then_some(first as u64), "{offset}");
             }
 
+            // Each of the three participants has 5 + 6 + 7 + 8 points.
             let rows = log.boards.rows("game", 1, 0, 9);
             assert_eq!(
                 rows.iter().map(|row| row.points).collect::<Vec<_>>(),
@@ -422,6 +429,8 @@ mod tests {
 
     #[test]
     fn an_incomplete_snapshot_is_ignored() {
+        // A command takes the place of one of the two parts. The reader starts at 1, behind a gap that then
+        // never ends.
         for lost in [4, 6] {
             let mut log = Log::default();
             for (offset, (key, value)) in (0..).zip(&records()).skip(1) {
@@ -444,12 +453,14 @@ mod tests {
         let key = Key::Command { call: 0 }.write();
         let mut log = Log::default();
 
+        // A key of the unknown kind 4.
         let later = [4; 17];
         for key in [None, Some(&[][..]), Some(&key[..16]), Some(&later[..])] {
             assert_eq!(log.read_record(0, key, &save(Scoring::Sum)), Err(UNREADABLE));
         }
 
         assert_eq!(
+            // The key is valid, but the command is not. Offset 0 counts as read now, so it is refused below.
             log.read_record(0, Some(&key), b"\x02 of a later release"),
             Err(UNREADABLE)
         );
@@ -475,6 +486,7 @@ mod tests {
 
         let mut snapshots = Vec::new();
         for offset in 0..50 {
+            // Two processes take turns to write a command, and both read all of them.
             let writer = offset as usize % 2;
             let (caller, _response) = oneshot::channel();
             logs[writer].waiting.insert(offset, caller);
@@ -490,7 +502,7 @@ mod tests {
             }
         }
 
-        // Each command has 3.4 MB.
+        // Each command has 3.4 MB, so every 20th one ends an interval of 64 MiB.
         assert_eq!(snapshots, [19, 39]);
     }
 }

@@ -72,10 +72,12 @@ impl DeliveryQueue {
             self.counts.open += 1;
             self.content_bytes += entry.content_bytes();
         }
+        // A notification that was cancelled, or delivered on another channel, would make no further attempt.
         entry.is_stopped = false;
         entry.expires = entry.expires.max(now + self.settings.lifetime);
 
-        // The round counts how often a message was sent again from here. It is part of the name by which
+        // The message starts anew, without attempts, and `enqueue` moves it on from `Held`. Only its round
+        // carries over, which counts how often it was sent again. The round is part of the name by which
         // receivers recognize duplicates, so they take this message for a new one.
         let delivery = &mut entry.deliveries[channel as usize];
         *delivery = Delivery {
@@ -98,12 +100,15 @@ impl DeliveryQueue {
         });
         self.insert_dead_letter(id, channel, at, reason);
 
+        // `insert_dead_letter` has enforced the limit on the number of letters. This is the limit on their
+        // size.
         while self.dead_letter_bytes > MAX_BYTES {
             self.evict_oldest(id);
         }
     }
 
-    /// Adds a dead letter to memory only, as it is in the journal already.
+    /// Adds a dead letter without recording it in the journal, which has it already. If there are too many
+    /// letters then, the oldest is evicted.
     pub(crate) fn insert_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
         let slot = self.slots.get(&id);
         let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes());

@@ -137,7 +137,7 @@ impl KafkaStorage {
         let retention_ms = TOMBSTONE_RETENTION.as_millis().to_string();
         let settings = [
             ("cleanup.policy", "compact"),
-            // Brokers compact only older segments.
+            // Brokers do not compact the newest segment, so segments are small: 64 MiB.
             ("segment.bytes", "67108864"),
             ("min.cleanable.dirty.ratio", "0.2"),
             ("delete.retention.ms", &retention_ms),
@@ -153,8 +153,11 @@ impl KafkaStorage {
         self.topic("open").open(&spec).await.map(drop)
     }
 
+    /// Creates a reader that starts at `offset`.
     fn read_from(&self, offset: Offset) -> Result<Reader> {
         let settings = [
+            // Records of aborted transactions are skipped, the end of the log is reported, and a missing
+            // offset is an error.
             ("isolation.level", "read_committed"),
             ("enable.partition.eof", "true"),
             ("auto.offset.reset", "error"),
@@ -177,8 +180,8 @@ impl KafkaStorage {
 
     /// Waits until it is clear whether another process owns the queue.
     async fn is_owned_by_another(&self, reader: &mut Reader) -> Result<bool> {
-        // Each process waits up to a quarter of the lease longer, so that several do not claim at once. The
-        // jitter is in 1,024ths of the lease.
+        // Each process waits a random extra time of up to a quarter of the lease, so that several do not
+        // claim at once. `jitter` is that time in 1,024ths of the lease.
         let random = RandomState::new().hash_one(0);
         let jitter = (random % 256) as u32;
         let mut renewals_at_start = None;
@@ -198,7 +201,8 @@ impl KafkaStorage {
                     return Ok(false);
                 }
 
-                // Only a new record proves that the owner is alive.
+                // The lease that was in the log at the start may be that of a dead process. Only a later
+                // renewal proves that the owner is alive.
                 let earlier_renewals = *renewals_at_start.get_or_insert(reader.renewals);
                 if reader.renewals > earlier_renewals {
                     return Ok(true);
@@ -317,6 +321,7 @@ impl KafkaStorage {
         }
     }
 
+    /// The value of a `lease` record of this process.
     fn encode_lease(&self, lease: Duration) -> Vec<u8> {
         let mut value = vec![VERSION];
         value.extend((lease.as_millis() as u64).to_le_bytes());
@@ -332,6 +337,7 @@ impl KafkaStorage {
         let commit = move || {
             // An error of the flush is ignored, because the commit then fails, too.
             let _ = flush(&producer, request_timeout);
+            // The result is wrapped, so that `on_error` gets the driver's own error.
             Ok(producer.commit_transaction(request_timeout))
         };
 
@@ -342,8 +348,8 @@ impl KafkaStorage {
 
         writer.recovery = Recovery::Nothing;
 
-        // After a later failure, `recover` reads the log from this offset to see whether another process took
-        // over.
+        // Notes the offset of the lease just written. After a later failure, `recover` reads the log from
+        // there to see whether another process took over.
         if let Some(lease_delivery) = writer.lease_delivery.take()
             && let Ok(Ok(lease)) = lease_delivery.await
         {
@@ -432,7 +438,8 @@ impl Reader {
         Ok(records.iter().len() > 0)
     }
 
-    /// `None` if the record is damaged, or from a later release.
+    /// Applies a record to the values or to the lease. `None` if the record is damaged, or from a later
+    /// release.
     fn add(&mut self, record: &Record) -> Option<()> {
         let key = str::from_utf8(record.key()?).ok()?;
         // No value is empty, so an empty one is a removal.
@@ -488,6 +495,7 @@ impl QueueStorage for KafkaStorage {
         900_000
     }
 
+    /// Takes over the queue unless a living process owns it. Returns whether this process owns it now.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let mut reader = self.reader.lock().await;

@@ -35,6 +35,7 @@ impl Feeds {
 
     fn publish(&self, mut snapshot: Snapshot) -> serde_json::Result<()> {
         self.operators.publish(&snapshot)?;
+        // Only operators may see the dead letters.
         snapshot.letters = None;
         self.readers.publish(&snapshot)
     }
@@ -107,6 +108,7 @@ impl Snapshot {
         const MAX_DEAD_LETTERS: usize = 8;
         const MAX_RECURRING: usize = 20;
 
+        // If one of the two lists cannot be read, the page shows it as empty.
         let letters = center
             .queue()
             .dead_letters(MAX_DEAD_LETTERS)

@@ -15,6 +15,7 @@ use crate::{invalid, truncate};
 pub(super) type HandlerResult = Result<Response, ErrorResponse>;
 
 pub(super) fn response(status: StatusCode, body: &impl Serialize) -> Response {
+    // The types of this service's responses can always be written as JSON.
     let json = serde_json::to_string(body).unwrap_or_default();
     (status, [(header::CONTENT_TYPE, "application/json")], json).into_response()
 }
@@ -69,6 +70,7 @@ impl From<Error> for ErrorResponse {
 /// The message of an error, without the operation and the kind that `Display` puts around it.
 pub(crate) fn bare_message(error: &Error) -> String {
     let displayed = error.to_string();
+    // An error without a backend is displayed without an origin.
     if error.backend().is_empty() {
         return displayed;
     }
@@ -151,6 +153,7 @@ pub(super) async fn as_problem(response: Response) -> Response {
 fn shorten(text: &str) -> String {
     const KEPT_BYTES: usize = 300;
 
+    // The start and the end are kept. A middle that is no longer than these is not worth leaving out.
     if text.len() <= 3 * KEPT_BYTES {
         return text.to_owned();
     }
@@ -177,8 +180,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_text_of_a_storage_is_for_the_log_only() {
+    async fn storage_error_details_are_logged_but_not_sent_to_the_client() {
         for kind in [ErrorKind::Unavailable, ErrorKind::Config, ErrorKind::Corrupt] {
+            // The log takes the error from the extensions of the response, which the client does not get.
             let response = ErrorResponse(Error::new(kind, "redis", "put", "10.0.0.7:6379")).into_response();
             assert!(
                 response

@@ -133,6 +133,7 @@ fn send_late(delay: Duration, notification: &mut Notification) -> Result<()> {
     Ok(())
 }
 
+/// The schedule of a digest that collects notifications for this many seconds.
 fn digest(seconds: u64) -> Result<Schedule> {
     const MAX_SECONDS: u64 = 366 * 24 * 3_600;
 
@@ -160,6 +161,7 @@ fn recurring(
         recurrence = recurrence.until(exclusive_end(until, recurrence, start, zone)?);
     }
 
+    // The first message is due at or after `from`. For a start in the future, `since` is zero.
     let from = if now.since(start.time()) < GRACE {
         start.time()
     } else {

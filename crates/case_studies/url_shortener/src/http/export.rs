@@ -108,9 +108,9 @@ impl Service {
         Ok(Some(with_crlf(&writer.take())))
     }
 
-    /// Writes links of `owner` as CSV, the newest first: with `after`, those behind that code, and otherwise
-    /// the names of the columns, too. Returns the text, and the code to continue behind; `None` if that was
-    /// all.
+    /// Exports one chunk of the links of `owner` as CSV, the newest first. The first chunk, without `after`,
+    /// begins with the names of the columns. Returns the text, and the code to pass as `after` for the next
+    /// chunk; `None` at the end.
     ///
     /// Cancel safe.
     ///

@@ -46,6 +46,7 @@ impl Client {
                 self.delete_unused(&code).await;
                 return self.replay(new.owner, earlier).await;
             }
+            // The link is shared or existed before, so none has to be deleted. The earlier response applies.
             created = earlier;
         }
 
@@ -165,6 +166,7 @@ impl Client {
             return Ok(None);
         };
 
+        // Without a space, both parts are empty and are refused below.
         let (code, number) = text.split_once(' ').unwrap_or_default();
         match (Code::new(code), number.parse()) {
             (Some(code), Ok(number)) => Ok(Some((Created::Same(code), number))),
@@ -192,6 +194,7 @@ impl Client {
         now: Time,
         response: Option<Created>,
     ) -> Result<Option<Created>> {
+        // The script takes the time and the retention, and then the response to store, if there is one.
         let mut arguments = vec![
             seconds(now).to_string(),
             IdempotencyKey::RETENTION_SECS.to_string(),
@@ -231,6 +234,7 @@ impl Client {
     }
 
     async fn add_to_list(&self, owner: &str, code: &Code, number: u64) -> Result<()> {
+        // The list is sorted by the numbers of the links. `NX` leaves an existing entry unchanged.
         let mut add = cmd("ZADD");
         add.arg(self.keys.owner_list(owner))
             .arg("NX")

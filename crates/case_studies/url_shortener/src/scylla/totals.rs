@@ -112,6 +112,7 @@ impl Client {
         // A later batch has a higher timestamp, so an earlier state never replaces it.
         let timestamp = number + 1;
 
+        // The values in the order of the statement. `is_last` marks the writer as ended.
         let row = (
             &*self.name,
             writer,

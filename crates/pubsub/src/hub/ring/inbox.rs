@@ -54,6 +54,7 @@ impl Inbox {
         }
     }
 
+    /// Whether the waker of this registration may still be in `waiting`.
     fn may_hold(&self, registration: &Registration) -> bool {
         registration.generation == Some(self.generation)
     }

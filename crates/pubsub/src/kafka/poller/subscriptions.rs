@@ -126,6 +126,7 @@ impl Poller {
 
         while starts.iter().any(|start| self.is_behind(start)) && Instant::now() < deadline {
             let has_work = self.poll();
+            // Nothing has arrived, so wait until the thread is woken or the time is up.
             if !has_work {
                 thread::park_timeout(deadline.saturating_duration_since(Instant::now()));
             }

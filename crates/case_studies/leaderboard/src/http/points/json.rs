@@ -70,6 +70,7 @@ fn parse_id(json: &str) -> Option<Cow<'_, str>> {
         return Some(json.into());
     }
 
+    // Only a string with escapes has to be decoded and copied.
     let text = json.strip_prefix('"')?.strip_suffix('"')?;
     if text.contains('\\') {
         serde_json::from_str::<String>(json).ok().map(Cow::Owned)

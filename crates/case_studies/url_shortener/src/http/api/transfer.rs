@@ -59,7 +59,8 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerR
     let _import_guard = app.import_lock.lock().await;
     let file = request::body(request, MAX_FILE_BYTES).await?;
 
-    // Without tokens, a file would otherwise be a way around the quota.
+    // A service without tokens charges the imported links to the caller's quota. A file would otherwise be a
+    // way around it.
     let quota_payer = app.access.is_open().then_some(&scope.permit);
     let report = app.run_import(&file, &options, quota_payer).await?;
 
@@ -119,6 +120,7 @@ pub(super) async fn export(State(app): State<App>, request: Request) -> HandlerR
     Ok(download("links.csv", Body::from_stream(chunks)))
 }
 
+/// Moves all links of one owner to another. Only operators may do this.
 pub(super) async fn reassign(State(app): State<App>, request: Request) -> HandlerResult {
     app.access.permit(&request, Role::Operate)?;
     let body: ReassignBody = json_body(request).await?;
