@@ -116,6 +116,7 @@ impl crate::Args {
             _ => {}
         }
 
+        // The second argument tells whether this build can use ScyllaDB.
         self.db.check("cache-filter", cfg!(feature = "scylla"), None)?;
         check_run(&self.run)?;
         self.check_store_and_database_flags()?;
@@ -145,7 +146,7 @@ impl crate::Args {
         let server_advice = "use --backend redis or redis-cluster, or --filter hosted";
         let capacity_advice = "the server decides how much it holds";
 
-        // Each entry has a flag, whether it conflicts, and the advice for the user.
+        // Each tuple has a flag, whether it conflicts, and the advice for the user.
         let flags = [
             ("--url", self.url.is_some() && !self.uses_redis(), server_advice),
             (
@@ -186,6 +187,7 @@ impl crate::Args {
         let args = &self.filter;
         let filter_flag = format!("--filter {}", args.filter);
 
+        // A comparison builds filters even with `--filter none`, so the flags for them are allowed then.
         if args.filter == FilterName::None && !args.compare_filters {
             let flags = [
                 ("--bits", args.bits.is_some(), NOTHING_TO_BUILD),
@@ -291,6 +293,7 @@ impl crate::Args {
                 format!("{}, seed {}", self.filter.hash, self.filter.hash_seed),
             );
 
+            // `check` has already made this plan, so it does not fail here.
             if let Ok(plan) = self.plan(self.planned_keys()) {
                 if self.filter.filter.has_bits() {
                     report.add_flag("bits", format!("{:.4}", plan.bits()));

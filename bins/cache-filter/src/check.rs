@@ -49,6 +49,7 @@ pub(crate) struct ScanCounts {
 }
 
 impl FinalCheck {
+    /// Turns the results into the invariants of the report. `interrupted` says whether the run was cut short.
     pub(crate) fn invariants(&self, interrupted: bool) -> Vec<Invariant> {
         let mut invariants = Vec::new();
         let mut invariant = |name: &str, held, detail| invariants.push(Invariant::new(name, held, detail));
@@ -91,6 +92,7 @@ impl FinalCheck {
 }
 
 impl<T: Store<u64, Bytes>> RunState<T> {
+    /// Runs the check, and blocks until it ends. After an error, the result has the counts up to that point.
     pub(crate) fn check(&self, interrupted: bool) -> FinalCheck {
         wait_on(&self.handle, async {
             let mut result = FinalCheck::default();
@@ -170,6 +172,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
             }
 
             scanned += hashes.len() as u64;
+            // `next` appends to the buffer.
             hashes.clear();
         }
 
@@ -188,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_denied_or_not_found_breaks_the_run() {
+    fn denied_missing_or_wrong_rows_break_an_invariant() {
         let held = |result: FinalCheck| result.invariants(false).iter().all(|invariant| invariant.held);
         let passed = FinalCheck {
             scan: Some(ScanCounts {

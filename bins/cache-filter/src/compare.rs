@@ -104,6 +104,7 @@ fn print_header(args: &Args, plan: Plan, absent_count: u64) -> anyhow::Result<()
     Ok(())
 }
 
+/// Builds one kind of filter from `present`, and measures its errors and its speed.
 fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::Result<Row> {
     let clock = PreciseClock::new();
     let began = clock.now();
@@ -155,6 +156,7 @@ fn time_batched_queries(clock: &PreciseClock, filter: &AnyFilter, hashes: &[u64]
     let mut positives = 0;
     let ns_per_hash = median_ns_per_hash(clock, hashes, |chunk| {
         for batch in chunk.chunks(BATCH) {
+            // This replaces the content of `answers`.
             filter.contains_hashes(batch, &mut answers);
             positives += answers.iter().filter(|is_found| **is_found).count() as u64;
         }
@@ -186,6 +188,7 @@ impl Row {
         format!(
             "{:<10}{:>10.2}{:>10.2}{:>12}{:>26}{:>12}{:>11}{:>9.2}{:>9.1}{:>9.1}{:>11.1}\n",
             self.kind,
+            // Bits per key, and then MiB.
             self.size as f64 * 8.0 / items as f64,
             self.size as f64 / f64::from(1 << 20),
             percent(self.observed.rate()),

@@ -71,7 +71,8 @@ impl Rebuilds {
         *self.task.lock() = Some(task);
     }
 
-    /// Waits for the current rebuild, and starts no more.
+    /// Waits for the current rebuild, and starts no more. If a rebuild has panicked, the panic continues
+    /// here.
     pub(crate) async fn stop(&self) {
         // `notify_one` stores the signal, so the task finds it after a rebuild that is running now.
         self.stop_signal.notify_one();
@@ -84,7 +85,7 @@ impl Rebuilds {
         }
     }
 
-    /// The error of a failed rebuild.
+    /// The error of the last rebuild that failed.
     pub(crate) fn error(&self) -> Option<String> {
         self.statistics.lock().error.clone()
     }
@@ -174,6 +175,7 @@ impl MemoryWatch {
     /// Stops the thread, and returns the largest increase of the memory in bytes.
     fn finish(self) -> Option<u64> {
         self.should_stop.store(true, Ordering::Relaxed);
+        // The result is `None` if the thread has panicked, or if the system does not report resident memory.
         let peak = self.sampler.join().ok()??;
         Some(peak.saturating_sub(self.before?))
     }

@@ -47,6 +47,7 @@ impl Table {
     #[inline]
     pub(crate) async fn load(&self, key: u64) -> Row<Bytes> {
         self.simulate_latency().await;
+        // `VERSION` is valid, so the second arm is only for a missing row.
         match Version::new(VERSION) {
             Some(version) if self.has(key) => Row::new(value(key, self.payload), version),
             _ => Row::ABSENT,
@@ -146,9 +147,11 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let table = Arc::new(Table::new(20_000, 100_000, 100, Duration::ZERO));
+            // The two rows are far apart, so the scan has to skip batches without any.
             table.store(FIRST_INSERTED_KEY + 99_999).await.unwrap();
             table.store(FIRST_INSERTED_KEY + 3).await.unwrap();
             assert!(
+                // One key is beyond the capacity, and the other belongs to an initial row.
                 table.store(FIRST_INSERTED_KEY + 200_000).await.is_err() && table.store(5).await.is_err()
             );
 

@@ -50,6 +50,7 @@ pub(crate) enum Output {
         existence: Existence,
         /// Whether the store of the cache had an entry.
         hit: bool,
+        /// What the filter answered; `None` if it gave no answer.
         answer: Option<Answer>,
         value: Result<Option<Bytes>>,
     },
@@ -194,7 +195,8 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         let key = FIRST_INSERTED_KEY + number;
         let written = self.cache.write(&key, value(key, self.rows.size.payload)).await;
 
-        // The database has the row, even if its invalidation failed.
+        // With these two errors, the database has the row. Only the invalidation of its cache entry has
+        // failed, or is less durable than requested (`Under`).
         if matches!(
             written,
             Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::Under { .. })
@@ -211,6 +213,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     type Input = Input;
     type Output = Output;
 
+    /// Only the classes that can occur in this run.
     fn classes(&self) -> &'static [Class] {
         let rows = &self.state.rows;
         if rows.size.batch > 1 {
@@ -330,6 +333,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 "false_positive_rate",
                 "false-positive rate",
                 total.false_positives,
+                // The reads of absent keys for which the filter gave an answer.
                 total.answered_absent,
             ),
             Measurement::count(
@@ -352,6 +356,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     }
 }
 
+/// Draws a request, with the shares of inserts and of existing rows that the flags set.
 fn choose_request<T: Store<u64, Bytes>>(state: &RunState<T>, rng: &mut Rng) -> Request {
     let RowArgs {
         present_share,

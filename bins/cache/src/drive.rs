@@ -27,7 +27,7 @@ use crate::{
     workload::{CacheWorkload, RunState, record_hit},
 };
 
-/// One in this many calls of a database on a server is timed: all of them.
+/// The interval at which calls of a database on a server are timed. 1 times every call.
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 const TIME_EVERY_CALL: u64 = 1;
 
@@ -36,6 +36,7 @@ struct StoreSetup<T> {
     store: T,
     /// For `--backend tiered`: the store on Redis, without the copies in memory.
     shared_store: Option<AnyStore>,
+    /// The servers that this run has started itself, so that faults can stop them.
     private_servers: PrivateServers,
     ceilings: Vec<Ceiling>,
 }
@@ -48,7 +49,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .in_batches(args.workload.size.batch);
     let keys = binkit::keys(args.workload.rows, args.workload.distribution)?;
 
-    // Connections and faults outlive the run.
+    // Connections and faults need a runtime of their own, because they outlive the one of the run.
     let runtime = Runtime::with_threads(1)?;
     #[cfg(feature = "postgres")]
     if args.db == Db::Postgres {

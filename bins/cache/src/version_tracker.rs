@@ -106,12 +106,13 @@ impl VersionTracker {
 mod tests {
     use super::*;
 
+    /// Whether there was no stale read, and whether there was no wrong value.
     fn held(versions: &VersionTracker) -> (bool, bool) {
         (versions.no_stale_reads().held, versions.no_wrong_values().held)
     }
 
     #[test]
-    fn a_read_behind_a_confirmed_write_is_found() {
+    fn a_read_older_than_a_confirmed_write_counts_as_stale() {
         let versions = VersionTracker::new(100);
         let version = |version| Value::new(70, version, 16, version);
         versions.begin_write(70);
@@ -133,13 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_not_there_and_those_of_others_are_found() {
+    fn missing_rows_count_as_stale_and_foreign_values_as_wrong() {
         let read = |key: u64, value: Option<&Value>| {
             let versions = VersionTracker::new(100);
             versions.check_read(key, versions.min_version(key), value);
             held(&versions)
         };
 
+        // The arguments are the key, a sequence number, the size and the version. The rows 0 to 99 exist.
         let row = Value::new(3, 1, 16, 1);
         assert_eq!(read(3, Some(&row)), (true, true));
         assert_eq!(read(3, None), (false, true));

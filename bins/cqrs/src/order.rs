@@ -114,7 +114,7 @@ impl Aggregate for Order {
 }
 
 #[test]
-fn an_order_goes_its_way() {
+fn an_order_accepts_steps_only_in_sequence() {
     use cqrs::Scenario;
 
     let event = |step| OrderEvent {

@@ -39,6 +39,7 @@ fn add_hints(state: &RunState, report: &mut Report) {
 
 /// Adds the false positives of the filter, as observed and by theory, and its size.
 fn add_filter(plan: &Plan, state: &RunState, report: &mut Report) {
+    // The receiver's *inbox* has the filter. A false positive is a new request that the filter seems to know.
     let log = &state.handled_log;
     let stats = log.inbox.stats();
     let new_requests = stats.fresh;

@@ -34,8 +34,9 @@ pub(crate) struct RunState {
     pub(crate) schedule: Schedule,
     pub(crate) messages: Messages,
     pub(crate) outages: Arc<Outages>,
-    /// Times of direct deliveries, without and with a concurrent replay to the same target.
+    /// The latencies of direct deliveries while no replay to the same target runs.
     pub(crate) without_replay: Stage,
+    /// The latencies of direct deliveries during such a replay.
     pub(crate) during_replay: Stage,
 }
 
@@ -56,6 +57,7 @@ impl RunState {
         let reserved = self.schedule.reserve_key().await;
         // Counting the request may begin the next outage.
         self.outages.on_request();
+        // A key always goes to the same target.
         let target = &self.targets[reserved.key % self.targets.len()];
 
         let mut retries = 0;
@@ -74,6 +76,7 @@ impl RunState {
                     if sent == Sent::Delivered {
                         stage.end(start);
                     }
+                    // Counts the request as accepted, for the check at the end.
                     reserved.accept();
                     return Ok(sent);
                 }
@@ -131,6 +134,7 @@ impl RunState {
 
     fn check_order(&self) -> Invariant {
         let out_of_order = self.handled_log.out_of_order();
+        // The receiver's inbox recognizes a request that arrives again, and does not handle it.
         let duplicates = self.handled_log.inbox.stats().repeated;
 
         Invariant::new(
@@ -179,6 +183,7 @@ impl Workload for RequestWorkload {
         Ok(())
     }
 
+    /// An operation needs no input: `send` takes its key from the schedule.
     fn input(&self, _index: u64, _rng: &mut Rng) {}
 
     async fn op(&self, (): &mut (), (): &()) -> Result<Sent, Error> {

@@ -19,6 +19,7 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
     add_use_of_rate(stats, report);
 
     if args.flood() > 0 {
+        // Jain's index is 1 if all publishers get equal shares.
         let fairness = stats.fairness(args.burst);
         report.add_fact("fairness to publishers (Jain)", format!("{fairness:.4}"));
     }
@@ -74,6 +75,7 @@ fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
 /// Adds how soon the rate was back after a consumer was killed, if one was.
 fn add_recovery(stats: &DepartureStats, report: &mut Report) {
     let kill_time = stats.kill_time.load(Ordering::Acquire);
+    // 0 means that no consumer was killed.
     if kill_time == 0 {
         return;
     }

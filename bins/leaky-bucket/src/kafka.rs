@@ -29,6 +29,7 @@ const COMMIT_INTERVAL_SECONDS: f64 = 0.1;
 /// Reading the clock for each record would slow down the bare loop.
 const RECORDS_PER_CLOCK_READING: u64 = 1_024;
 
+/// Runs the load test, or with `--compare` the comparison, on topics that it creates and removes.
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
     let config = args
         .backend
@@ -76,6 +77,7 @@ async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<
     for round in 0..bare::ROUNDS {
         let topic = format!("{name}-{round}");
         let stream = open(kafka, &topic).await?;
+        // Both contenders read the same `count` records, each in its own consumer group.
         let count = bare::fill(&stream, args).await?;
 
         // The first reader finds cold caches, so the order alternates.

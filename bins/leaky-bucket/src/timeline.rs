@@ -106,6 +106,7 @@ mod tests {
         assert_eq!((burst.peak(), even.peak()), (800, 10));
         assert_eq!(
             (
+                // `even` has 100 events in every 100 ms, and never 101.
                 even.seconds_until_recovery(5 * STEP_NANOS, 100),
                 even.seconds_until_recovery(5 * STEP_NANOS, 101)
             ),

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_are_those_of_the_one_command() {
+    fn examples_get_the_prefix_patterns_and_other_sections_stay() {
         let help = "\
 Examples:
   cache                 in memory

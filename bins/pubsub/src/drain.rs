@@ -24,6 +24,7 @@ impl<B: Bus> RunState<B> {
         let clock = PreciseClock::new();
         let start = clock.now();
         let capability = self.buses[0].capability();
+        // Tells the subscribers that publishing has ended.
         self.reading.is_over.send_replace(true);
 
         // A shared bus is on a server. There, messages may still be in flight, and closing would lose them.

@@ -43,7 +43,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return Err(Usage(format!("{text}: use fewer")).into());
     }
 
-    // Connections outlive the run.
+    // The connections need a runtime of their own, because they are used before and after the run.
     let runtime = Runtime::with_threads(1)?;
     let settings = RunSettings {
         args,
@@ -70,7 +70,8 @@ impl RunSettings<'_> {
     fn run_in_memory(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
         let args = self.args;
 
-        // The broadcast for comparison gets as many receivers as a message has matching subscriptions.
+        // The ceiling in memory is a broadcast channel. It gets as many receivers as a message has matching
+        // subscriptions on average.
         let mean_matches = topics.mean_matches(args.subscriptions(&topics));
         let receivers = (mean_matches.round() as usize).max(1);
         let payload_bytes = args.bus.payload as usize;
@@ -83,6 +84,7 @@ impl RunSettings<'_> {
         )
         .map_err(anyhow::Error::from_boxed)?;
 
+        // `Vec::new` stands for the facts about a server, of which there are none.
         self.measure(topics, &Memory::new(), vec![ceiling], Vec::new)
     }
 
@@ -165,13 +167,14 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
             .subscribe(&published.topics.patterns[pattern], args.options())
             .await;
         let subscription = subscription.map_err(|error| match error.kind() {
+            // The backend refuses options that come from the flags, so this is a usage error.
             ErrorKind::Unsupported | ErrorKind::Invalid => Usage(error.to_string()).into(),
             _ => anyhow::Error::from(error),
         })?;
 
         // The members of a queue group share one check. Every other subscriber has its own.
         let check_index = if args.bus.queue_group { pattern } else { index };
-        // Indices appear in ascending order, so this one has no check yet.
+        // Indices first appear in ascending order, so one that equals the length has no check yet.
         if check_index == checks.len() {
             let check = DeliveryCheck::new(pattern, args.bus.queue_group, args.overflow(), &published);
             checks.push(Arc::new(Mutex::new(check)));

@@ -66,12 +66,13 @@ mod tests {
         assert!(!window.has(1));
         assert!(numbers().all(|number| window.insert(number)));
         assert!(numbers().all(|number| window.has(number) && !window.insert(number)));
+        // The full words were dropped.
         assert!(window.words.len() < 2, "{window:?}");
         assert!(!window.has(1_001));
     }
 
     #[test]
-    fn what_is_missing_does_not_grow_without_end() {
+    fn memory_stays_bounded_if_numbers_are_missing() {
         let mut window = SeenNumbers::default();
         assert!(
             (1..10_000_000)

@@ -73,6 +73,7 @@ impl BenchArgs {
 pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
     let target = Target::new(&args.url, args.token.as_deref())?;
+    // The name is unique to this run. The name of a board cannot have colons.
     let board = format!("/boards/{}", servers::run_name("load").replace(':', "-"));
     let runtime = Runtime::new()?;
     runtime.block_on(target.request_json(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
@@ -171,7 +172,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const PAGE_ROWS: u64 = 1_000;
 
 impl ServiceWorkload {
-    /// The participants and points of a request.
+    /// The pairs of a participant and from 1 to 100 points that make up the request with this seed.
     fn entries(&self, seed: u64) -> impl Iterator<Item = (u64, u64)> {
         let mut rng = Rng::new(seed, 0);
         (0..self.batch).map(move |_| (self.keys.choose(&mut rng), 1 + rng.below(100)))
@@ -284,6 +285,7 @@ impl Workload for ServiceWorkload {
 
     fn input(&self, _index: u64, rng: &mut Rng) -> Request {
         let seed = rng.next_u64();
+        // A line takes about 16 bytes at most. Writing to a string does not fail.
         let mut body = String::with_capacity(self.batch as usize * 16);
         for (participant, points) in self.entries(seed) {
             let _ = writeln!(body, "p{participant},{points}");
@@ -332,6 +334,7 @@ impl Workload for ServiceWorkload {
                 Outcome::Class(COUNTED)
             }
             Err(Failure { class, reason }) => {
+                // An unanswered request may have been counted, so it raises the upper bound in `compare`.
                 if class == UNANSWERED {
                     self.add_points(&self.unanswered, request.seed);
                 }

@@ -67,6 +67,8 @@ fn measure_locally<L: SagaLog + Clone>(
     logs: [L; 2],
     id_prefix: String,
 ) -> anyhow::Result<ExitStatus> {
+    // Only a run on a server has flags that lead the operator's commands to its log, and facts about a
+    // server.
     let operator_flags = None;
     let no_server_facts = Vec::new;
     measure(

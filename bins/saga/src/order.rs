@@ -94,6 +94,8 @@ pub(crate) struct Shop {
     pub(crate) log: Arc<dyn DynSagaLog>,
 }
 
+/// Defines the saga. Only `charge` is retried. So a lost response to the payment is overcome, while a lost
+/// response to the reservation makes the saga undo it.
 pub(crate) fn saga() -> Saga<Order, Shop> {
     let ms = Duration::from_millis;
     Saga::new([
@@ -105,7 +107,10 @@ pub(crate) fn saga() -> Saga<Order, Shop> {
     ])
 }
 
+/// Reserves the item. In all steps, `shop` dereferences to the `Shop`, and `shop.key()` is the idempotency
+/// key of the call.
 async fn reserve(order: &mut Order, shop: &Call<Shop>) -> StepResult {
+    // The step plays the customer, and cancels its own saga. It still makes the reservation.
     if order.scenario == Scenario::Cancelled {
         shop.log.as_ref().cancel(shop.saga()).await?;
     }

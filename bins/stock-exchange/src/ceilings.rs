@@ -28,6 +28,7 @@ pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
     let mut orders = 0_u64;
     while clock.now().since(start) < DURATION {
         for _ in 0..ORDERS_PER_CLOCK_READ {
+            // Only the time counts, so the trades and the reply are discarded.
             exchange.apply(&random_order(setup, orders), |_| {});
             orders += 1;
         }

@@ -58,7 +58,7 @@ pub(crate) fn serve(args: &Args) -> anyhow::Result<ExitStatus> {
 
 async fn run(args: &Args) -> anyhow::Result<()> {
     let setup = args.setup();
-    // Check the flags before anything is created.
+    // This market is discarded. Creating it checks the flags before any file or socket is created.
     Market::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
     let path = args.journal_path()?;
     let server = Server::start(&args.service, &SERVICE).await?;
@@ -66,6 +66,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let (market, journal) = match path {
         None => (Market::new(setup)?, None),
         Some(path) => {
+            // The server listens already. This is the reason that it gives for not being ready yet.
             server.wait_for(format!("the journal {} is replayed", path.display()));
 
             let open = async || {
@@ -87,6 +88,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let exchange = ExchangeService::start(market, journal, server.access().clone())?;
     exchange.set_max_open_orders(args.max_open_orders);
 
+    // The second argument of `serve` is the health check.
     let health = exchange.clone();
     server.serve(exchange.router(), move || {
         let exchange = health.clone();
@@ -132,6 +134,7 @@ impl Args {
                     Usage("--backend: name a directory with --data, or use memory:".to_owned()).into(),
                 );
             }
+            // Any other value of `--backend` is the path of a directory.
             Some(directory) => directory.into(),
             None if service.memory => return Ok(None),
             None => service.folder(&SERVICE),

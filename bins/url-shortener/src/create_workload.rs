@@ -79,6 +79,7 @@ impl Workload for CreateWorkload {
     }
 
     async fn op(&self, (): &mut (), request: &LinkRequest) -> Result<Created, Box<str>> {
+        // The generated URLs are ASCII, so the conversion does not fail.
         let url = str::from_utf8(&request.url).unwrap_or_default();
         match self
             .store

@@ -21,8 +21,8 @@ pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
 /// The number of links in the cache, at about 300 bytes each.
 const CACHED_LINKS: usize = 200_000;
 
-/// Opens the links of a service, with clicks over the Kafka at `clicks` if that is given. Also returns where
-/// they are, in words.
+/// Opens the store of a service's links. `clicks` is the URL of a Kafka that carries the clicks, if any. Also
+/// returns a description of where the links are stored, such as `in memory`.
 pub(crate) async fn open_for_service(
     service: &ServiceArgs,
     clicks: Option<&str>,

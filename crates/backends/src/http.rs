@@ -78,7 +78,7 @@ pub fn error_response(status: StatusCode, error: Error) -> Response {
     response
 }
 
-/// Adds the header `Retry-After`, in whole seconds, rounded up.
+/// Adds the header `Retry-After`, in whole seconds, rounded up, and at least 1.
 #[must_use]
 pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
     let seconds = delay
@@ -89,7 +89,7 @@ pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
 }
 
 #[test]
-fn a_client_learns_whose_fault_it_was() {
+fn error_kinds_map_to_client_and_server_statuses() {
     let status = |kind| Error::new(kind, "redis", "append", "").http_status().as_u16();
     assert_eq!([ErrorKind::Invalid, ErrorKind::Conflict].map(status), [400, 409]);
     assert_eq!(

@@ -130,6 +130,7 @@ mod tests {
                 "{first}"
             );
 
+            // A name that equals a substitute is replaced too, so it cannot share the data of the original.
             assert_ne!(Name::new(&first).unwrap().portable(), first);
         }
 

@@ -58,6 +58,8 @@ impl ExtendedReport {
     /// Counts the work of the run in `unit`.
     #[must_use]
     pub fn with_unit(mut self, unit: Unit) -> Self {
+        // A *class* is one outcome of operations. The unit may exclude one, and multiplies the rest by its
+        // batch size.
         let count = unit.count(self.classes.iter().map(|class| class.count));
         let per_operation = count as f64 / self.summary.operations.max(1) as f64;
 

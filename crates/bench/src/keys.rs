@@ -137,6 +137,7 @@ impl error::Error for KeysError {}
 mod tests {
     use super::*;
 
+    /// How often each of `keys` keys is chosen in `draws` draws.
     fn counts(distribution: &str, keys: u64, draws: u64) -> Vec<u64> {
         let keys = Keys::new(keys, distribution.parse().unwrap()).unwrap();
         let mut counts = vec![0; usize::try_from(keys.count()).unwrap()];
@@ -156,19 +157,19 @@ mod tests {
     #[test]
     fn zipf_follows_the_ranks() {
         let counts = counts("zipf:1", 1_000, 1_000_000);
-        // 1 / H(1000) of the draws, and half of that for the second key.
+        // The first key gets 1 / (1 + 1/2 + ... + 1/1000) = 13.4 % of the draws, and the second half of that.
         assert!((132_000..135_500).contains(&counts[0]), "{}", counts[0]);
         assert!((65_500..68_500).contains(&counts[1]), "{}", counts[1]);
     }
 
     #[test]
-    fn hotspot_heats_a_tenth() {
+    fn hotspot_gives_a_tenth_of_the_keys_nine_tenths_of_the_draws() {
         let hot_keys: u64 = counts("hotspot:0.1:0.9", 100, 100_000)[..10].iter().sum();
         assert!((89_000..91_000).contains(&hot_keys), "{hot_keys}");
     }
 
     #[test]
-    fn nonsense_is_refused_with_what_is_known() {
+    fn invalid_distributions_are_refused_with_the_valid_choices() {
         for text in [
             "zipf:-1",
             "zipf:x",

@@ -118,6 +118,7 @@ impl Recorder {
         self.shard(worker).totals.dropped += 1;
     }
 
+    /// Keeps an error message as an example of its class, unless it is a repetition or the class has enough.
     pub(crate) fn add_message(&self, worker: usize, class: u8, message: Box<str>) {
         let mut shard = self.shard(worker);
         let messages = &mut shard.records.class_or_insert(class).messages;
@@ -205,6 +206,7 @@ impl Records {
     /// Removes all records, but keeps the memory of the histograms.
     pub(crate) fn clear(&mut self) {
         for stats in self.classes.iter_mut().flatten() {
+            // Resetting writes the whole histogram, so it is skipped for one that is empty already.
             if stats.count > 0 {
                 stats.service.reset();
                 if let Some(response) = &mut stats.response {

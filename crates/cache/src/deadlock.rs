@@ -141,6 +141,7 @@ pub(crate) struct WaitGuard {
 impl Drop for WaitGuard {
     fn drop(&mut self) {
         let mut waits = WAITS.lock();
+        // `begin_wait` has added the edge, so these look-ups succeed.
         let Some(graph) = waits.as_mut() else { return };
         let Some(edges) = graph.get_mut(&self.waiter) else {
             return;

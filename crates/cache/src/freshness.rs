@@ -33,7 +33,7 @@ pub(crate) fn should_refresh(fresh_ms: i64, load_ms: u32, beta: f64, random: imp
 /// together. `random` is a random number from 0 to 1.
 #[inline]
 pub(crate) fn jittered(ttl: Duration, jitter: f64, random: f64) -> Duration {
-    // `Duration::mul_f64` takes 70 instructions to round exactly.
+    // `Duration::mul_f64` is avoided, because it takes 70 instructions to round exactly.
     let reduction_ns = ttl.as_secs_f64() * 1e9 * jitter * random;
     ttl.saturating_sub(Duration::from_nanos(reduction_ns as u64))
 }
@@ -44,6 +44,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_due_when_it_is_stale_and_seldom_long_before() {
+        // The arguments are `fresh_ms`, `load_ms`, `beta` and `random`. A stale entry needs no random number.
         assert!(should_refresh(0, 0, 0.0, || unreachable!()));
         assert!(should_refresh(-5, 10, 1.0, || unreachable!()));
         assert!(!should_refresh(3_700, 10, 1.0, || 0.5), "far from its end");

@@ -82,7 +82,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let inner = Arc::clone(self);
         let load = Box::pin(deadlock::run_as_load(leader.flight_id(), async move {
             if has_waited {
-                // Let the other callers that try again join before the load begins.
+                // The other followers of the earlier flight try again too. Yielding lets them join before the
+                // read begins, so that its value is valid for them.
                 tokio::task::yield_now().await;
             }
 
@@ -146,6 +147,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let request = LeaseRequest {
                 token: lease.token,
                 ttl: self.settings.lease,
+                // Only a refresh names an entry that it wants to replace.
                 seen: None,
             };
             let step = leader.begin_step();
@@ -171,6 +173,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                     tokio::time::sleep(pause.min(Duration::from_millis(for_ms))).await;
                 }
                 Err(_) => {
+                    // The read does not fail with the store: it loads the row without a lease.
                     self.counters.store_errors.increment();
                     return LeaseOutcome::NotGranted;
                 }
@@ -305,6 +308,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             None => (settings.negative_ttl?, Duration::ZERO),
         };
 
+        // The entry is fresh for about `ttl`, and is then kept for `stale_for` more as a stale value.
         let fresh = jittered(ttl, settings.jitter, fraction(random));
         let keep = fresh.saturating_add(stale_for);
         Some(Fill {
@@ -333,6 +337,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             return;
         };
 
+        // Outside of a runtime, no task can be spawned, so the refresh is skipped.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
@@ -341,6 +346,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let key = key.clone();
         spawn_boxed(&runtime, async move {
             inner.refresh_now(&key, old_fresh_until).await;
+            // This moves the permit into the task, which holds it until the refresh is over.
             drop(permit);
         });
     }
@@ -439,7 +445,8 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
 
-/// A lease that is released unless its load completes.
+/// The guard of a lease. Dropping it releases the lease in the background, unless the store is known not to
+/// hold it any more.
 pub(crate) struct Lease<'a, K: Key, V, S, T>
 where
     V: Clone + Send + Sync + 'static,
@@ -457,6 +464,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Fills the entry. Returns whether the lease was still valid.
     pub(crate) async fn fill(&mut self, fill: Fill<V>) -> bool {
         let filled = self.inner.store.fill(self.key, self.token, fill).await;
+        // A fill ends the lease, even if it is refused. Only after an error may the store still hold it.
         self.needs_release = filled.is_err();
 
         match &filled {

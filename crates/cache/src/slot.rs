@@ -142,8 +142,9 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease for `ms` milliseconds. `seen` is the [`fresh_until`](Content::fresh_until) of the
-    /// content that the caller wants to replace. If there is other content, it is returned instead.
+    /// Requests a lease for `ms` milliseconds. If the slot has content, that is returned instead, unless the
+    /// caller wants to replace it: a refresh passes the [`fresh_until`](Content::fresh_until) of that content
+    /// as `seen`.
     pub fn lease(
         &mut self,
         now: u64,
@@ -184,6 +185,7 @@ impl<V> Slot<V> {
 
         self.lease = None;
         if now < self.floor_until && content.version <= self.floor {
+            // An absent row has no version of its own, so it cannot be called older than the floor.
             let is_tie = content.version == self.floor || content.value.is_none();
             return FillResponse::Refused(if is_tie { Refusal::Tie } else { Refusal::Older });
         }
@@ -264,7 +266,8 @@ impl<V> Slot<V> {
             Version::ABSENT
         };
 
-        // The write may be older than the content. Versions below the content must stay refused.
+        // The invalidation may belong to a write that is older than the content. Dropping the content must
+        // not let older rows in, so the floor covers them. Without content, `UNKNOWN` is the lowest floor.
         let below_content = self
             .get(now)
             .map_or(Floor::UNKNOWN, |content| Floor::below(content.version));

@@ -166,6 +166,7 @@ impl<K: Hash + Eq, C: Clock> Table<K, C> {
                 self.circuits.remove(&endpoint);
                 return true;
             }
+            // The circuit stays, and is checked again after all others.
             self.eviction_queue.push_back(endpoint);
         }
 

@@ -66,8 +66,10 @@ pub(crate) struct Circuit {
     /// When it closed.
     closed_at: u64,
 
+    /// Half-open: the probes that have no result yet.
     probes_in_flight: u32,
 
+    /// Half-open: the probes that have succeeded.
     probes_passed: u32,
     /// How often it has opened without a lasting recovery.
     openings: u32,
@@ -168,6 +170,7 @@ impl Circuit {
         self.probes_in_flight = self.probes_in_flight.saturating_sub(1);
 
         match outcome {
+            // The probe decides nothing, and only frees its place for another one.
             Outcome::Ignored => None,
             Outcome::Failure => {
                 self.open(now, random, timing);
@@ -281,6 +284,7 @@ impl Circuit {
 impl Timing {
     /// The open interval after this many openings in a row.
     fn interval(&self, openings: u32) -> u64 {
+        // A `u64` cannot be shifted by more than 63.
         let doublings = openings.saturating_sub(1).min(63);
         self.first_interval
             .saturating_mul(1 << doublings)
@@ -300,6 +304,7 @@ impl Timing {
     fn apply_jitter(&self, interval: u64, random: u64) -> u64 {
         const STEPS: u64 = 1_024;
 
+        // `random` chooses one of `STEPS` evenly spaced reductions, from 0 to `max_reduction`.
         let max_reduction = u128::from(interval) * u128::from(self.jitter_percent) / 100;
         let reduction = max_reduction * u128::from(random % STEPS) / u128::from(STEPS - 1);
         interval - u64::try_from(reduction).unwrap_or(0)

@@ -110,7 +110,8 @@ impl DiskStore {
         &self.0.disk
     }
 
-    /// The name of a register of this store in the table.
+    /// The key of the register `name` in the table. All stores of a directory share that table, so the key
+    /// begins with the id of the log.
     pub(crate) fn register(&self, name: &str) -> String {
         format!("{}/{name}", self.0.log)
     }
@@ -153,6 +154,7 @@ backends::impl_debug!(DiskStore {
 
 impl Feed for DiskStore {
     fn capability(&self) -> Capability {
+        // The 1 is the number of shards.
         Capability::new(BACKEND, 1).durable().shared().metadata()
     }
 
@@ -171,6 +173,7 @@ impl Feed for DiskStore {
 
     /// Waits until there are events that `seen` does not cover.
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
+        // The number of the last event that the caller has seen in the only shard.
         let seen = seen.at(0);
         loop {
             let is_ready = || {
@@ -180,6 +183,7 @@ impl Feed for DiskStore {
             if let Ok(found) = timeout(POLL_INTERVAL, self.0.notifier.until_true(is_ready)).await {
                 return found;
             }
+            // No append of this process came in time. The database shows those of other processes.
             let last_number = self.query("news", sql::last_number).await?;
             self.observe(last_number);
         }
@@ -214,6 +218,7 @@ impl EventStore for DiskStore {
         let append =
             move |connection: &Connection| sql::append(connection, log, stream.as_str(), expected, &events);
 
+        // The outer error is a failure of the disk, and the inner one a refused append.
         let appended = self.0.disk.write("append", append).await??;
         self.observe(appended.position.number);
         Ok(appended)

@@ -74,6 +74,7 @@ where
     pub fn when(self, command: A::Command) -> Outcome<A> {
         let mut state = self.state;
         let decision = state.handle(&command);
+        // The new events are applied for `then_state`. A refused command has none.
         for event in decision.iter().flatten() {
             state.apply(event);
         }

@@ -102,7 +102,8 @@ impl Fixture {
         answers.iter().filter(|answer| **answer == wanted).count()
     }
 
-    /// Adds `hashes` to the filter. Their write counts as running until the result is settled.
+    /// Adds `hashes` to the filter. The write of their rows counts as running until the caller settles the
+    /// returned `Announced`.
     async fn announce(&self, hashes: &[u64]) -> Announced {
         expect_ok(self.filter.announce(hashes).await)
     }

@@ -31,7 +31,9 @@ const MAX_COUNT: u64 = (1 << COUNTER_BITS) - 1;
 #[derive(Debug)]
 pub struct Counting {
     words: Box<[AtomicU64]>,
+    /// The number of counters for each key.
     positions: u32,
+    /// The number of keys that the filter was sized for.
     planned: u64,
     len: AtomicU64,
 }
@@ -45,6 +47,7 @@ impl Counting {
     /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
+            // The table has one counter for each bit that the plan gives to a Bloom filter.
             words: format::zeros(plan.table_bits(Kind::Counting)?.div_ceil(COUNTERS_PER_WORD))?,
             positions: plan.positions(),
             planned: plan.items(),
@@ -197,6 +200,7 @@ impl Filter for Counting {
     fn contains_hash(&self, hash: u64) -> bool {
         // Check two positions at a time: a branch for each would often be mispredicted.
         let mut probes = Probes::of(hash);
+        // `Probes` never ends, so the 0 is never used.
         let mut next_count = || probes.next().map_or(0, |probe| self.load_count(probe));
         for _ in 0..self.positions / 2 {
             let first = next_count();
@@ -212,6 +216,7 @@ impl Filter for Counting {
 
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>) {
         found.clear();
+        // Prefetching pays only for a table that is much larger than the CPU's cache.
         if self.size_bytes() < PREFETCH_MIN_BYTES {
             found.extend(hashes.iter().map(|hash| self.contains_hash(*hash)));
             return;
@@ -247,6 +252,8 @@ impl Filter for Counting {
     }
 
     fn expected_rate(&self) -> f64 {
+        // An absent key is a false positive if all its counters are in use. So the rate is the share of used
+        // counters, to the power of `positions`.
         let is_used = |count| count > 0;
         let used_ratio =
             |index: usize| count_counters(&self.words[index], is_used) as f64 / COUNTERS_PER_WORD as f64;

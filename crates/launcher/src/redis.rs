@@ -129,6 +129,7 @@ impl RedisServer {
         Ok(Role {
             is_master,
             is_linked: is_master || is_connected,
+            // A replica that has no link to its master reports -1.
             offset: u64::try_from(offset).unwrap_or(0),
         })
     }
@@ -140,6 +141,7 @@ impl RedisServer {
     /// Returns an error if the server is unreachable.
     pub fn online_replicas(&self) -> io::Result<usize> {
         let reply = self.command(&["ROLE"])?;
+        // A replica has its master's port at this index, and a number has no items.
         let replicas = reply.items().get(ROLE_MASTER_REPLICAS);
         Ok(replicas.map_or(0, |replicas| replicas.items().len()))
     }

@@ -215,6 +215,7 @@ impl Message {
     pub(crate) fn stamped(self, origin: impl FnOnce() -> Origin) -> Self {
         // A publisher of 0 marks a message that was never published.
         let is_new = self.0.origin.publisher == 0;
+        // Nothing would change, and `modify` might copy the message.
         if !is_new && self.0.receipt.is_none() {
             return self;
         }
@@ -275,13 +276,14 @@ impl MessageBuilder {
     /// Sets the key.
     #[must_use]
     pub fn key(mut self, key: Option<Bytes>) -> Self {
+        // `attributes_mut` allocates, so this setter and the next two call it only if there is a value.
         if key.is_some() {
             self.0.attributes_mut().key = key;
         }
         self
     }
 
-    /// Sets the id, unless it is the origin.
+    /// Sets an explicit id. With `None`, the origin serves as the id.
     #[must_use]
     pub fn id(mut self, id: Option<Bytes>) -> Self {
         if id.is_some() {

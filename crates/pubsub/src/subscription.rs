@@ -56,6 +56,7 @@ pub struct Subscription {
     /// The counters, including the events in `events`.
     totals: Stats,
     has_ended: bool,
+    /// The backend's part of the subscription, if it has one.
     hook: Option<Box<dyn SubscriptionHook>>,
 }
 
@@ -139,6 +140,7 @@ impl Subscription {
 
     /// Yields to other tasks from time to time, even if events are always ready.
     fn poll_cooperatively(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
+        // Tokio gives a task a budget of operations. Once that is spent, this returns `Pending`.
         let budget = ready!(coop::poll_proceed(context));
         let event = ready!(self.poll(Some(context.waker())));
         budget.made_progress();
@@ -166,6 +168,7 @@ impl Subscription {
     /// [`poll`](Self::poll) stays small for its usual case: returning a buffered event.
     #[inline(never)]
     fn poll_with_acks(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
+        // A request for the next event means that the subscriber is done with the previous message.
         if let Some(last_receipt) = self.last_receipt.take() {
             last_receipt.acknowledge();
             if let Some(hook) = &mut self.hook {

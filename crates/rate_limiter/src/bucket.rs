@@ -111,6 +111,7 @@ impl Bucket {
 
     fn checked_new(quota: &Quota) -> Option<Self> {
         let period_micros = u64::try_from(quota.period().as_micros()).ok()?;
+        // In lowest terms, the rate is `units_per_tick / exact_units` tokens a microsecond.
         let divisor = gcd(quota.tokens(), period_micros);
         let units_per_tick = NonZeroU64::new(quota.tokens() / divisor)?;
 
@@ -153,8 +154,9 @@ impl Bucket {
         })
     }
 
-    /// Takes `cost` tokens, at most the burst, if exactly one unit flows in per microsecond, as at most
-    /// rates. Returns `None` for other rates, and for a state that is ahead; these need `view`.
+    /// Takes `cost` tokens, which must not exceed the burst. This is the fast path for the usual rates, at
+    /// which exactly one unit flows in per microsecond. Returns `None` for other rates, and for a state that
+    /// is ahead; these need `view`.
     #[inline(always)]
     pub(crate) fn take_fast(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
         // Microseconds equal units, because one unit flows in per microsecond.
@@ -164,6 +166,7 @@ impl Bucket {
             return None;
         }
 
+        // From here on, `missing` includes the tokens of this request.
         let missing = missing + cost * self.units_per_token.get();
         if missing > capacity {
             return Some(Decision::Denied {
@@ -228,6 +231,7 @@ impl Bucket {
     pub(crate) fn view(&self, state: &mut BucketState, now: u64) -> BucketView<'_> {
         let now = now.min(MAX_TIME);
         let tick = self.micros_to_ticks(now);
+        // Here and in the helpers below, the test for 1 saves a division in the usual case.
         let full_tick = if self.tick_micros.get() == 1 {
             state.whole_at
         } else {
@@ -358,6 +362,8 @@ impl BucketView<'_> {
     pub(crate) fn refund(&mut self, cost: u64, taken_at: u64) -> BucketState {
         let bucket = self.bucket;
         let elapsed_ticks = self.tick.saturating_sub(bucket.micros_to_ticks(taken_at));
+        // After `fill_ticks`, a whole bucket has flowed in. Comparing first keeps the product from
+        // overflowing.
         let refilled = if elapsed_ticks < bucket.fill_ticks {
             elapsed_ticks * bucket.units_per_tick.get()
         } else {

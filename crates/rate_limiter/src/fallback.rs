@@ -210,6 +210,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         }
 
         let last_down = self.last_down.load(Ordering::Relaxed);
+        // Only `Local` counts what it grants during an outage, so only then is there anything to correct.
         let OnStoreError::Local { fraction } = self.on_error else {
             return Ok(DecidedBy::Store);
         };
@@ -280,6 +281,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         self.count_local_decision();
         self.last_down.fetch_max(now, Ordering::Relaxed);
 
+        // A peek only asks, and takes no tokens.
         let taken = if matches!(request, Request::Peek(_)) {
             0
         } else {
@@ -294,6 +296,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             }),
             OnStoreError::Deny => {
                 let next_attempt = self.next_attempt.load(Ordering::Relaxed);
+                // The caller may try again when the store is probed next.
                 let retry_after = Duration::from_micros(next_attempt.saturating_sub(now).max(1));
                 Ok(Response::denied(retry_after, now))
             }
@@ -345,6 +348,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         let is_partly_allowed = matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
         let is_allowed = excess == 0 || is_partly_allowed;
 
+        // The store has already taken the tokens. Those that the caller does not get are refunded.
         let taken = if is_allowed { response.taken - excess } else { 0 };
         if taken < response.taken {
             // If this fails, the key has fewer tokens than it should, never more.
@@ -396,6 +400,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         let mut shares = self.shares.lock();
         if let Some((_, share)) = shares.iter().find(|(cached, _)| cached == limit) {
+            // The cache has shares without names, so the name is added each time.
             return Ok(share.clone().or_named_as(Some(limit)));
         }
 
@@ -437,6 +442,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
             }
         }
 
+        // The store is known to be down, or has just failed.
         self.decide_locally(key, limit, request)
     }
 

@@ -62,7 +62,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct CqlStore {
     cql: Cql,
     table: Box<str>,
+    /// Whether only the datacentre of the contacted node decides; see `CqlBuilder::local`.
     is_local: bool,
+    /// Prepared on first use, which also creates the table.
     statements: OnceCell<Statements>,
     locks: KeyLocks,
     /// Replaces the time of the coordinator in tests.
@@ -95,6 +97,7 @@ struct RowState {
     bytes: Option<Vec<u8>>,
     /// The column `at`: the time of the last write, in microseconds.
     written_at: i64,
+    /// `bytes` decoded, or the default state without them.
     state: LimitState,
     /// The time of the decision, in microseconds.
     now: u64,
@@ -208,6 +211,7 @@ impl Statements {
         let table = cql.table(op, table, definition).await?;
         let session = cql.session()?;
 
+        // The consistency levels of the Paxos round of a write, of the read, and of the commit of a write.
         let (serial, serial_read, quorum) = if is_local {
             (
                 SerialConsistency::LocalSerial,
@@ -371,6 +375,7 @@ impl CqlStore {
     ) -> Result<T> {
         let statements = self.statements("acquire").await?;
         let session = self.cql.session()?;
+        // Limits with different names keep separate rows for the same key.
         let primary_key = row_key(key, limit.stored_name());
 
         // The lock orders the decisions of this process. Those of other processes make the write below fail,
@@ -459,8 +464,8 @@ fn check_request(key: &[u8], cost: u32) -> Result<()> {
     }
 }
 
-/// The TTL in seconds of a state that counts until `fresh_at`. It is 0, which means no expiry, if a server
-/// would refuse it.
+/// The TTL in seconds of a state that is needed until `fresh_at`, when it equals the state of a new key. Both
+/// times are in microseconds. The TTL is 0, which means no expiry, if a server would refuse it.
 fn ttl(now: u64, fresh_at: u64) -> i32 {
     /// Twenty years, the maximum of all servers.
     const MAX_TTL: u64 = 630_720_000;

@@ -123,6 +123,7 @@ impl<'a> Key<'a> {
     /// Parses the text of a key; `None` if it is not one.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
+        // The text is split from the right, because the id of a saga may contain slashes.
         let (rest, direction) = text.rsplit_once('/')?;
         let (saga, step) = rest.rsplit_once('/')?;
 
@@ -153,7 +154,7 @@ impl fmt::Display for Key<'_> {
 }
 
 #[test]
-fn keys_are_read_back_whatever_the_saga_is_called() {
+fn keys_round_trip_even_if_the_saga_id_has_slashes() {
     for (saga, is_undo) in [("order-17", false), ("a/b", true), ("x/charge", false)] {
         let key = Key {
             saga,

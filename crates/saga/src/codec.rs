@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
 }
 
 #[test]
-fn numbers_come_back_and_what_is_cut_off_does_not() {
+fn numbers_round_trip_and_truncated_fields_are_rejected() {
     for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX - 1, u64::MAX] {
         let mut bytes = Vec::new();
         put_number(&mut bytes, number);
@@ -89,6 +89,7 @@ fn numbers_come_back_and_what_is_cut_off_does_not() {
         assert_eq!(Reader::new(&bytes[..bytes.len() - 1]).number(), None);
     }
 
+    // A number with more than 64 bits, and a field that announces 5 bytes but has one.
     assert_eq!(Reader::new(&[0xff; 10]).number(), None);
     assert_eq!(Reader::new(&[5, b'a']).bytes(), None);
 }

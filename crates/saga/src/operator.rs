@@ -198,6 +198,7 @@ impl<L: SagaLog> Operator<L> {
 /// Encodes each event as a record, with the phase of the saga after it. Returns `None` if an event
 /// contradicts the records before it.
 fn encode_events(replay: &Replay, events: &[Event<'_>], now: u64) -> Option<Vec<(Vec<u8>, Phase)>> {
+    // No engine runs a parked saga.
     let steps_in_progress = StepSet::EMPTY;
     let mut state = replay.state;
     let mut records = Vec::with_capacity(events.len());

@@ -264,6 +264,7 @@ impl SagaLog for CqlLog {
         let [until, at] = [lease.until, at].map(u64::cast_signed);
 
         for _ in 0..MAX_ATTEMPTS {
+            // The statement takes the new values first, and the key last.
             let log_name = &*inner.name;
             let saga_id = saga.as_str();
             let owner = &*lease.owner;
@@ -319,6 +320,7 @@ impl SagaLog for CqlLog {
                 return Ok(is_cancelled);
             }
 
+            // A serial read sees the result of every earlier transaction.
             let found = inner
                 .read_head(&context, &context.statements.head_serial, saga)
                 .await?;
@@ -331,6 +333,7 @@ impl SagaLog for CqlLog {
 
             let is_ended = head.phase == Phase::Ended;
             if is_already_applied(&append, &head) {
+                // The first call may have been interrupted before it marked the entry in the index.
                 if is_ended {
                     inner.mark_ended(&context, saga).await;
                 }
@@ -373,6 +376,8 @@ impl SagaLog for CqlLog {
                         .await
                     {
                         Ok(Some(current)) if current.claim == Some(claim_id) => true,
+                        // The claim was not applied. The next turn finds out whether the saga can still be
+                        // claimed.
                         Ok(_) if attempt < MAX_ATTEMPTS => false,
                         _ => return Err(error),
                     }
@@ -381,6 +386,7 @@ impl SagaLog for CqlLog {
             };
 
             if is_claimed {
+                // `stored` was read before the claim, so the changes of the claim are applied to it here.
                 stored.head.epoch += 1;
                 stored.head.lease = lease.clone();
                 return Ok(Some(stored));
@@ -429,6 +435,7 @@ impl SagaLog for CqlLog {
     /// The connection stays open for its other users.
     async fn close(&self) -> Result<()> {
         if !self.0.is_closed.swap(true, Ordering::Relaxed) {
+            // Declares that this process adds no more entries to its part of the index; see step 5 above.
             self.0.finish_current_part().await;
         }
         Ok(())

@@ -44,7 +44,9 @@ pub(crate) struct StepDefinition<T, S> {
     pub(crate) undo: Option<Arc<dyn DynAction<T, S>>>,
     pub(crate) is_forward: bool,
     pub(crate) timeout: Option<Duration>,
+    /// The number of attempts at the action, and the pauses between them.
     pub(crate) backoff: Backoff,
+    /// The same for the compensation.
     pub(crate) undo_backoff: Backoff,
     /// For a step of a parallel branch: moves its part of the value back from the copy that it worked on.
     /// `None` if the step may change the whole value.
@@ -184,6 +186,7 @@ impl<T: 'static, S: 'static> StepDefinition<T, S> {
 }
 
 impl<T, S> StepDefinition<T, S> {
+    /// The step without its code, as the *plan* in the log of a saga describes it.
     pub(crate) fn to_planned(&self) -> PlannedStep {
         PlannedStep {
             name: self.name.as_str().into(),
@@ -211,10 +214,12 @@ impl<T, S> Steps<T, S> {
 
     /// Adds `next` after all of these steps.
     pub(crate) fn add_in_sequence(&mut self, next: Self) {
+        // Without this check, `last` would be emptied, and a later step would wait for nothing.
         if next.all.is_empty() {
             return;
         }
 
+        // `add` extends `last`. It is emptied first, so that only the last steps of `next` remain in it.
         let predecessors = std::mem::take(&mut self.last);
         self.add(next, predecessors);
     }

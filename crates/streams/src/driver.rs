@@ -142,10 +142,11 @@ impl Driver {
             }
         }
 
+        // `was_running` means that nobody had asked the consumer to close.
         let was_running = self.close_deadline.is_none();
         let is_clean = self.leave().await;
 
-        // That error does not count if the consumer was closing anyway, and has stored everything.
+        // `closed_error` does not count if the consumer was closing anyway, and has stored everything.
         let result = match closed_error {
             Some(error) if was_running || !is_clean => Err(error),
             _ if is_clean => Ok(()),
@@ -193,6 +194,7 @@ impl Driver {
                 .as_ref()
                 .is_some_and(|writer| !writer.is_backing_off());
         let is_stored = queue.unstored_acks() == 0 && !has_letters;
+        // A consumer that was dropped instead of closed does not wait for its handlers.
         let waits_for_handlers = !is_dropped && !queue.is_idle();
         now >= deadline || (is_stored && !waits_for_handlers)
     }
@@ -257,6 +259,7 @@ impl Driver {
         }
         let assignment = result?;
 
+        // The heartbeat has told the backend of these releases.
         self.released.clear();
         self.lease_end = now + self.options.lease;
         self.next_heartbeat = now + self.options.lease / HEARTBEATS_PER_LEASE;
@@ -301,6 +304,7 @@ impl Driver {
             queue.set_assigned(&deliverable);
         }
 
+        // `true` means that handlers had entries of these partitions, and have to stop.
         if queue.drop_lost_partitions(&assignment.partitions) {
             self.shared.interrupted.notify_waiters();
         }
@@ -315,6 +319,7 @@ impl Driver {
     /// Ends the pauses that are over, and fails the entries that have exceeded their time limit.
     fn advance_time(&self) {
         let mut queue = self.shared.queue.lock();
+        // `tick` returns the number of entries that have timed out.
         let count = queue.tick(self.shared.now());
         let timed_out = queue.take_timed_out();
         let is_ready = queue.is_ready();
@@ -470,6 +475,7 @@ impl Driver {
         drop(queue);
 
         self.save_attempts(changes);
+        // With `flush`, the backend may not put off storing, even if that costs extra.
         self.request.flush = is_flush || is_closing || self.has_unstored_attempts;
     }
 
@@ -506,6 +512,7 @@ impl Driver {
 
     /// Adds entries to the queue, except those that were acknowledged while they were fetched again.
     fn enqueue(&self, mut entries: Vec<Entry>, acks: &[EntryId]) {
+        // Only an entry that was delivered before can have been acknowledged, so the set is rarely needed.
         if !acks.is_empty() && entries.iter().any(|entry| entry.tries > 0) {
             let acks: HashSet<&EntryId> = acks.iter().collect();
             entries.retain(|entry| !acks.contains(&entry.place));

@@ -161,6 +161,7 @@ impl KafkaBuilder {
             settings: &[],
         };
 
+        // An existing topic keeps its number of partitions, which may differ from `spec`.
         let (partitions, _) = topic.open(&spec).await?;
         // A group that asks a broker which does not know a new topic yet would get none of its partitions.
         kafka
@@ -288,6 +289,7 @@ impl Inner {
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
 
+        // `headers` stays `None` for a record without any, which saves an allocation.
         let mut headers: Option<OwnedHeaders> = None;
         for (name, value) in record.headers() {
             let header = Header {
@@ -385,11 +387,13 @@ impl Stream for KafkaStream {
 async fn stored_id(delivery: Result<DeliveryFuture>) -> Result<EntryId> {
     let stored = match delivery?.await {
         Ok(Ok(stored)) => stored,
+        // The delivery has failed. The second field is the record itself.
         Ok(Err((error, _))) => return Err(kafka_error("append", error)),
         // The producer was dropped.
         Err(_) => return Err(closed(BACKEND, "append").with_retry(Retry::Ambiguous)),
     };
 
+    // librdkafka may report a record as stored without an offset. It may then be lost, so this is an error.
     let offset = confirmed_offset(stored.offset).map_err(|error| kafka_error("append", error))?;
     Ok(EntryId::at_offset(stored.partition as u32, offset))
 }
@@ -438,6 +442,7 @@ mod tests {
     /// Longer than any step takes on a busy machine.
     const TIMEOUT: Duration = Duration::from_secs(60);
 
+    /// The stream `orders` with one partition. Unlike `open`, this neither queries nor creates the topic.
     fn stream(brokers: &str, session: Duration) -> Inner {
         let config = backends::Config::parse(&format!("kafka://{brokers}")).unwrap();
         let kafka = Arc::new(Kafka::connect_later(&config).unwrap());
@@ -459,9 +464,9 @@ mod tests {
         }
     }
 
-    /// These brokers create no topics.
+    /// The mock brokers cannot create topics, so `open` succeeds only if it does not try to.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_topic_that_is_there_takes_no_right_to_make_one() {
+    async fn opening_an_existing_topic_needs_no_permission_to_create_one() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 3, 1).unwrap();
         let url = format!("kafka://{}?timeout=20s", brokers.bootstrap_servers());
@@ -474,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_be_read_is_told_until_it_may() {
+    fn health_reports_a_missing_read_permission_until_it_is_granted() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
 
@@ -483,6 +488,7 @@ mod tests {
             .apiversion(RDKafkaApiKey::Fetch, Some(0), Some(6))
             .unwrap();
 
+        // Each error refuses one fetch. There are enough of them to last until they are cleared.
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 1_000];
         brokers.request_errors(RDKafkaApiKey::Fetch, &refused);
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -498,6 +504,7 @@ mod tests {
             .unwrap();
 
         let health = || runtime.block_on(stream.health());
+        // Without a consumer, nothing fetches, so the stream is still healthy.
         health().unwrap();
         let consumer = runtime
             .block_on(Consumer::join(&stream, "billing", Options::new()))
@@ -527,7 +534,8 @@ mod tests {
         }
     }
 
-    /// A redrive relies on this: it would send a letter back again whose removal was not stored.
+    /// A *redrive*, which sends dead letters back to their stream, relies on this. If it took a letter for
+    /// removed while that was not stored, the letter would be sent back a second time.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_flush_fails_until_the_acknowledgements_are_committed() {
         let brokers = MockCluster::new(1).unwrap();
@@ -591,7 +599,7 @@ mod tests {
     /// A broker that refused the first request to a partition may accept the second one, and then drop the
     /// first one when it is sent again. librdkafka reports both as stored.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_record_that_is_lost_is_not_told_to_be_appended() {
+    async fn a_lost_record_is_not_reported_as_appended() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
 
@@ -605,7 +613,8 @@ mod tests {
 
         // librdkafka gets its producer id with the first record.
         append().await.unwrap();
-        // On a busy machine, the response may come before the second request is sent.
+        // On a busy machine, the response may come before the second request is sent. No record is lost then,
+        // so the test tries again.
         for _ in 0..50 {
             let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION];
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);
@@ -621,7 +630,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_may_be_longer_than_the_driver_waits_for_a_poll() {
+    async fn the_session_timeout_may_exceed_the_default_poll_interval() {
         let shared = stream("127.0.0.1:1", 2 * MAX_POLL_INTERVAL);
         let consumer: KafkaResult<BaseConsumer> = shared.consumer_config("billing").create();
         assert!(consumer.is_ok(), "{:?}", consumer.err());

@@ -123,8 +123,9 @@ impl KafkaServer {
         extra_addresses(self.addr().port())
     }
 
-    /// Lets everyone read a topic. If an authorizer is configured, the first permission on a topic revokes
-    /// all others, except the one to describe it.
+    /// Lets everyone read a topic. If an authorizer is configured, a topic with any permission denies
+    /// whatever is not permitted, except describing it. So this also forbids writing, unless that is allowed
+    /// too.
     ///
     /// # Errors
     ///

@@ -66,6 +66,7 @@ fn edit(input: &mut Vec<u8>, other_sample: &[u8], random: &mut SplitMix64) {
 #[test]
 #[should_panic(expected = "the input was b\"")]
 fn an_input_that_a_parser_cannot_take_is_found_and_shown() {
+    // This "parser" trusts a length byte, so some mutation of the valid sample makes it panic.
     check_mutations(&[b"\x03abc"], |bytes| {
         if let [length, rest @ ..] = bytes {
             assert!(usize::from(*length) <= rest.len());

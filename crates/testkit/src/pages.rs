@@ -40,6 +40,7 @@ pub fn trials(cases: &[Case]) -> Trials {
 /// Fails if no port is free.
 pub fn serve(make: impl FnOnce(&str) -> Router) -> Result<String, Failed> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    // `TcpListener::from_std` requires this.
     listener.set_nonblocking(true)?;
     let address = format!("http://{}", listener.local_addr()?);
     let app = make(&address).into_make_service_with_connect_info::<SocketAddr>();

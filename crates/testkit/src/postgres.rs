@@ -95,6 +95,7 @@ impl PostgresServer {
                 directory.to_string_lossy().into_owned(),
                 "--listen_addresses=127.0.0.1".to_owned(),
                 format!("--port={port}"),
+                // The empty list turns Unix sockets off.
                 "--unix_socket_directories=".to_owned(),
             ]);
 
@@ -135,6 +136,7 @@ impl PostgresServer {
     ///
     /// Returns an error if the server is already down.
     pub fn kill(&mut self) -> io::Result<()> {
+        // A server that is down has no pid. No process has the pid 0, so the read below then fails.
         let parent = self.server.pid().unwrap_or_default();
         // List the children first, because this file disappears with their parent.
         let children = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;

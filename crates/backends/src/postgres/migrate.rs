@@ -117,6 +117,7 @@ async fn try_migrate(
     // anything.
     let transaction = begin_read_committed(client).await?;
     let applied = applied_steps(postgres, &transaction, pattern).await;
+    // An error in `applied` is examined only below, because a missing table is no failure.
     transaction.rollback().await?;
 
     match applied {
@@ -185,6 +186,7 @@ async fn applied_steps(
 ) -> Result<usize, DriverError> {
     let select = postgres.with_schema("SELECT steps FROM patterns.format1 WHERE pattern = $1");
     let rows = client.query_typed(&select, &[(&pattern, Type::TEXT)]).await?;
+    // A pattern without a row has no steps yet.
     let steps = rows.first().and_then(|row| column::<i32>("migrate", row, 0).ok());
     Ok(steps.and_then(|steps| usize::try_from(steps).ok()).unwrap_or(0))
 }

@@ -142,6 +142,7 @@ pub(super) fn section(report: &Report) -> String {
 }
 
 fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
+    // The horizontal axis is as long as the longest curve, and at least one nine.
     let axis_nines = curves
         .iter()
         .map(|curve| nines_covered(curve.latency))
@@ -150,6 +151,7 @@ fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
     let axis = LatencyAxis::over(all_points.map(|point| point.ns), HEIGHT);
 
     let mut lines = String::new();
+    // `lines` and `labels` are SVG. The names are collected first, because their places depend on each other.
     let mut labels = String::new();
     let mut names = Vec::new();
     for curve in curves {
@@ -196,6 +198,7 @@ fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
 
 /// How far along the axis a distribution reaches, in nines: 3 for a thousand operations. It is from 1 to 12.
 fn nines_covered(latency: &Latency) -> f64 {
+    // n operations resolve quantiles up to 1 - 1/n, which is log10(n) nines.
     let mut covered = (latency.count.max(10) as f64).log10();
     for point in &latency.spectrum {
         if point.quantile < 1.0 {

@@ -73,6 +73,7 @@ async fn an_invalidation_revokes_the_lease(f: Fixture) {
 
 async fn an_invalidation_revokes_the_lease_of_a_refresh(f: Fixture) {
     f.load("k", row("v", 1)).await;
+    // A refresh gets the lease of a filled key by naming the entry that it has seen, by its `fresh_until`.
     let seen = f.entry("k").await.fresh_until;
     f.request_lease("k", 1, MINUTE, Some(seen)).await;
     f.invalidate("k", floor_at(2), MINUTE).await;
@@ -84,6 +85,7 @@ async fn an_invalidation_without_a_floor_still_revokes_the_lease(f: Fixture) {
     f.lease("leased", 1).await;
     f.load("filled", row("v", 1)).await;
 
+    // A floor that lasts for no time is no floor. The key `never` was never used.
     for key in ["leased", "filled", "never"] {
         f.invalidate(key, floor_at(9), Duration::ZERO).await;
         assert_eq!(f.get(key).await, None);
@@ -138,6 +140,7 @@ async fn a_floor_below_a_version_lets_that_version_in(f: Fixture) {
     assert_eq!(f.load("k", row("v", 5)).await, FillResponse::Stored);
 }
 
+/// An absent row has no version that could exceed a floor, so it always counts as a tie.
 async fn absence_is_refused_under_any_floor(f: Fixture) {
     for (key, floor) in [
         ("unknown", Floor::UNKNOWN),
@@ -150,6 +153,7 @@ async fn absence_is_refused_under_any_floor(f: Fixture) {
     }
 }
 
+/// `Floor::UNKNOWN` is the floor of a write whose version is not known.
 async fn an_unknown_floor_refuses_only_absence(f: Fixture) {
     f.invalidate("k", Floor::UNKNOWN, MINUTE).await;
     assert_eq!(f.load("k", no_row()).await, TIE);
@@ -245,6 +249,7 @@ async fn many_invalidations_at_once_leave_the_highest_floor(f: Fixture) {
     assert_eq!(f.load("k", row("v", 33)).await, FillResponse::Stored);
 }
 
+/// The fill may come before or after the invalidation. In both cases, no entry is left.
 async fn a_load_that_races_an_invalidation_does_not_outlive_it(f: Fixture) {
     for round in 0..50 {
         let key = format!("k{round}");

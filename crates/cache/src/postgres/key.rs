@@ -33,6 +33,7 @@ impl KeyType {
 
     /// The key as it is written to the table, or `None` if no row can have it.
     pub(super) fn literal(self, key: &str) -> Option<Cow<'_, str>> {
+        // A text in PostgreSQL cannot contain a zero byte.
         if key.contains('\0') {
             return None;
         }

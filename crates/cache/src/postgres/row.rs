@@ -18,7 +18,7 @@ use serde_json::{Error, Value as Json, value::RawValue};
 
 use super::table::{Column, ColumnKind};
 
-/// Reads the output of `to_json`.
+/// Reads a row that PostgreSQL's function `to_json` has written.
 pub(super) fn decode<V: DeserializeOwned>(
     json: &str,
     columns: &BTreeMap<String, Column>,
@@ -27,6 +27,7 @@ pub(super) fn decode<V: DeserializeOwned>(
         return serde_json::from_str(json);
     }
 
+    // The values stay unparsed, so that each can be read as its column requires.
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json)?;
     V::deserialize(RowDeserializer {
         fields: fields.into_iter(),
@@ -104,6 +105,7 @@ impl<'a> Deserializer<'a> for RowDeserializer<'a> {
         MapAccessDeserializer::new(self).deserialize_any(visitor)
     }
 
+    /// A row is never `null`, so an `Option` of it is always `Some`.
     fn deserialize_option<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
         visitor.visit_some(self)
     }
@@ -154,6 +156,7 @@ impl<'a> Deserializer<'a> for Bytea {
 
     fn deserialize_any<T: Visitor<'a>>(self, visitor: T) -> Result<T::Value, Error> {
         match self.0 {
+            // A `bytea[]`: each element is read as a `Bytea` again.
             Json::Array(elements) => {
                 SeqDeserializer::new(elements.into_iter().map(Self)).deserialize_any(visitor)
             }

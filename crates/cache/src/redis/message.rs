@@ -40,11 +40,12 @@ mod tests {
             decode_invalidation::<String>(&message[..9]),
             Some((String::new(), floor))
         );
+        // `user 7` is not a key of the type `u64`.
         assert_eq!(decode_invalidation::<u64>(message), None, "no such key");
     }
 
     #[test]
-    fn what_is_cut_or_newer_is_none() {
+    fn truncated_newer_or_invalid_messages_are_not_decoded() {
         let message = b"\x01\0\0\0\0\0\0\x01\x02";
         for length in 0..message.len() {
             assert_eq!(decode_invalidation::<String>(&message[..length]), None);
@@ -53,6 +54,7 @@ mod tests {
         assert_eq!(decode_invalidation::<String>(b"\x02\0\0\0\0\0\0\x01\x02k"), None);
 
         assert_eq!(
+            // The floor is above the highest valid `Version`.
             decode_invalidation::<String>(b"\x01\xff\0\0\0\0\0\x01\x02k"),
             None,
             "no version"

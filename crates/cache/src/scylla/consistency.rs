@@ -75,6 +75,7 @@ pub(super) fn in_one_datacentre(session: &Session, keyspace: &str) -> bool {
             let with_replicas = datacenter_repfactors.values().filter(|replicas| **replicas > 0);
             with_replicas.count() <= 1
         }
+        // The keyspace or its strategy is unknown. Assuming several datacentres promises less.
         _ => false,
     }
 }
@@ -116,7 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn latest_is_claimed_just_where_every_two_sets_of_replicas_meet() {
+    fn visibility_is_latest_exactly_if_read_and_write_sets_always_overlap() {
+        // A layout has a mask of replicas for each datacentre. These have one datacentre, and the next ones
+        // several.
         let one: &[&[u32]] = &[&[0b1], &[0b11], &[0b111], &[0b1111], &[0b1_1111]];
         let several: &[&[u32]] = &[
             &[0b1, 0b10],

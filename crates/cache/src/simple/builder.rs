@@ -235,6 +235,7 @@ where
 
                 // The backend keeps one store for each name, and creates it on first use.
                 let always_healthy = |_| std::future::ready(Ok(()));
+                // Unlike in `build`, the clock always runs: a later cache of this name may have an expiry.
                 let create = || Ok(self.create_store(ExpiryClock::Tokio(Instant::now())));
                 let shared = backend
                     .in_memory(valid_name.as_str(), always_healthy, create)
@@ -260,7 +261,8 @@ where
     }
 
     fn build_in_memory(&self, shared: Arc<SharedStore<K, V>>, name: &str) -> SimpleCache<K, V> {
-        // A store holds at least one entry, so with a capacity of 0, entries expire at once.
+        // A store always has room for one entry. To keep nothing with a capacity of 0, entries expire at
+        // once.
         let time_to_live = match self.max_capacity {
             0 => Duration::ZERO,
             _ => self.time_to_live.unwrap_or(Duration::MAX),

@@ -215,6 +215,7 @@ impl Market {
             return Ok(trader);
         }
 
+        // The journal stores the length of a name in one byte.
         if name.len() > usize::from(u8::MAX) {
             return Err(Error::new(
                 ErrorKind::Invalid,
@@ -265,6 +266,7 @@ impl Market {
         order: Order,
         journal: &mut Vec<u8>,
     ) -> Result<(&ClientOrder, bool), Rejection> {
+        // The engine numbers the commands of each trader consecutively.
         let number = self.next_number(trader);
         let generated;
 
@@ -341,6 +343,7 @@ impl Market {
     ) -> Result<&ClientOrder, Rejection> {
         match self.order(trader, id).ok_or(Rejection::Unknown)?.resting {
             Some(resting) => self.change_order(trader, id, Action::Cancel(resting), journal),
+            // The order is no longer in the book, so there is nothing to cancel.
             None => self.order(trader, id).ok_or(Rejection::Unknown),
         }
     }
@@ -380,6 +383,8 @@ impl Market {
         // so they would pile up.
         self.orders.changes.clear();
 
+        // The journal has only commands that were executed. Any reply but `New` means that the engine did not
+        // execute this one, because its number is not the next one.
         if matches!(reply, Reply::New(_)) {
             Ok(())
         } else {
@@ -446,6 +451,7 @@ impl Market {
             self.orders.on_match(symbol, event);
         });
 
+        // Only `New` means that the engine has executed the command now.
         let Reply::New(response) = reply else { return reply };
         on_event(Event::Answer(response));
 

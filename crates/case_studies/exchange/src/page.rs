@@ -145,6 +145,7 @@ impl Page {
 
     /// The router that serves the paths of the page.
     pub fn router(&self) -> Router {
+        // This page has no users, so the place for the name form or the logout button stays empty.
         let header = HEADER.replace("{{user}}", "");
         let body = format!("{header}{MARKET}<script>\n{FOLLOW}{MARKET_SCRIPT}</script>");
         self.routes(get(Html(document(TITLE, &body))))
@@ -168,6 +169,7 @@ impl Page {
 
 /// The page with the parts that the roles of its viewer allow.
 fn service_page(access: &Access, headers: &HeaderMap) -> Response {
+    // An *open* service has no tokens, so a trader enters a name instead of logging in.
     let mut body = HEADER.replace("{{user}}", if access.is_open() { NAME_FORM } else { LOGOUT });
     let mut script = format!("{FOLLOW}{MARKET_SCRIPT}");
 
@@ -217,6 +219,7 @@ impl Default for Page {
 
 backends::impl_debug!(Page { live: 0.live });
 
+// `FOLLOW`, which precedes these scripts in the page, is the script that reads the event stream.
 const TITLE: &str = "Stock exchange";
 const HEADER: &str = include_str!("page/header.html");
 const MARKET: &str = include_str!("page/market.html");

@@ -104,6 +104,7 @@ impl<B: Bus> Venue<B> {
         }
 
         let orders = topics::pattern(name, ORDERS)?;
+        // `lossless` chooses options that lose no command, as far as this bus can promise that.
         let orders = bus.subscribe(&orders, topics::lossless(&bus)).await?;
 
         Ok(Self {
@@ -164,6 +165,7 @@ impl<B: Bus> Venue<B> {
             }
         }
 
+        // There is a result for each message. `collect` returns the first error.
         self.bus.publish_batch(messages).await.into_iter().collect()
     }
 

@@ -114,6 +114,7 @@ impl Batch {
 
     /// Adds a valid entry, also beyond [`MAX_LEN`](Self::MAX_LEN).
     pub(super) fn push_unchecked(&mut self, Entry { id, points, name }: Entry<'_>) {
+        // No name is stored as an empty one, which `entries` reads as `None` again.
         let name = name.unwrap_or_default();
         // Valid ids and names have fewer than 256 bytes.
         self.bytes.extend_from_slice(&[id.len() as u8, name.len() as u8]);

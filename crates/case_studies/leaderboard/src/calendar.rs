@@ -42,6 +42,7 @@ impl Calendar {
     /// [`Invalid`](backends::ErrorKind::Invalid) if the IANA database has no such zone.
     pub fn new(period: Period, time_zone: &str) -> Result<Self> {
         let zone = TimeZone::get(time_zone).ok();
+        // A calendar has to tell the name of its zone, so a zone without an IANA name is refused.
         let Some(zone) = zone.filter(|zone| zone.iana_name().is_some()) else {
             let message = format!(
                 "{} is not a time zone like Europe/Berlin or UTC",

@@ -62,6 +62,7 @@ impl<B: Bus> BusBoard<B> {
         }
 
         let board = Arc::new(Leaderboard::new(limits)?);
+        // Only a bus that stores messages can deliver the earlier reports.
         let start = if capability.replay {
             Start::Beginning
         } else {
@@ -165,6 +166,7 @@ fn encode(scores: &[Score]) -> Vec<u8> {
     bytes
 }
 
+/// The scores in a message; `None` for another version, or if the last score is incomplete.
 fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = Score>> {
     let body = bytes.strip_prefix(&[VERSION])?;
     let (encoded_scores, remainder) = body.as_chunks::<SCORE_BYTES>();

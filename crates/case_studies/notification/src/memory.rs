@@ -66,6 +66,7 @@ impl Memory {
                 return Err(full(BACKEND, queue.settings.capacity));
             }
 
+            // Each notification gets an id here. That of a repetition stays unused.
             let first_id = queue.reserve_ids(notifications.len());
             let mut receipts = Vec::with_capacity(notifications.len());
 

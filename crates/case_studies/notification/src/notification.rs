@@ -126,6 +126,7 @@ impl Route {
         Self::new(order.iter().copied(), fallback_ms.max(1))
     }
 
+    /// A route over `channels` in their order. A repeated channel counts only the first time.
     fn new(channels: impl Iterator<Item = Channel>, fallback_ms: u32) -> Self {
         let mut order = [None; 3];
         let mut seen = Channels::NONE;
@@ -280,8 +281,8 @@ impl Notification {
 
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 impl Route {
-    /// The stored form: two bits for each position in the order, with the index of its channel plus one, and
-    /// from the ninth bit on `fallback_ms`.
+    /// The stored form. Bits 0 to 5 have two bits for each position in the order: the index of its channel
+    /// plus one, or 0 for none. `fallback_ms` begins at bit 8.
     pub(super) fn to_bits(self) -> i64 {
         let mut bits = i64::from(self.fallback_ms) << 8;
         for (position, channel) in self.order.into_iter().enumerate() {
@@ -311,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn channel_names_round_trip_and_an_unknown_one_lists_the_choices() {
         for channel in Channel::ALL {
             assert_eq!(channel.to_string().parse::<Channel>().unwrap(), channel);
         }

@@ -42,8 +42,8 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     #[doc(alias = "wait_for_capacity")]
     fn room(&self) -> BoxFuture<'_, ()>;
 
-    /// Waits for messages to send over `channel`, and takes up to `max` of them; only CRITICAL ones if
-    /// `reserved`.
+    /// Waits for messages to send over `channel`, and takes up to `max` of them. `reserved` marks a worker
+    /// that is kept free for CRITICAL messages, and takes only those.
     ///
     /// # Errors
     ///
@@ -370,8 +370,8 @@ pub struct Settings {
     /// How long after its due time a notification is still sent, unless it has a
     /// [lifetime](Notification::lifetime) of its own.
     pub lifetime: Duration,
-    /// How much later a message may be due and still go before one of the next lower priority. CRITICAL
-    /// messages go first in any case.
+    /// The head start of a priority over the next lower one: a message goes first even if it is due up to
+    /// this much later. CRITICAL messages go first in any case.
     pub aging: Duration,
     /// The maximum number of dead letters. The oldest are dropped, and counted, when there are more, or when
     /// their contents exceed 256 MiB.

@@ -100,6 +100,7 @@ impl Recurrence {
                 has_weekday(weekdays, date.weekday().to_monday_zero_offset() as usize)
             })?,
             Rule::Monthly { day, minute } => next_on_date(zone, last, minute, |date| {
+                // A month without that day uses its last one.
                 date.day() == day.min(date.days_in_month())
             })?,
             Rule::EveryDays(days) => {
@@ -149,6 +150,7 @@ impl Recurrence {
     pub(crate) fn moved(self, old: Zone, new: Zone, next: Time) -> Option<(Self, Time)> {
         let local = intended_local_time(old, next);
         let next = match self.rule {
+            // Elapsed time does not depend on a zone, so nothing moves.
             Rule::Every(_) => return Some((self, next)),
             Rule::EveryDays(_) => resolve_with_mark(new, local)?,
             Rule::Weekly { minute, .. } | Rule::Monthly { minute, .. } => {
@@ -300,6 +302,7 @@ fn parse_weekdays(names: &[&str]) -> Option<u8> {
 }
 
 fn parse_end(text: &str) -> Result<Time> {
+    // `from_str` has lowercased the text. This restores the `T` and the `Z` of the timestamp.
     let end = text.trim().to_uppercase().parse::<Timestamp>().ok();
     end.and_then(|end| from_unix_seconds(end.as_second()))
         .ok_or_else(|| {
@@ -366,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn times_of_the_day_are_those_of_the_clocks_whatever_they_skip_or_repeat() {
+    fn calendar_rules_follow_local_time_across_daylight_saving_changes() {
         // The clocks skip from 2 to 3 on 28 March, and repeat 2 to 3 on 31 October.
         assert_eq!(
             times("daily 02:30", "2027-03-27T00:00", 3),
@@ -394,13 +397,16 @@ mod tests {
             times("every 1d", "2027-03-27T02:30", 3),
             ["2027-03-27T02:30", "2027-03-28T03:30", "2027-03-29T02:30"]
         );
+        // A real 03:30 on 28 March is not mistaken for a skipped 02:30.
         assert_eq!(times("every 1d", "2027-03-27T03:30", 3)[2], "2027-03-29T03:30");
+        // The clocks skip an hour, so they show 07:00 six hours after midnight.
         assert_eq!(times("every 6h", "2027-03-28T00:00", 2)[1], "2027-03-28T07:00");
     }
 
     #[test]
-    fn an_end_ends_it() {
+    fn no_time_is_at_or_after_the_end() {
         assert_eq!(
+            // Berlin is an hour ahead, so the times are 00:00 and 06:00 UTC. The end itself is excluded.
             times("every 6h until 2027-01-01T12:00:00Z", "2027-01-01T01:00", 9).len(),
             2
         );
@@ -408,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_read_as_it_is_written() {
+    fn valid_rules_round_trip_and_invalid_ones_are_rejected() {
         for text in [
             "daily 09:00",
             "weekly mon,sun 23:59",

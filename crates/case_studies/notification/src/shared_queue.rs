@@ -30,7 +30,9 @@ pub(crate) struct SharedQueue {
     general_workers: [Notify; 3],
     /// Wakes a worker that takes only critical messages, by channel.
     reserved_workers: [Notify; 3],
+    /// Wakes `run_timers`.
     timer_task: Notify,
+    /// Wakes the callers of `wait_for_capacity`.
     capacity_waiters: Notify,
     is_closed: AtomicBool,
 }
@@ -72,6 +74,8 @@ impl SharedQueue {
         let mut queue = self.queue.lock();
         // The clock is read under the lock, so that the queue sees times in their order.
         let result = work(&mut queue, self.clock.now());
+        // The state machine only notes whom to wake, and which dead letters it has dropped for lack of room.
+        // Both are acted on without the lock.
         let wakeups = queue.take_wakeups();
         let evicted = queue.take_evicted();
         drop(queue);
@@ -184,6 +188,7 @@ impl SharedQueue {
         const MAX_SLEEP: Duration = Duration::from_secs(1);
 
         while !self.is_closed() {
+            // `advance` handles expired timers, and returns when the next one expires.
             let (next_timer, now) = self.with(|queue, now| (queue.advance(now, TIMERS_PER_LOCK), now));
             match next_timer {
                 // More timers have expired than one turn of the lock handles.

@@ -37,6 +37,7 @@ impl Code {
     /// The text.
     #[must_use]
     pub fn as_str(&self) -> &str {
+        // A code is ASCII, so the conversion does not fail.
         str::from_utf8(self.as_bytes()).unwrap_or_default()
     }
 

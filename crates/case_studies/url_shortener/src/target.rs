@@ -336,6 +336,7 @@ mod tests {
             );
         }
 
+        // `https://example.com/` has 20 bytes.
         let url_of_length = |length: usize| format!("https://example.com/{}", "a".repeat(length - 20));
         assert_eq!(normalize(&url_of_length(8_192)), url_of_length(8_192));
         assert_eq!(normalize(&url_of_length(8_193)), "TooLong");
@@ -363,6 +364,7 @@ mod tests {
         }
 
         for (text, expected) in [
+            // With `https://` before it, `ann` is a user name.
             ("ann@example.com", "Credentials"),
             ("javascript:1", "Scheme(\"javascript\")"),
             ("com.example.app:open", "Scheme(\"com.example.app\")"),

@@ -73,7 +73,8 @@ impl<A: Aggregate> StateCache<A> {
         entry.waiting.is_none().then(|| entry.loaded.clone())
     }
 
-    /// Returns the entry for `key`, and creates it if necessary, with the buffer for events.
+    /// Returns the entry for `key`, which is created if necessary, and the shard's buffer for events. `shard`
+    /// is the result of `lock(hash)`. Fails if `key` is not valid in the name of a stream.
     pub(super) fn entry<'a>(
         &self,
         shard: &'a mut Shard<A>,
@@ -137,7 +138,7 @@ pub(super) fn key_hash<A: Aggregate>(key: &str) -> u64 {
 }
 
 /// Removes the entries that were not used since the last call, and every second one if that is not enough.
-/// Keeps those with a task.
+/// Entries with a task stay, because they hold its queue of commands.
 fn evict<A: Aggregate>(table: &mut HashTable<Box<Entry<A>>>, shard_capacity: usize) {
     table.retain(|entry| {
         let was_used = std::mem::replace(&mut entry.is_used, false);

@@ -50,11 +50,13 @@ async fn every_view_shows_a_write_to_callers_that_wait_for_it(fixture: Fixture) 
     let counters = Aggregates::<Counter, _>::new(&fixture.store);
 
     for round in 1..=30_u64 {
+        // Seven counters take turns, so each is written several times.
         let key = (round % 7).to_string();
         let written = counters.execute(&key, Count::Up).await;
         let written = written.unwrap_or_else(|error: CommandError<LimitReached>| panic!("{error:?}"));
 
         for view in &views {
+            // Each event counts up by one, so the count equals the version of the stream.
             let read = view.read_after(written.position, TIMEOUT, |counts| counts.0.get(&key).copied());
             assert_eq!(
                 expect_ok(with_timeout("a read", read).await),
@@ -63,9 +65,11 @@ async fn every_view_shows_a_write_to_callers_that_wait_for_it(fixture: Fixture) 
         }
     }
 
+    // A view parks a stream for which `apply` has failed. So no event was skipped or repeated.
     assert!(views.iter().all(|view| view.parked().is_empty()));
 }
 
+/// A checkpoint serves as a client's token for several writes. A read that waits for it sees all of them.
 async fn a_token_of_several_writes_is_waited_for(fixture: Fixture) {
     let view = View::follow(&fixture.other, Counts::default());
     let counters = Aggregates::<Counter, _>::new(&fixture.store);
@@ -180,8 +184,7 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
         "{sent:?}"
     );
 
-    // A dropped reactor may still be saving its progress when the next one starts, which then repeats the
-    // event that it handles.
-    // There are 21 streams of 3 events, and 2 restarts.
+    // There are 21 streams of 3 events: `away` and 20 others. Each of the 2 restarts may repeat one event,
+    // because a dropped reactor may still be saving its progress when the next one starts.
     assert!(count <= 21 * 3 + 2, "{count} letters were sent");
 }

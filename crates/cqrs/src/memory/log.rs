@@ -51,6 +51,7 @@ impl Log {
             position,
             stream,
             (kind.name(), kind.version()),
+            // The chunk calls this only for a kind that it does not have yet.
             || kind.clone(),
             payload,
             metadata,

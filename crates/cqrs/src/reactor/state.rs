@@ -213,6 +213,7 @@ impl<R: Reaction> ReactorState<R> {
         if is_worth_saving || events_read > 0 {
             self.save(stored).await?;
         } else {
+            // The changes are not worth a write. They stay in memory, and are stored with the next one.
             *self.stored.lock() = stored;
         }
 
@@ -353,6 +354,7 @@ fn group_by_stream(progress: &Progress, pass: Pass, batch: &Batch) -> (Vec<Vec<u
     let mut last = None;
 
     for (index, event) in batch.iter().enumerate() {
+        // `Pass::New` skips the events of parked streams, and `Pass::Missed` takes only those that catch up.
         if progress.admits(pass, &event) {
             let group = *group_of_stream.entry(event.stream()).or_insert(groups.len());
             let is_new_stream = group == groups.len();

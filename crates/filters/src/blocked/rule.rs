@@ -67,9 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule_stays_as_it_is() {
+    fn the_bits_of_a_hash_never_change() {
         let Block { index, bits } = block(0x0123_4567_89AB_CDEF, 1_000, 9);
         assert_eq!(index, 4);
+        // Two of the nine positions are the same bit, so eight bits are set.
         let set = (0..512).filter(|bit| bits[bit / 64] >> (bit % 64) & 1 == 1);
         assert_eq!(set.collect::<Vec<_>>(), [16, 39, 112, 184, 281, 303, 367, 372]);
     }
@@ -89,6 +90,7 @@ mod tests {
                 .iter()
                 .map(|word| word.count_ones())
                 .sum();
+            // Positions may coincide, so fewer bits may be set.
             assert!((1..=positions).contains(&set));
         }
     }

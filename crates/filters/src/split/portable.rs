@@ -68,6 +68,7 @@ pub(super) fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     lines.for_each_line(hashes, |line, hash| {
         let mut changed = 0;
         for_each_bit(hash, |word, mask| {
+            // `&mut Lines` excludes other threads, so a plain load and store suffice.
             let before = line.0[word].load(Ordering::Relaxed);
             line.0[word].store(before | mask, Ordering::Relaxed);
             changed |= mask & !before;
@@ -84,9 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rule_stays_as_it_is() {
+    fn the_bits_of_a_hash_never_change() {
         let mut set = Vec::new();
         for_each_bit(0x0123_4567_89AB_CDEF, |word, bit| {
+            // The number of the bit within the whole line.
             set.push(64 * word as u32 + bit.trailing_zeros());
         });
         assert_eq!(set, [282, 313, 322, 369, 150, 447, 198, 495]);

@@ -102,6 +102,7 @@ async fn a_large_message_arrives(fixture: Fixture) {
             .publish(Message::new(&topic("a"), large.clone()))
             .await,
     );
+    // `assert_eq!` would print both payloads.
     assert!(next_message(&mut subscription).await.payload() == &large);
 }
 
@@ -127,6 +128,7 @@ async fn a_header_may_have_any_name(fixture: Fixture) {
     let names = ["ce_type", "ce_id", "ce_specversion", "ce_source", "", "a.b", "é"];
     let mut sent = message("a.b", "");
     for name in names {
+        // The value looks like a topic, so a backend that took the header for its own would change the topic.
         sent = sent.with_header(name, "a.c");
     }
     // A forged origin with the sequence number 5 must not replace the real one.
@@ -167,6 +169,7 @@ async fn topics_are_more_than_ascii(fixture: Fixture) {
 }
 
 async fn the_longest_topic_arrives(fixture: Fixture) {
+    // With the dot, these are 255 bytes, the maximum for a topic.
     let long = ["x".repeat(127), "y".repeat(127)].join(".");
     let mut subscription = fixture.subscribe(&long).await;
     fixture.publish(&long, "").await;

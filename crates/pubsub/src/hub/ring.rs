@@ -60,11 +60,13 @@ impl Ring {
         drop(inbox);
 
         if is_full || needs_ack {
+            // Only the collecting is needed.
             self.with_collected(|_| {});
         }
     }
 
-    /// Takes the next events of a reader in reverse order, or registers the waker if there are none.
+    /// Puts the next events of `reader` into `events`, in reverse order, so that the caller can pop them. If
+    /// there are none, registers the waker.
     pub(super) fn read(&self, reader: usize, events: &mut Vec<Event>, waker: Option<&Waker>) -> Read {
         let mut backlog = self.backlog.lock();
 
@@ -90,6 +92,7 @@ impl Ring {
         // Collecting has two steps, so that the inbox is locked only for the swap.
         backlog.swap_in(&mut inbox.messages);
         drop(inbox);
+        // `replaced` has the old messages that the new ones have pushed out of the backlog.
         let replaced = backlog.append_swapped();
         let stats = backlog.read(reader, events);
 
@@ -113,6 +116,7 @@ impl Ring {
 
     /// Adds a reader, which starts with the next message, and returns its number.
     pub(super) fn add_reader(&self) -> usize {
+        // Collecting first puts all earlier messages before the position of the new reader.
         self.with_collected(Backlog::add_reader)
     }
 

@@ -84,6 +84,7 @@ impl Names {
         let is_token_legal = token.bytes().all(is_legal_in_token);
         if !is_token_legal || name.starts_with(INTERNAL_PREFIX) {
             name = format!("{}{HEX_MARKER}", self.prefix);
+            // Writing to a string does not fail.
             for byte in token.bytes() {
                 let _ = write!(name, "{byte:02x}");
             }
@@ -125,6 +126,7 @@ impl Names {
             }
 
             let _ = write!(name, ".{token}");
+            // A name is left out if Kafka would refuse it, or if the bus does not read such a topic.
             if is_legal(&name) && self.stem(&name).is_some() {
                 names.insert(name.clone());
             }
@@ -231,14 +233,18 @@ mod tests {
         check("user_events-2", "app.user_events-2");
         check("a:b", "app...613a62");
         check("é", "app...c3a9");
+        // With the prefix, the name has 250 bytes: one too many.
         assert!(names.kafka_topic(&"x".repeat(246)).is_err());
         assert_eq!(names.stem("other"), None);
+        // `2e` decodes to a dot, which is no token.
         assert_eq!(names.stem("app...2e"), None);
         assert_eq!(
             Names::new("__app.".into()).unwrap_err().kind(),
             ErrorKind::Invalid
         );
 
+        // Prefix and token together would begin with `__`, like an internal topic. So the token is
+        // hex-encoded.
         let names = Names::new("_".into()).unwrap();
         assert_eq!(
             names.stem(&names.kafka_topic("_x").unwrap()).unwrap().as_str(),
@@ -280,6 +286,7 @@ mod tests {
         );
 
         check("orders.eu.*", &["app.orders", "app.orders.eu"], Listing::Dotted);
+        // Kafka would refuse the name `app.orders.é`.
         check("orders.é", &["app.orders"], Listing::None);
         check("orders.>", &["app.orders"], Listing::Dotted);
         check("*.eu", &[], Listing::Any);

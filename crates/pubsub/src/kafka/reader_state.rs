@@ -143,6 +143,7 @@ impl ReaderState {
 
     /// Waits until the thread has ended.
     pub(super) async fn wait_until_ended(&self) {
+        // The error of the closed semaphore is the signal.
         let _ = self.ended.acquire().await;
     }
 

@@ -171,6 +171,7 @@ impl Topics {
         let mut new_topics = topics.to_vec();
         {
             let propagated = self.propagated.lock();
+            // The ids are compared, because a topic that was deleted and created again is new, too.
             new_topics.retain(|topic| propagated.get(&topic.name) != Some(&topic.id));
         }
         if new_topics.is_empty() {
@@ -378,6 +379,7 @@ impl Topics {
 
     /// Explains a refusal when the name collides with that of another topic.
     async fn collision_error(&self, name: &str) -> Option<Error> {
+        // An illegal name explains the refusal by itself.
         if !is_legal(name) {
             return None;
         }
@@ -399,8 +401,8 @@ impl Topics {
         Some(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
     }
 
-    /// Queries the size limits of these topics. Without the right to do so, the first refused batch reveals
-    /// the limit.
+    /// Queries the size limits of these topics, and adds their size classes to `size_classes`. Without the
+    /// permission for that query, the first refused batch reveals the limit.
     async fn query_size_classes(
         &self,
         admin: &TopicAdmin,
@@ -416,6 +418,7 @@ impl Topics {
         }
 
         let options = AdminOptions::new().request_timeout(Some(self.request_timeout.min(CONFIG_TIMEOUT)));
+        // After an error, no topic gets a size class, and `cache_target` chooses the largest batches.
         let configs = admin
             .describe_configs(&resources, &options)
             .await
@@ -474,6 +477,7 @@ fn size_class_of(config: &ConfigResource) -> usize {
         .and_then(|entry| entry.value.as_deref());
     let max_bytes = limit.and_then(|text| text.parse().ok()).unwrap_or(usize::MAX);
 
+    // `BATCH_SIZES` is in descending order.
     let smallest_class = BATCH_SIZES.len() - 1;
     BATCH_SIZES
         .iter()

@@ -124,6 +124,7 @@ impl State for LimitState {
             AnyState::Bucket(state) => state.pack(),
             AnyState::Window(state) => Some(state.pack()? | WINDOW_TAG.0),
             AnyState::Counter(state) => Some(state.pack()? | COUNTER_TAG.0),
+            // A log, several parts and slots do not fit in a word, and `Fresh` has no packed form.
             _ => None,
         }
     }
@@ -141,6 +142,7 @@ impl State for LimitState {
 
     #[inline]
     fn packed_fresh_at(word: u64) -> u64 {
+        // The word is a bucket, whose time can be read without building a `LimitState`.
         if word < bucket::PACKED_END {
             BucketState::packed_fresh_at(word)
         } else {
@@ -183,4 +185,5 @@ impl PackedKind {
     }
 }
 
+// The word of a bucket must never look tagged.
 const _: () = assert!(bucket::PACKED_END <= WINDOW_TAG.0);

@@ -142,11 +142,13 @@ impl<S: State> Shard<S> {
                 return Ok(changed.result);
             }
 
-            // The state no longer fits in a word.
+            // `slot.change` returned `None`: the new state does not fit in a word. So the key moves to
+            // `unpacked`.
             let mut state = S::unpack(ring.remove(slot));
             self.keys_in_ring -= 1;
 
-            // Until now, the state could be changed without the lock.
+            // The clock is read only now. Until the removal, other threads could change the state with later
+            // readings.
             let result = change.apply(&mut state, change.read_clock());
             self.put_unpacked(context, hash, state);
             return Ok(result);
@@ -209,8 +211,8 @@ impl<S: State> Shard<S> {
         hash: KeyHash,
         word: u64,
     ) -> bool {
-        // The shard may have more keys, but its ring is too full. A rebuild drops the tombstones, and grows
-        // it.
+        // The shard has room for more keys, but its ring is too full. A rebuild drops the tombstones, and
+        // grows the ring if necessary.
         if self.key_count() < context.shard_capacity && !context.ring().has_capacity(self.used_slots) {
             self.rebuild(context, &Keep::All::<R>);
         }
@@ -245,6 +247,7 @@ impl<S: State> Shard<S> {
                 self.used_slots += 1;
                 slot
             }
+            // No slot was found, or the shard is full and the slot would add a key.
             _ => return false,
         };
 

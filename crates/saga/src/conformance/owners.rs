@@ -26,6 +26,7 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// After a takeover, appends of the old epoch fail: with a record, without one, and if they end the saga.
 async fn a_former_owner_changes_nothing(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     let claimed = fixture.take_over(&saga).await;
@@ -65,6 +66,7 @@ async fn a_former_owner_changes_nothing(fixture: Fixture) {
     assert_eq!((head.phase, head.lease), (Phase::Running, lease("two", 300)));
 }
 
+/// Two claims use the same head. The first one changes the saga, so the second fails.
 async fn a_saga_is_claimed_as_it_was_seen(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     let seen = fixture.head(&saga).await;
@@ -87,6 +89,7 @@ async fn a_saga_is_claimed_as_it_was_seen(fixture: Fixture) {
     assert_eq!(fixture.head(&saga).await.lease, lease("two", 300));
 }
 
+/// A claim fails if the owner has renewed its lease since the head was read. The owner can still append.
 async fn a_renewed_lease_holds(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     let seen = fixture.head(&saga).await;
@@ -129,6 +132,7 @@ async fn of_many_that_claim_one_wins(fixture: Fixture) {
     let claims: Vec<_> = (0..16).map(claim).collect();
     let mut winners = Vec::new();
     for claim in claims {
+        // A claim that has lost returns `None`, which adds nothing.
         winners.extend(claim.await.unwrap());
     }
 
@@ -151,6 +155,7 @@ async fn a_new_owner_gets_every_record(fixture: Fixture) {
     assert_eq!((claimed.head.length, claimed.records.len()), (100, 100));
 
     assert!(
+        // Record 0 comes from `begin`. Each later record is the one byte of its index.
         claimed.records[1..]
             .iter()
             .zip(1..)
@@ -158,6 +163,8 @@ async fn a_new_owner_gets_every_record(fixture: Fixture) {
     );
 }
 
+/// `cancel` returns whether the saga is running, also when it is repeated. Each later append reports the
+/// cancel, and so does the head that the next owner claims.
 async fn a_cancel_reaches_the_owner_and_the_next_one(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     assert!(!fixture.log.append(&saga, append_at(1, b"second")).await.unwrap());
@@ -175,6 +182,7 @@ async fn a_cancel_reaches_the_owner_and_the_next_one(fixture: Fixture) {
     assert!(claimed.head.is_cancelled);
 }
 
+/// After a cancel, only an append without a record ends the saga.
 async fn a_cancel_keeps_a_record_from_ending_the_saga(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     assert!(fixture.second_handle.cancel(&saga).await.unwrap());
@@ -216,6 +224,7 @@ async fn what_does_not_run_cannot_be_cancelled(fixture: Fixture) {
     }
 }
 
+/// A *parked* saga waits for an operator. A claim leaves it parked, and the next append makes it run again.
 async fn a_parked_saga_goes_on(fixture: Fixture) {
     let saga = fixture.begin("a").await;
     let append = Append {

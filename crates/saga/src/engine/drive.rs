@@ -166,6 +166,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         .deadline
         .map(|deadline| at.saturating_add(micros(deadline)));
 
+    // The first record has all that another owner needs to continue the saga.
     let begun = Event::Begun {
         run: running_guard.number,
         deadline,
@@ -287,6 +288,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             owned,
             call: Call::new(&owned.saga, &context),
             definition_indices,
+            // The log does not show which started steps the earlier owner has called, so all of them count.
             called: state.started,
             inherited: state.in_doubt(),
             state,
@@ -504,7 +506,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         // The event borrows this buffer while `append_event` borrows `self`, so the buffer is moved out until
         // then.
         let next_json = mem::take(&mut self.next_json);
-        // `None` if the value is unchanged.
+        // `None` if the value is unchanged. Only the events for `Done` use it; after any other outcome,
+        // `next_json` is outdated.
         let value = (next_json != self.stored_json).then_some(&*next_json);
 
         let event = match &outcome {
@@ -569,6 +572,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
         let phase = state.next(plan, in_progress).phase();
         let at = self.engine.now();
+        // `write` replaces the content of the buffer.
         event.write(at, &mut self.record);
 
         let phase = self
@@ -576,6 +580,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             .append(self.engine, Some(&self.record), phase, at)
             .await?;
 
+        // The first event that turns the saga back is its cause. Later ones, such as of parallel steps, are
+        // not.
         if let Some(cause) = Cause::of(event, plan) {
             self.cause.get_or_insert(cause);
         }

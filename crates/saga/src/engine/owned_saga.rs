@@ -25,7 +25,7 @@ use crate::{Append, Head, Phase, SagaId, SagaLog, telemetry};
 
 /// Attempts at a write while the log fails: about 10 s in total.
 const MAX_ATTEMPTS: u32 = 16;
-/// An attempt at a step of a recovered saga that takes longer returns its permits.
+/// In a recovered saga, an attempt at a step releases its permits after this time.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(100);
 
 /// The owner's copy of the *head* of its saga: the state that the log keeps beside the records. The fields
@@ -49,7 +49,7 @@ pub(super) struct OwnedSaga {
 }
 
 impl OwnedSaga {
-    /// A saga that this engine has just begun.
+    /// A saga that this engine has just begun, with a lease that ends at `until`.
     pub(super) fn begun(saga: SagaId, until: u64) -> Self {
         let first_epoch = 1;
         let record_count = 1;
@@ -154,7 +154,7 @@ impl OwnedSaga {
         }
     }
 
-    /// Runs an attempt at a step. In a recovered saga, the attempt first waits for a permit, and returns it
+    /// Runs an attempt at a step. In a recovered saga, the attempt first waits for a permit, and releases it
     /// after `SLOW_ATTEMPT` at the latest.
     pub(super) async fn with_attempt_permit<R, T, S, L>(
         &self,
@@ -172,12 +172,14 @@ impl OwnedSaga {
             return result;
         }
 
+        // The attempt is slow. It continues without its permits, so that it does not block other sagas.
         drop(permit);
         self.release_recovery_permit(engine);
         attempt.await
     }
 
-    /// Allows another saga to be recovered while this one waits, unless too many sagas are in progress.
+    /// Allows another saga to be recovered while this one waits. If the engine already runs its maximum of
+    /// sagas, the permit is kept, so that recovery adds no more.
     pub(super) fn release_recovery_permit<T, S, L>(&self, engine: &Inner<T, S, L>) {
         if engine.running.count() < engine.max_running {
             drop(self.recovery_permit.lock().take());

@@ -55,14 +55,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     pub(super) async fn run(self, call: &mut Call<S>, value: &mut T, stored_json: &[u8]) -> StepOutcome {
         let (action, backoff): (_, &Backoff) = match (&self.step.undo, self.kind) {
             (Some(undo), Kind::Undo) => (undo, &self.step.undo_backoff),
-            // This release has no compensation for the step.
+            // The saga began under a release that had a compensation for this step, and this release has
+            // none.
             (None, Kind::Undo) => return StepOutcome::Done,
             _ => (&self.step.action, &self.step.backoff),
         };
 
         loop {
-            // In a recovered saga, an attempt first waits for a permit. The `async` block defers `time_limit`
-            // until after that wait, which brings the deadline closer.
+            // In a recovered saga, an attempt first waits for a permit, and the deadline comes closer
+            // meanwhile. So `time_limit` is called inside the `async` block, which runs only after that wait.
             let attempt = async { call_once(&**action, value, call, self.time_limit()).await };
             let why = match self.owned.with_attempt_permit(self.engine, attempt).await {
                 Ok(()) => return StepOutcome::Done,
@@ -82,11 +83,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             };
 
             telemetry::attempt_failed(call, &why);
+            // Discards what the failed attempt has changed in `value`.
             if let Ok(stored_value) = serde_json::from_slice(stored_json) {
                 *value = stored_value;
             }
 
-            // The backoff has no pause after the last attempt.
+            // `pause` returns `None` if this was the last attempt.
             let is_retried = match backoff.pause(call.attempt) {
                 Some(pause) => self.wait_for_retry(pause).await,
                 None => false,
@@ -129,6 +131,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             return true;
         }
 
+        // The next attempt would begin after the deadline, so the step is given up without the pause.
         if let Some(deadline) = self.deadline
             && self.engine.now() + micros(pause) >= deadline
         {

@@ -65,6 +65,7 @@ impl PendingCommands {
         let mut callers = self.callers.lock();
         self.had_waiters_at_end
             .store(!callers.is_empty(), Ordering::Relaxed);
+        // Dropping a sender wakes its caller with an error.
         callers.clear();
     }
 }

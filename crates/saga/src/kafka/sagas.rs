@@ -89,6 +89,8 @@ impl Sagas {
                 }
                 Response::Forgotten(forgotten)
             }
+            // These commands write a snapshot: they mark its offset, carry its parts, and declare it
+            // complete.
             Command::Mark | Command::Part { .. } | Command::Complete { .. } => Response::Ack,
         }
     }
@@ -150,6 +152,7 @@ impl Sagas {
         let new_list = SagaList::of(stored);
         let saga = stored.head().saga.clone();
 
+        // Records are only ever added to a saga, so the difference is not negative.
         self.snapshot_bytes += size_in_snapshot(stored) - old_size;
         if old_list != new_list {
             self.remove_from_list(&saga, old_list);

@@ -24,9 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Some backends count more records than there are. If none comes for this long, all are read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits of a page, in entries and bytes.
+/// A page ends once it has this many entries, or `PAGE_BYTES` bytes.
 const PAGE_ENTRIES: usize = 16_384;
 const PAGE_BYTES: usize = 64 << 20;
+/// The number of entries that one request fetches.
 const FETCH_ENTRIES: usize = 1_024;
 
 pub(super) struct Reader<'a> {
@@ -76,7 +77,8 @@ impl<'a> Reader<'a> {
             let owned = self.heartbeat().await?;
             if owned >= self.stream.capability().partitions as usize {
                 self.expected_count = self.stream.waiting(GROUP).await?;
-                // Each letter may be sent back, fail again, and be read as a new one.
+                // Each letter may be sent back, fail again, and be read as a new one, hence the factor 2. One
+                // page more leaves room for other new letters.
                 self.max_read_count = self
                     .expected_count
                     .saturating_mul(2)
@@ -162,7 +164,7 @@ impl<'a> Reader<'a> {
         self.keep_all_partitions().await
     }
 
-    /// Leaves the group, and returns `result` unless that fails.
+    /// Leaves the group, and returns `result`. An error of leaving is returned only if `result` is `Ok`.
     pub(super) async fn close<T>(mut self, result: Result<T>) -> Result<T> {
         let leave_result = self.member.leave().await;
         let value = result?;
@@ -209,14 +211,16 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Renews the lease, and returns the number of partitions. None is given up, so another reader has to
-    /// wait.
+    /// Renews the lease, and returns the number of partitions that this member owns. It gives up none of
+    /// them, so another reader has to wait.
     async fn heartbeat(&mut self) -> Result<usize> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
+            // There are ten heartbeats in a lease, so a few may be late.
             self.next_heartbeat = Instant::now() + LEASE / 10;
             match self.member.beat(&[]).await {
                 Ok(assignment) => {
+                    // `leaving` has the partitions that the group wants this member to hand over.
                     self.is_contested = !assignment.leaving.is_empty();
                     return Ok(assignment.partitions.len());
                 }

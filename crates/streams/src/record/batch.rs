@@ -72,6 +72,7 @@ impl RecordBatch {
 
     /// Returns the records in their order, and starts a new batch.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Record> {
+        // The bytes are copied, so that the buffer can be reused for the next batch.
         let mut shared_bytes = Bytes::copy_from_slice(&self.bytes);
 
         self.bytes.clear();
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_a_batch_are_what_was_added_and_change_alone() {
+    fn records_keep_their_content_and_changing_one_leaves_the_others() {
         let mut batch = RecordBatch::default();
         batch.add(
             b"order-7",
@@ -109,12 +110,14 @@ mod tests {
 
         batch.add(b"", b"sent", iter::empty());
         let mut records: Vec<Record> = batch.finish().collect();
+        // Of the two headers `type`, the last one counts.
         let paid = Record::new("paid")
             .with_key("order-7")
             .with_header("type", "json")
             .with_header("to", Bytes::new());
 
         assert_eq!(records, [paid.clone(), Record::new("sent")]);
+        // An empty key is no key, and `finish` has emptied the batch.
         assert_eq!((records[1].key(), batch.finish().count()), (None, 0));
 
         let changed = records.remove(1).with_key("order-8");

@@ -37,6 +37,7 @@ enum Inherited {
     NotLoaded,
     Loaded {
         attempts: HashMap<Position, Attempts>,
+        /// The consumers that have a field `released:CONSUMER`.
         released: Vec<String>,
     },
     /// All of their pending entries are claimed.
@@ -82,6 +83,7 @@ impl AttemptHash {
 
         let mut released = Vec::new();
 
+        // The reply alternates between the name of a field and its value.
         for pair in fields.chunks(2) {
             let [field @ Value::BulkString(name), Value::BulkString(value)] = pair else {
                 return None;
@@ -185,6 +187,7 @@ impl AttemptHash {
     /// Stores the changed attempts and the release by `consumer`, both or neither.
     pub(super) fn release_command(&self, consumer: &str) -> Cmd {
         let mut command = self.hset_unsaved_command();
+        // One `HSET` is atomic. Only the name of this field matters, so its value is empty.
         command.arg(format!("{RELEASED_PREFIX}{consumer}")).arg("");
         command
     }

@@ -151,7 +151,7 @@ impl Time {
 }
 
 impl History {
-    /// The history of a seed. Every third one has clean stops alone; the others have kills, too.
+    /// The history of a seed. In every third history, processes only stop cleanly; the others also kill them.
     #[must_use]
     pub fn generate(seed: u64, profile: &Profile) -> Self {
         let history = Self {
@@ -263,8 +263,10 @@ impl Generator<'_> {
 
         self.add_small_append();
 
+        // The fault begins right after an append, while those items may still be in progress.
         self.push(Operation::Inject(fault));
 
+        // Of eight draws, three append, one kills, and the rest wait.
         for _ in 0..=self.random.below(4) {
             match self.random.below(8) {
                 0..3 if self.running_processes > 0 => self.add_small_append(),
@@ -280,6 +282,7 @@ impl Generator<'_> {
         self.push(Operation::Heal(fault));
     }
 
+    /// Starts a process, unless the maximum number is running.
     fn add_start(&mut self) {
         if self.running_processes < self.profile.max_processes {
             self.running_processes += 1;
@@ -357,6 +360,7 @@ impl Generator<'_> {
         script
     }
 
+    /// A call that does not succeed. A kind of failure that the profile excludes becomes a plain `Failed`.
     fn random_failure(&mut self) -> Call {
         let outcome = match self.random.below(10) {
             0 if self.profile.hangs => {
@@ -378,6 +382,7 @@ impl Generator<'_> {
         }
     }
 
+    /// Of six calls, two sleep and one computes, as far as the profile allows. The others return at once.
     fn random_work(&mut self) -> Work {
         match self.random.below(6) {
             0 | 1 if !self.profile.max_latency.is_zero() => {

@@ -17,6 +17,7 @@ use super::{
     trace::{Event, Trace},
 };
 
+/// Runs one history against one service.
 pub(super) struct Runner<'a, S: Service> {
     service: S,
     history: &'a History,
@@ -41,11 +42,13 @@ impl<'a, S: Service> Runner<'a, S> {
     pub(super) async fn run(mut self) -> Result<(), Failed> {
         let time_limit = self.time_limit();
         for operation in &self.history.operations {
+            // The outer error is the timeout, and the inner one a failure of the operation.
             let applied = timeout(time_limit, self.apply(operation)).await;
             applied.map_err(|_| format!("{operation:?} has not returned after {time_limit:?}"))??;
             self.record_dead_letters().await;
         }
 
+        // An error of this wait is held back until the model has checked the trace.
         let idle = self.wait_until_idle().await;
         // `stop(0)` removes the first of the running processes.
         while idle.is_ok() && !self.running.is_empty() {
@@ -93,6 +96,7 @@ impl<'a, S: Service> Runner<'a, S> {
             self.trace.record(Event::Submitted(*item));
         }
 
+        // Some services accept items only through a process. They get the newest one.
         let instance = self.running.last().map(|(_, instance)| instance);
         let receipts = self.service.append(instance, items).await;
         assert_eq!(receipts.len(), items.len(), "each item needs a receipt");
@@ -115,6 +119,8 @@ impl<'a, S: Service> Runner<'a, S> {
         Ok(())
     }
 
+    /// Stops the process at `index` in `running`. An error of the stop only goes into the trace, for the
+    /// model.
     async fn stop(&mut self, index: usize) {
         let (process, instance) = self.running.remove(index);
         self.trace.record(Event::Stopping { process });
@@ -126,7 +132,8 @@ impl<'a, S: Service> Runner<'a, S> {
         self.trace.record(Event::Stopped { process, error });
     }
 
-    /// Waits until all accepted items are handled or dead, and the service agrees.
+    /// Waits until the trace shows all accepted items as handled or dead, and each running process reports
+    /// that it is idle. After the time limit, returns the reason why that is not so.
     async fn wait_until_idle(&mut self) -> Result<(), Failed> {
         let time_limit = self.time_limit();
         let deadline = Instant::now() + time_limit;
@@ -165,7 +172,7 @@ impl<'a, S: Service> Runner<'a, S> {
         }
     }
 
-    /// How long any step may take.
+    /// How long one operation, or the wait for idleness, may take. Waiting on a paused clock costs nothing.
     fn time_limit(&self) -> Duration {
         match self.history.time {
             Time::Paused => Duration::from_secs(3_600),

@@ -82,6 +82,7 @@ fn parse_query(query: &str) -> Result<Pairs, String> {
         // An unescaped `?` or `&` in a password makes the rest of it look like an option. The name of such an
         // option must not appear in an error.
         let may_be_secret = query.contains('@') || follows_password(&options);
+        // A name that cannot be decoded becomes empty, and so fails as an unknown option.
         let keyword = find_keyword(&decode(name).unwrap_or_default(), may_be_secret)?;
 
         let value = value.ok_or_else(|| format!("the option {keyword} has no value"))?;
@@ -147,6 +148,7 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
 
     loop {
         match characters.next() {
+            // A backslash makes the next character literal.
             Some('\\') => value.extend(characters.next()),
             Some('\'') if is_quoted => break,
             Some(space) if !is_quoted && space.is_ascii_whitespace() => break,
@@ -175,6 +177,7 @@ fn find_keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String>
 fn follows_password(pairs: &Pairs) -> bool {
     pairs
         .last()
+        // This also matches `sslpassword`.
         .is_some_and(|(keyword, _)| keyword.ends_with("password"))
 }
 

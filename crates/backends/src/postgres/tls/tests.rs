@@ -18,6 +18,7 @@ use tokio_rustls::{
 use super::certificate::{Certificate, Elements};
 use crate::Config;
 
+/// The parameters of a certificate with these names.
 fn params(common_name: &str, alternative_names: &[&str]) -> CertificateParams {
     let names: Vec<String> = alternative_names.iter().map(|name| (*name).to_owned()).collect();
     let mut params = CertificateParams::new(names).unwrap();
@@ -25,6 +26,7 @@ fn params(common_name: &str, alternative_names: &[&str]) -> CertificateParams {
     params
 }
 
+/// The parameters of a certificate that may sign others.
 fn authority(common_name: &str) -> CertificateParams {
     let mut params = params(common_name, &[]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -87,8 +89,10 @@ async fn accepts(
     ));
 
     let config = Config::parse(&format!("postgres://db.example?{options}")).unwrap();
+    // The first field is the TLS connector.
     let client = super::from_config(&config).unwrap().unwrap().0;
 
+    // Both sides shake hands through a pipe in memory. Only the client's result counts.
     let (near, far) = tokio::io::duplex(1 << 16);
     let name = ServerName::try_from("db.example").unwrap();
     tokio::join!(client.connect(name, near), server.accept(far))
@@ -98,6 +102,8 @@ async fn accepts(
 
 #[tokio::test]
 async fn each_mode_accepts_the_certificates_that_libpq_does() {
+    // `key` belongs to the server, and `root_key` to the trusted authority. The impostor has the name of that
+    // authority, but signs with `other_key`.
     let [key, root_key, other_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
     let root = Issuer::new(authority("root"), &root_key);
     let impostor = Issuer::new(authority("root"), &other_key);
@@ -125,7 +131,8 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
     let old = version_1(&named, &root_key);
     let old_and_expired = version_1(&signed(expired(params("db.example", &[])), &root), &root_key);
 
-    // The certificate, and whether its issuer and its name are right.
+    // Each case has a label, the certificate, whether that is trusted and unexpired, and whether it names the
+    // host `db.example`.
     for (what, certificate, is_trusted, has_name) in [
         (
             "alternative name",
@@ -178,6 +185,7 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
         ),
     ] {
         assert!(
+            // Without a file of trusted certificates, `prefer` verifies nothing.
             accepts("sslmode=prefer", &certificate, &key, &TLS13).await,
             "{what}"
         );
@@ -186,6 +194,7 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
         for (mode, expected) in [
             ("verify-ca", is_trusted),
             ("verify-full", is_proven),
+            // With a file of trusted certificates, `require` verifies as `verify-full` does.
             ("require", is_proven),
         ] {
             let options = format!("sslmode={mode}&sslrootcert={}", file.display());

@@ -107,6 +107,7 @@ impl SlotMap {
                 continue;
             };
 
+            // A node without a group gets the next free index, and its group is then created there.
             let group_index = *group_indices[node_index].get_or_insert(by_node.len());
             if group_index == by_node.len() {
                 by_node.push(NodeCommands {
@@ -133,6 +134,7 @@ impl SlotMap {
 
         for index in (first..master_count).chain(0..first) {
             let master = &self.nodes[index];
+            // `Some` means that the master has a connection now.
             if let Ok(Some(_)) = master.try_connection() {
                 return Arc::clone(master);
             }
@@ -191,6 +193,7 @@ impl SlotMap {
             epoch: self.epoch,
         };
 
+        // Addresses are compared, because a node may have another index in the new map.
         if (0..SLOTS).any(|slot| new_map.owner_address(slot) != self.owner_address(slot)) {
             new_map.epoch += 1;
         }

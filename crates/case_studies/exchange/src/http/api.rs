@@ -144,6 +144,7 @@ async fn list_orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Resul
         next: Option<u64>,
     }
 
+    // The last two arguments of `query_number` are the default and the allowed range.
     let limit = query_number(&uri, "limit", 100, 1..=1_000)? as usize;
     let before = query_number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
     let only_open = match parameter(&uri, "status").as_deref() {
@@ -272,6 +273,7 @@ async fn get_book(State(app): App, Names(name): Names<String>, uri: Uri) -> Resu
     let symbol = app.known_symbol(&name)?;
     let depth = query_number(&uri, "depth", 10, 1..=1_000)? as usize;
 
+    // The sequencer encodes the response itself, while it has the market at hand.
     let read = move |market: &Market| json(StatusCode::OK, &BookView::new(market, symbol, depth));
     Ok(app.sequencer.read(read).await?)
 }

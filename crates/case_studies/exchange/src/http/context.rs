@@ -59,6 +59,7 @@ impl FromRequestParts<Arc<Context>> for Trader {
     async fn from_request_parts(parts: &mut Parts, app: &Arc<Context>) -> Result<Self, Problem> {
         let name_in_query = parameter(&parts.uri, "trader");
 
+        // An *open* service has no tokens.
         if app.access.is_open() {
             let name = name_in_query.as_deref().unwrap_or(ANYONE);
             if !is_trader_name(name) {
@@ -68,6 +69,7 @@ impl FromRequestParts<Arc<Context>> for Trader {
             return Ok(Self(name.into()));
         }
 
+        // The guard of the route has checked the token, and has left its `Permit` in the request.
         if let Some(Permit { owner, .. }) = parts.extensions.get::<Permit>() {
             let names_another_trader = name_in_query.is_some_and(|name| *name != **owner);
             if !names_another_trader {

@@ -57,6 +57,7 @@ impl Outbox {
         queue.changes += 1;
         // The client is too slow. Drop everything but the outcomes, until it has subscribed again.
         if queue.changes > MAX_CHANGES {
+            // No wakeup is needed: the earlier changes have already notified the socket.
             queue.is_behind = true;
             queue.items.retain(|item| matches!(item, Item::Outcome(_)));
         } else {

@@ -90,6 +90,7 @@ impl Publisher {
         self.ticks += 1;
     }
 
+    /// Sends the books that have changed since the last tick to the WebSockets.
     fn publish_books(&mut self, market: &Market) {
         let mut changes = Books::new();
         for (symbol, feed) in (0..).zip(&mut self.feeds) {
@@ -113,6 +114,7 @@ impl Publisher {
         }
     }
 
+    /// Gives the page the current quotes, and the trades that it has not shown yet.
     fn update_page(&mut self, market: &Market, is_paused: bool) {
         let mut new_trades = Vec::new();
         for (symbol, feed) in (0..).zip(&mut self.feeds) {
@@ -132,6 +134,7 @@ impl Publisher {
             feed.last_trade_shown = last_trade(market, symbol);
         }
 
+        // Symbols are numbered from 0, and `quote` returns `None` after the last one.
         let quotes = (0..).map_while(|symbol| market.quote(symbol));
         let figures: [Figure; 3] = [
             ("Orders a second", self.requests_last_second.to_string()),

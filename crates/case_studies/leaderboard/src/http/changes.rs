@@ -136,6 +136,7 @@ impl Changes {
         if let Some(ends) = self.new_end(old.map(|old| old.info.season), now)? {
             settings.season_ends = ends.time();
         } else if (settings.season_length, options.calendar.clone()) != old_schedule {
+            // Without an end of its own, the season ends by the new schedule.
             settings.season_ends = None;
         }
 
@@ -174,6 +175,7 @@ impl Changes {
         let old_calendar = options.calendar.take();
         let period = match &self.season_period {
             Member::Given(period) => period.as_ref().map(|PeriodJson(period)| *period),
+            // A new length replaces the old calendar.
             Member::Missing if self.season_length.has_value() => None,
             Member::Missing => old_calendar.as_ref().map(Calendar::period),
         };
@@ -230,6 +232,7 @@ impl Changes {
 #[derive(Clone, Copy)]
 enum SeasonEnd {
     At(Time),
+    /// The client gave `null`: the schedule of the board decides.
     BySchedule,
 }
 

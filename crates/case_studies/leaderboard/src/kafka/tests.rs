@@ -21,7 +21,7 @@ async fn open(brokers: &str) -> KafkaStore {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn boards_are_read_without_brokers_and_go_on_with_them() {
+async fn boards_stay_readable_during_a_broker_outage_and_accept_reports_after_it() {
     let brokers = MockCluster::new(1).unwrap();
     brokers.create_topic("shop.leaderboard1", 1, 1).unwrap();
     let boards = open(&brokers.bootstrap_servers()).await;
@@ -42,9 +42,11 @@ async fn boards_are_read_without_brokers_and_go_on_with_them() {
     Journal::health(&boards).await.unwrap();
 
     brokers.broker_down(1).unwrap();
+    // Both calls fail without a broker. The report may have been stored, so its error is ambiguous.
     let (reported, healthy) = tokio::join!(report("two"), Journal::health(&boards));
     assert_eq!(reported.unwrap_err().retry(), Retry::Ambiguous);
     assert_eq!(healthy.unwrap_err().retry(), Retry::Safe);
+    // Reads still work.
     assert_eq!(boards.rows("game", 1, 0, 9).await.unwrap().len(), 1);
 
     brokers.broker_up(1).unwrap();

@@ -102,6 +102,7 @@ impl DeliveryQueue {
             self.digest_ends.retain(|_, end| *end > now);
         }
 
+        // A new key gets the time zero, and so counts as a digest that is over.
         let end = self.digest_ends.entry(key).or_default();
         if *end <= now {
             *end = earliest.max(now + key.period);
@@ -145,6 +146,7 @@ impl DeliveryQueue {
                 return false;
             }
             Some(Plan::Digest(_)) => self.merge_digest(now, due, slot),
+            // The notification is due, so a change of time zone must no longer move it.
             Some(Plan::Local(..)) => self.remove_plan(slot),
             Some(Plan::Occurrence { .. }) | None => {}
         }
@@ -184,6 +186,7 @@ impl DeliveryQueue {
             next = recurrence.after(zone, missed);
         }
 
+        // The copy gets an id of its own, and knows when the next occurrence is due.
         let mut occurrence = Entry {
             id: self.reserve_ids(1),
             version: 0,
@@ -217,6 +220,7 @@ impl DeliveryQueue {
         let mut item_slots: Vec<u32> = self.timers.starting_at(due).collect();
         item_slots.retain(|slot| self.entries[*slot as usize].digest_key() == Some(key));
         item_slots.push(digest_slot);
+        // Ids grow, so the digest lists its items in the order of their acceptance.
         item_slots.sort_unstable_by_key(|slot| self.entries[*slot as usize].id);
 
         let mut contents = Vec::new();
@@ -241,6 +245,7 @@ impl DeliveryQueue {
         }
 
         self.remove_plan(digest_slot);
+        // A single item is sent as it is.
         if contents.len() > 1 {
             let digest = &mut self.entries[digest_slot as usize];
             self.content_bytes -= digest.content_bytes();
@@ -309,13 +314,17 @@ mod tests {
         let at = |hours: u32| Time::ZERO + HOUR * (100 + hours);
         let mut queue = DeliveryQueue::new(Settings::default(), 1).with_journal();
         let item = Notification::new(RecipientId(0)).at(Schedule::digest(HOUR));
+        // Both items are prepared for the digest that is due at hour 1, but `late` is admitted only after
+        // that.
         let [first, late] = [1, 2].map(|id| queue.prepare(at(0), id, &item));
 
         queue.admit_prepared(at(0), first);
+        // `advance` handles up to 9 expired timers, and returns the time of the next one.
         assert_eq!(queue.advance(at(1), 9), None);
 
         queue.admit_prepared(at(1), late);
         assert_eq!(queue.advance(at(1), 9), Some(at(2)));
+        // The new time of `late` has to be stored too.
         let changes = queue.take_changes();
         assert!(matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.starts_at == at(2)));
     }

@@ -57,7 +57,7 @@ impl Directory {
         candidates.find(|id| self.entries[id.0 as usize].is_named_by(&key))
     }
 
-    /// All recipients that are listed under the address of `id` on `channel`, including that one.
+    /// All recipients that are listed under the address of `id` on `channel`, including `id` itself.
     pub(super) fn with_same_address(&self, id: RecipientId, channel: Channel) -> &[RecipientId] {
         let key = self.get(id).and_then(|entry| entry.key_on(channel));
         key.and_then(|key| self.by_address.get(&key))
@@ -90,13 +90,16 @@ impl Directory {
         }
     }
 
-    /// Lists a recipient under an address. If others have that address too, all of them are marked in
-    /// `preferences`. An opt-out applies to everyone with the address, and the mark lets workers skip that
-    /// look-up, and the lock of the directory, for all other recipients.
+    /// Lists a recipient under an address. If others have that address too, all of them are marked as sharing
+    /// it in `preferences`.
+    ///
+    /// An opt-out applies to everyone with the same address, so a worker has to look those recipients up
+    /// here. For a recipient without the mark, it skips that look-up and the lock of the directory.
     fn add_to_index(&mut self, id: RecipientId, key: Box<str>, preferences: &Preferences) {
         let listed = self
             .by_address
             .entry(key)
+            // Most addresses have one recipient, and the first `push` would allocate room for four.
             .or_insert_with(|| Vec::with_capacity(1));
 
         // Of those already listed, only the first may lack the mark: it was alone when it was added.

@@ -84,7 +84,8 @@ impl Writer {
         self.format == Format::Html && self.context == HtmlContext::Content && self.url_so_far().is_none()
     }
 
-    /// Adds the value of a field. With `is_url_encoded`, it is not percent-encoded within a URL.
+    /// Adds the value of a field. Within a URL, it is percent-encoded, unless `is_url_encoded` says that it
+    /// already is.
     pub(super) fn push_value(&mut self, value: &str, is_url_encoded: bool) {
         // Directly after the `=` of an attribute, the field begins a value without quotation marks.
         if let HtmlContext::BeforeValue { is_url } = self.context {
@@ -147,6 +148,7 @@ impl Writer {
             return Some(self.output[start..].trim_start());
         }
 
+        // Elsewhere, a URL is recognized by its scheme in the last word of the output.
         let last_word = self.output.rsplit(|c| !is_url_character(c)).next()?;
         let is_url = last_word.contains("://") || last_word.contains("mailto:");
         is_url.then_some(last_word)
@@ -187,6 +189,7 @@ impl Writer {
         }
     }
 
+    /// Whether the last word of the output is one of `URL_ATTRIBUTES`.
     fn ends_with_url_attribute(&self) -> bool {
         let name = self
             .output

@@ -126,6 +126,7 @@ impl Posted {
             )
         })?;
 
+        // A missing `to` becomes `null`, which fails below with the same message as any other wrong type.
         let to = members.remove("to").unwrap_or_default();
         let is_list = to.is_array();
         let to = if is_list { to } else { Value::Array(vec![to]) };
@@ -187,6 +188,8 @@ impl Posted {
                 None => app.find_or_add(&target.name).await?,
             };
 
+            // With several recipients, each gets its own key. The queue would otherwise take all but the
+            // first for repetitions.
             let list_member = if is_single { None } else { Some(notification.to) };
             notification.key = self
                 .members
@@ -202,6 +205,7 @@ impl Posted {
         let posted = &self.members;
         let category = match &posted.category {
             Some(name) => app.recipients().category(name)?,
+            // The first category is the default.
             None => 0,
         };
 
@@ -303,6 +307,7 @@ impl Target {
     }
 
     fn identity(&self) -> Identity {
+        // A new recipient has an address only if the name is one.
         let is_address = !self.profile.channels().is_empty();
         match self.id {
             Some(id) => Identity::Known(id),
@@ -345,6 +350,7 @@ fn check_reachable(app: &AppState, target: &Target, notification: &Notification)
         return Ok(false);
     }
 
+    // If the recipient has an address on one of the channels, what is missing is a server for that channel.
     let without_server = channels().find(|channel| target.profile.channels().contains(*channel));
     let text = match without_server {
         Some(channel) => format!(

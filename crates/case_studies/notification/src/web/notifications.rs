@@ -40,7 +40,8 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
     } else {
         None
     };
-    // One notification for each recipient, without a limit on their number. New recipients are added.
+    // One notification for each recipient. New recipients are added. With `usize::MAX`, only the general
+    // limit of `to_notifications` applies to their number.
     let addressed = posted.to_notifications(&app, usize::MAX).await?;
     let notifications: Vec<_> = addressed
         .iter()
@@ -135,6 +136,7 @@ pub(super) async fn replace(State(app): State<AppState>, Path(id): Path<u64>, bo
 
 /// `DELETE /notifications/{id}`.
 pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>, body: Bytes) -> HandlerResult {
+    // This request takes no settings, so a body with members is refused rather than ignored.
     json::refuse_members(&body)?;
     let stopped: Vec<Channel> = app.center.queue().cancel(id).await?.iter().collect();
 

@@ -132,10 +132,12 @@ mod tests {
             let one = one.next().await.unwrap().unwrap();
             let other = other.next().await.unwrap().unwrap();
             assert_eq!(one, expected);
+            // Both viewers share one buffer, so the event was serialized once.
             assert_eq!((one.as_ptr(), one.len()), (other.as_ptr(), other.len()));
         }
 
         assert_eq!(
+            // This viewer has read nothing so far. It gets only the newest state.
             stalled.next().await.unwrap().unwrap(),
             "retry: 500\ndata: [1,3]\n\n"
         );

@@ -50,6 +50,7 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Self {
+        // `None` means that the process has no limit on open files.
         let max_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let reserved_files = (max_files / 4).min(MAX_RESERVED_FILES);
 

@@ -67,6 +67,7 @@ impl<'a> Records<'a> {
         while let Some(rest) = self.unread.strip_prefix(char::from(self.separator)) {
             // Sheets often have long runs of empty cells, which need no parsing.
             let empty_cells = rest.bytes().take_while(|byte| *byte == self.separator).count();
+            // One more cell follows the empty ones, hence `>=`.
             if cells.len() + empty_cells >= MAX_CELLS {
                 return Err(LineError::new(line, "this row has more than 16,384 cells"));
             }
@@ -106,6 +107,7 @@ impl<'a> Records<'a> {
         };
 
         let length = find_closing_quote(text).ok_or_else(stray_quote)?;
+        // Only padding may follow the closing quotation mark within the cell.
         let (after_quote, rest) = self.split_at_cell_end(&text[length + 1..]);
         if !after_quote.chars().all(is_padding) {
             return Err(stray_quote());
@@ -152,6 +154,7 @@ impl<'a> Iterator for Records<'a> {
 
 /// White space, and the invisible characters that joined files and copied text bring along.
 fn is_padding(c: char) -> bool {
+    // The byte order mark, the zero-width space, and the end-of-file mark of DOS.
     c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}')
 }
 

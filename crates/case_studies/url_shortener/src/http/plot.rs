@@ -57,6 +57,7 @@ impl Period {
         let mut sums = vec![0; self.bars as usize];
         for row in rows {
             let bars_ago = current_hour.saturating_sub(row.hour) / self.hours_per_bar;
+            // Clicks from before the first bar are left out.
             if let Some(index) = (self.bars - 1).checked_sub(bars_ago) {
                 sums[index as usize] += row.clicks;
             }
@@ -84,6 +85,7 @@ impl Period {
             let _ = writeln!(
                 svg,
                 "<line x1=\"0\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\" style=\"stroke:var(--line)\"/><text x=\"0\" y=\"{:.1}\">{clicks}</text>",
+                // The label stands just above its line.
                 y - 4.0
             );
         }
@@ -108,11 +110,13 @@ impl Period {
         let mut svg = format!(
             "<g><title>{start} to {end} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{TOP_MARGIN}\" height=\"{HEIGHT}\" fill=\"transparent\"/>\
              <rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{y:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>\n",
+            // The visible bar leaves a gap of a tenth of the width on each side.
             x + 0.1 * width,
             0.8 * width,
             TOP_MARGIN + HEIGHT - y,
         );
 
+        // A label in the last eighth of the plot could reach beyond its edge.
         let is_near_right_edge = index + self.bars / 8 >= self.bars;
         let starts_quarter = index.is_multiple_of(self.bars / 4);
         if starts_quarter && !is_near_right_edge {
@@ -166,6 +170,8 @@ mod tests {
             clicks,
         };
 
+        // A week has 28 bars of 6 hours. The hours 995 to 1,000 are the last bar, and 994 is in the one
+        // before it. The row with 9 clicks is an hour too old, and the one with 7 is just in the first bar.
         let clicks = [
             row(1_000, 5),
             row(995, 1),

@@ -53,6 +53,7 @@ impl Poller {
             return self.add_group_topics(topics);
         }
 
+        // All partitions of such a topic are listed. `assign` skips those that are read already.
         let mut starts = Vec::new();
         for topic in topics.iter().filter(|topic| self.has_unread_partitions(topic)) {
             starts.extend((0..topic.partitions).map(|partition| PartitionOffset {
@@ -101,6 +102,7 @@ impl Poller {
     /// Creates the state of a partition, unless it exists.
     fn add_partition(&mut self, start: &PartitionOffset) {
         let topic_id = self.topic_id(&start.topic);
+        // There is no source for a topic whose name the bus does not read.
         let Some(source) = self.sources.get_or_add(&self.names, &start.topic) else {
             return;
         };
@@ -249,12 +251,14 @@ impl Poller {
             }
         }
 
+        // A restart replaces the ack log of a partition, so other threads need the new list.
         self.share_ack_logs();
     }
 
     /// Accepts a record with a lower offset than the previous ones. The driver restarted the partition,
     /// because the topic was re-created.
     pub(super) fn accept_after_restart(&mut self, record: &Record) {
+        // The records from before the restart are delivered first, so that the gap follows them.
         self.flush();
         let Some(partition) = self.sources.partition_mut(record.topic(), record.partition()) else {
             return;
@@ -317,6 +321,7 @@ impl Poller {
         }
     }
 
+    /// The id of a topic in the last listing, or `UNKNOWN_TOPIC_ID`.
     pub(super) fn topic_id(&self, topic: &str) -> u128 {
         self.topic_ids.get(topic).copied().unwrap_or(UNKNOWN_TOPIC_ID)
     }

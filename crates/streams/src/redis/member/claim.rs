@@ -89,8 +89,9 @@ impl RedisMember {
             let mut page = self.list_pending(&starts, &mut failed).await?;
             let mut claimed = self.claim_entries(page.entries, &mut failed).await?;
 
-            // A partition with a failure repeats its whole page later, which keeps its entries in order.
-            // Its entries stay in `claiming`, because their `XCLAIM` may have taken effect.
+            // `claiming` has the entries whose `XCLAIM` may have taken effect without their being delivered,
+            // so only those of failed partitions stay in it. Such a partition repeats its whole page later,
+            // which keeps its entries in order. So its cursor and its claimed entries are discarded.
             self.claiming.retain(|id| failed.contains(id.partition));
             page.cursors.retain(|cursor| !failed.contains(cursor.partition));
             claimed.retain(|entry| !failed.contains(entry.id.partition));
@@ -142,6 +143,7 @@ impl RedisMember {
             return Ok(());
         }
 
+        // The replies are in the order of the commands, so the next loop skips the same partitions.
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
         for partition in &mut self.assigned {
             if partition.attempts.is_loaded() {
@@ -234,6 +236,7 @@ impl RedisMember {
         // read was lost, and no handler has seen it.
         if is_own && !partition.attempts.is_taking_over() {
             let was_read_reply_lost = partition.last_received < Some(id.position);
+            // The entry has had 0 tries.
             return was_read_reply_lost.then_some(0);
         }
 
@@ -277,6 +280,8 @@ impl RedisMember {
 
         let mut claimed = Vec::with_capacity(entries.len());
         for EntryToClaim { id, tries } in entries {
+            // The replies to `XCLAIM` and `XRANGE`. The range has one record, or none if the entry was
+            // deleted.
             let (Some(claim), Some(range)) = (replies.next(), replies.next()) else {
                 break;
             };

@@ -93,6 +93,7 @@ impl<'a> LinkResponse<'a> {
     }
 }
 
+/// `POST /api/links`. Responds with 201 for a new link, and with 200 for one that existed already.
 pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
     require_content_type(&request, "application/json")?;
@@ -106,6 +107,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
         let detail = format!("expires_in takes from 1 to {MAX_LIFETIME_SECS} seconds");
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
     }
+    // The request counts as one link against the quota of its sender.
     app.charge_quota(&scope.permit, 1)?;
 
     let new_link = CreateRequest {
@@ -143,6 +145,7 @@ async fn find_created(
     created: Created,
     owner: &str,
 ) -> Result<Arc<DetailedLink>, Problem> {
+    // A result without a code is looked up as the empty code, which no link has.
     let code = created.code();
     let found = service
         .find_owned(code.as_ref().map_or("", Code::as_str), owner)
@@ -160,6 +163,7 @@ async fn find_created(
 pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
     let limit = number(request.uri(), "limit", DEFAULT_PAGE_SIZE, 1..=500)? as usize;
+    // `q` is the text to search for.
     let text = parameter(request.uri(), "q").unwrap_or_default();
     let after = match parameter(request.uri(), "after") {
         None => None,
@@ -187,6 +191,7 @@ pub(super) async fn show(
     Ok(json(StatusCode::OK, &LinkResponse::new(&app, &found)))
 }
 
+/// `PATCH /api/links/CODE`.
 pub(super) async fn change(
     State(app): State<App>,
     Names(code): Names<String>,
@@ -211,6 +216,7 @@ pub(super) async fn change(
 
 /// Refuses members that a link does not have, or has with another value.
 fn refuse_changed_members(members: &Map<String, Value>, link: &LinkResponse<'_>) -> Result<(), Problem> {
+    // Strings and booleans can always be serialized.
     let link = serde_json::to_value(link).unwrap_or_default();
 
     match members.iter().find(|(name, value)| link.get(name) != Some(value)) {

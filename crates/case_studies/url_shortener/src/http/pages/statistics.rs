@@ -29,6 +29,7 @@ pub(super) async fn show(State(app): State<App>, Path(code): Path<String>, reque
     let found = app.find_owned(&code, &scope.owner).await?;
     let code = found.link.code;
 
+    // The parameter `last` names the period. A missing or unknown one gives a week.
     let chosen = parameter(request.uri(), "last");
     let period = PERIODS
         .into_iter()
