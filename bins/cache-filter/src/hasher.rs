@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_of_the_bytes_that_the_cache_makes_of_a_key() {
+    fn a_key_is_hashed_in_the_encoding_of_the_cache() {
         for name in [HashName::Xxh3, HashName::Sip] {
             let hasher = AnyHasher::new(name, 7);
             for key in [0, 9, 10, 1 << 40, u64::MAX] {

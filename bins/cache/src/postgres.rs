@@ -183,6 +183,7 @@ impl Part for Selects {
         self.keys.choose(rng).cast_signed()
     }
 
+    /// Returns whether the select succeeded.
     async fn op(&self, key: &i64) -> bool {
         self.postgres
             .query("bare", &self.select, &[(key, Type::INT8)])
@@ -203,6 +204,7 @@ fn to_hex(bytes: &[u8]) -> String {
 }
 
 fn from_hex(text: &str) -> Result<Vec<u8>> {
+    // A text without the prefix is read as no bytes.
     let digits = text.strip_prefix("\\x").unwrap_or_default().as_bytes();
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();

@@ -1,9 +1,11 @@
 //! The workload: each operation first reports the calls that have ended meanwhile, and then asks the circuit
 //! for a new one.
 //!
-//! Time is simulated. The *script* gives the duration and the result of a call, which then stays in its
-//! caller's heap until that time has come. An *epoch* of the circuit lasts from one change of its state to
-//! the next. A *probe* is a call that tests whether an outage is over.
+//! Time is simulated. The *script* (`script.rs`) gives the duration and the result of each call. An admitted
+//! call stays in the heap of its caller until the simulated time reaches its end.
+//!
+//! An *epoch* of the circuit lasts from one change of its state to the next. A *probe* is a call that tests
+//! whether an outage is over.
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
@@ -182,6 +184,7 @@ impl Workload for CallWorkload {
         }
     }
 
+    /// Runs after `op`, and is not timed: adds the call to the statistics, and returns its class.
     fn settle(&self, caller: &mut Caller, call: Call, record: CallRecord) -> bench::Outcome {
         // The same time and random number give the same response as in `op`. For a rejected call,
         // this is the response that it would have got.
@@ -209,6 +212,7 @@ impl Caller {
         while self.in_flight.peek().is_some_and(|call| call.ends_at <= now) {
             self.ended.extend(self.in_flight.pop());
         }
+        // They are counted here already, to keep that out of the time measured for the circuit.
         self.reported += self.ended.len();
     }
 

@@ -103,7 +103,8 @@ impl RunSettings<'_> {
         status
     }
 
-    /// Creates the aggregates and the oracle, and starts the read models.
+    /// Creates the aggregates, starts the read models, and sets up the *oracle*, against which the results
+    /// are checked.
     async fn open<S: EventStore + Clone + 'static>(
         &self,
         store: &S,
@@ -121,7 +122,8 @@ impl RunSettings<'_> {
             balances: View::follow(feed, Balances::skipping(shop.skip_event)),
             sales: View::follow(feed, Sales::default()),
             keys: self.keys.clone(),
-            // This exceeds the number of earlier orders, since each of them has an event.
+            // New orders are numbered from here. No earlier order has such a number, since each of them has
+            // an event.
             first_order: existing.tally.events,
             oracle: Oracle::new(&existing.tally, shop.accounts),
             read_back_every: shop.read_back,

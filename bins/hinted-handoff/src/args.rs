@@ -125,6 +125,7 @@ impl Args {
         Ok(())
     }
 
+    /// The number of requests in flight: `--concurrency`, or else the default for the backend.
     pub(crate) fn concurrency(&self) -> usize {
         let run = binkit::defaults::concurrency("hinted-handoff", self.backend, &self.run);
         run.concurrency.unwrap_or_else(bench::cpus)

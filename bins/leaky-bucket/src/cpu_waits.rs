@@ -61,7 +61,8 @@ fn each_wait_counts_once() {
 fn an_open_file_has_the_current_statistics() {
     let mut cpu_waits = CpuWaits::default();
     let first = cpu_waits.read_schedstat();
-    // The first number is the CPU time that the thread has used.
+    // The first number is the CPU time that the thread has used, so the text must change while this loop
+    // runs.
     assert!(
         (0..1_000_000).any(|_| cpu_waits.read_schedstat() != first),
         "{first}"

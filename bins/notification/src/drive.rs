@@ -161,6 +161,7 @@ impl BenchArgs {
         };
 
         Settings {
+            // Twice the backlog, so that a full backlog leaves room for more notifications.
             capacity: in_flight.max(2 * self.backlog.unwrap_or_default()) as usize,
             // The status of notifications that have ended is not kept.
             remembered: 0,
@@ -210,6 +211,7 @@ impl BenchArgs {
 /// Adds the final counts of the queue, and how long messages have waited.
 fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
     let ledger = &state.ledger;
+    // The lower bound avoids a division by zero.
     let sent_per_s = end.sent() as f64 / end.elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let marked_repeats = ledger.marked_repeats.load(Ordering::Relaxed);
 

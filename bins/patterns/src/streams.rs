@@ -335,6 +335,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(widths) {
+            // Writing to a string cannot fail.
             let _ = write!(line, "{cell:width$}  ", width = width.min(MAX_COLUMN_WIDTH));
         }
 

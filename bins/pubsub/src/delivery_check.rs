@@ -35,11 +35,11 @@ pub(crate) struct DeliveryCheck {
     loss_reports: u64,
     /// Whether the subscription ends when its queue is full.
     disconnects_when_full: bool,
-    /// The number of messages that were certainly published before the last loss was read. If the
-    /// subscription ends with that loss, at least these are expected.
+    /// The value of `published_before_event` when the last `Lagged` was read. If the subscription is
+    /// disconnected with that loss, it must account for at least this many messages.
     published_before_loss: u64,
-    /// The number of messages that were certainly published when the last event was recorded, and so before
-    /// the next one was read.
+    /// The lower bound of the ledger when the last event was recorded. These messages were certainly
+    /// published before the next event is read.
     published_before_event: u64,
     /// The messages to expect if the subscription ended before the end of the run.
     expected_at_disconnect: Option<Bounds>,

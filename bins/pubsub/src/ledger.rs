@@ -10,8 +10,8 @@ pub(crate) struct Ledger {
     rows: Box<[Row]>,
 }
 
-/// The topics of one publisher, which alone writes here. So a load and a store can replace an atomic
-/// addition.
+/// The counts of one publisher, by topic. Only that publisher writes them, so a load and a store can replace
+/// an atomic addition.
 type Row = Box<[Count]>;
 
 #[derive(Debug, Default)]
@@ -54,6 +54,7 @@ impl Ledger {
             Ok(()) => confirmed.store(confirmed.load(Ordering::Relaxed) + 1, Ordering::Release),
             Err(error) if error.retry() == Retry::Ambiguous => {}
             Err(_) if begun.load(Ordering::Relaxed) == number => begun.store(number - 1, Ordering::Release),
+            // Later messages have begun, so this number cannot be reused. It stays counted as uncertain.
             Err(_) => {}
         }
     }

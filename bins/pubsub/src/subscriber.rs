@@ -48,7 +48,7 @@ impl Subscriber {
 
             if let Some(stall) = self.stall.take() {
                 let mut is_over = reading.is_over.subscribe();
-                // The pause must not last longer than the run.
+                // The stall ends after its time or with the run, whichever comes first.
                 let _ = tokio::time::timeout(stall, is_over.wait_for(|is_over| *is_over)).await;
             }
         }
@@ -101,6 +101,7 @@ impl ReaderState {
     fn record_latency(&self, SendTimes { scheduled, started }: SendTimes) {
         self.delivery.end(Some(started));
 
+        // Only in an open loop does a message have a due time. Otherwise that is zero.
         let has_schedule = scheduled > Time::ZERO;
         self.end_to_end.end(has_schedule.then_some(scheduled));
     }

@@ -42,7 +42,7 @@ pub(crate) struct ServeArgs {
     public_reading: bool,
 }
 
-/// After this time the service says that it stands by.
+/// If opening the boards takes longer than this, the service reports that it stands by.
 const STANDBY_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {

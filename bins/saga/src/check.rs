@@ -20,6 +20,7 @@ const FAR_FUTURE: u64 = 1 << 53;
 pub(crate) async fn finish_run<L: SagaLog + Clone>(state: &RunState<L>) -> Result<FinalState> {
     let coordinator = &state.coordinator;
     let recovered = coordinator.finish().await?;
+    // The check needs only to know whether any is left, so one page is enough.
     let unfinished = coordinator
         .log()
         .list(ListFilter::Due(FAR_FUTURE), None, 1_000)
@@ -73,7 +74,8 @@ pub(crate) fn invariants<L>(
         ),
     ];
 
-    // Sagas that were interrupted have taken effect, but were not counted.
+    // Sagas that were interrupted have taken effect, but were not counted. So the counts are compared only
+    // after a complete run.
     if !was_interrupted {
         let completed = state.completed.load(Ordering::Relaxed) + recovered.completed;
         let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;

@@ -293,6 +293,7 @@ impl Backend {
         T: Clone + Send + 'static,
         F: Future<Output = Result<()>>,
     {
+        // Only checks the name.
         Name::new(name)?;
         let found = self.lock_memory().find::<T>(name);
 
@@ -525,6 +526,8 @@ impl_from_connection!("disk" => Disk, "redis" => Redis, "kafka" => Kafka, "scyll
 mod tests {
     use super::*;
 
+    /// Opens a value in memory, as a pattern does. Each new value is another number, so equal numbers mean
+    /// the same value. `is_open` is what the health check says of an existing one.
     async fn open(backend: &Backend, name: &str, is_open: bool) -> Result<Arc<u64>> {
         static MADE: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
@@ -545,6 +548,7 @@ mod tests {
         let backend = Backend::open("memory:").await.unwrap();
         let orders = open(&backend, "orders", true).await.unwrap();
         assert_eq!(open(&backend.clone(), "orders", true).await.unwrap(), orders);
+        // Another name, and another backend, have values of their own.
         assert_ne!(open(&backend, "bills", true).await.unwrap(), orders);
 
         assert_ne!(
@@ -554,6 +558,7 @@ mod tests {
             orders
         );
 
+        // A closed value is replaced, and later calls get the replacement.
         let after = open(&backend, "orders", false).await.unwrap();
         assert_ne!(after, orders);
         assert_eq!(open(&backend, "orders", true).await.unwrap(), after);

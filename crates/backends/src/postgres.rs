@@ -70,7 +70,8 @@ impl Postgres {
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
 
-        // The first connection shows that the login works, and stays in the pool.
+        // The first connection shows that the login works. Nothing has run on it, so it goes back to the pool
+        // without a reset.
         let mut connection = postgres.pool("connect")?.take("connect").await?;
         connection.mark_clean();
         drop(connection);

@@ -174,6 +174,7 @@ impl Redis {
 
         let server = match config.scheme() {
             Scheme::RedisCluster => Server::Cluster(Cluster::new(addresses(config), settings)),
+            // The only other scheme is `Redis`, whose URL has one address.
             _ => Server::Single(Node::new(addresses(config).swap_remove(0), settings.into())),
         };
 
@@ -280,7 +281,8 @@ impl Redis {
         self.config.scheme().as_str()
     }
 
-    /// The number of the database. Channels are common to all databases of a server.
+    /// The number of the database; 0 if the URL names none. Pub/sub channels are common to all databases of a
+    /// server.
     #[must_use]
     pub fn database(&self) -> u64 {
         self.config

@@ -27,14 +27,16 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
         return Err(message);
     }
 
-    // The unit moves the decimal point. Floating point would round: 16.08 times 1,000 is no whole number
-    // there.
+    // The suffix moves the decimal point, which is done on the text. Floating point would round: 16.08 times
+    // 1,000 is no whole number there.
     let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
     let fraction = fraction.trim_end_matches('0');
+    // Decimals would remain, so the number is not whole.
     if fraction.len() > zeros {
         return Err(invalid());
     }
 
+    // The fraction is padded with zeros: `2.5k` becomes `2` and `500`.
     let integer = format!("{whole}{fraction:0<zeros$}");
     match integer.parse() {
         Ok(count) if count <= MAX_COUNT => Ok(count),
@@ -258,7 +260,7 @@ mod tests {
             (Ok(1_234), Ok(1_000))
         );
 
-        // Times in milliseconds are often written in seconds, also by programs.
+        // A duration is not refused as ambiguous: times are often written in seconds with three decimals.
         assert_eq!(parse_duration("1.125s"), Ok(Duration::from_millis(1_125)));
     }
 
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_a_part_of_keys_has_no_other_letters() {
+    fn a_name_has_only_characters_that_are_safe_in_keys() {
         for name in ["orders", "a", "shop:orders_2.v-1", &"x".repeat(200)] {
             assert_eq!(check_name("a store", name), Ok(()));
         }
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_known_in_other_cases() {
+    fn names_match_in_any_case_and_with_any_separator() {
         assert!(is_name("Token_Bucket", "token-bucket") && is_name(" Redis", "redis"));
         assert!(!is_name("token", "token-bucket") && !is_name("", "redis"));
     }

@@ -330,6 +330,7 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
         .min();
     let reason = &text[..end.unwrap_or(text.len())];
 
+    // Join the lines of clap, including its tip, into one.
     let line = reason
         .split_whitespace()
         .collect::<Vec<_>>()
@@ -373,6 +374,7 @@ fn parse_rate(text: &str) -> Result<f64, String> {
         return Err(explanation);
     }
 
+    // A rate may be a fraction like `0.5`, or a count like `250k`.
     let rate = text
         .parse::<f64>()
         .or_else(|_| parse_count(text).map(|count| count as f64))?;

@@ -154,6 +154,7 @@ mod tests {
             }
         }
 
+        // The outermost error quotes the innermost cause, in another letter case.
         let refused = Failed("Connection refused", None);
         let driver = Failed("no broker answers", Some(Box::new(refused)));
         let error = Failed("no server: connection refused", Some(Box::new(driver)));

@@ -100,6 +100,7 @@ pub fn separated(text: &str) -> String {
         let (digits, after) = split_leading_digits(from_digits);
         output.push_str(before);
 
+        // A leading zero marks an id rather than a count. Digits beyond a `u64` stay unchanged, too.
         let is_plain_number = !digits.starts_with('0') && !is_part_of_word(before, after);
         match digits.parse::<u64>() {
             Ok(number) if is_plain_number => output.push_str(&grouped(number)),

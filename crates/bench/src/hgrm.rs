@@ -163,12 +163,14 @@ fn fixed_point(value: f64, decimals: usize) -> String {
     }
 
     let scientific = shortest_scientific(value);
+    // The text always has an exponent, so neither fallback is used.
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: isize = exponent.parse().unwrap_or(0);
 
     // Write the number without an exponent, and with one spare zero in front for a carry: 9.96e-2 has the
     // digits 000996, of which two stand before the point.
     let leading_zeros = 1 + exponent.min(0).unsigned_abs();
+    // Before the point stand the spare zero, the digit of the ones, and one more for each positive power.
     let integer_length = 2 + exponent.max(0).unsigned_abs();
     let mut digits = vec![b'0'; leading_zeros];
     digits.extend(mantissa.bytes().filter(u8::is_ascii_digit));
@@ -215,6 +217,7 @@ fn shortest_scientific(value: f64) -> String {
     };
     let ties_to_even = format!("{value:.decimals$e}");
 
+    // The form with ties to even counts only if it still identifies the value.
     if ties_to_even.parse() == Ok(value) {
         ties_to_even
     } else {

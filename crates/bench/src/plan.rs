@@ -108,6 +108,7 @@ impl Plan {
         let mut low = (time_at_flat_rate - 2.0 * mean_lead).max(0.0);
         let mut high = time_at_flat_rate;
 
+        // 64 halvings exhaust the precision of an `f64`.
         for _ in 0..64 {
             let middle = f64::midpoint(low, high);
             let lead = mean_lead * (1.0 - (TAU * middle / period).cos());
@@ -212,6 +213,7 @@ impl error::Error for PlanError {}
 mod tests {
     use super::*;
 
+    /// The first `count` due times in nanoseconds, at 1,000 operations a second.
     fn due(arrivals: Arrivals, shape: &str, count: usize) -> Vec<u64> {
         let plan = Plan {
             rate: 1_000.0,
@@ -238,6 +240,7 @@ mod tests {
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
 
+        // The gaps are in milliseconds. An exponential distribution with the mean 1 has the variance 1.
         assert!((mean - 1.0).abs() < 0.01, "{mean}");
         assert!((variance - 1.0).abs() < 0.03, "{variance}");
     }

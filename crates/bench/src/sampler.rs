@@ -6,6 +6,10 @@
 //!
 //! The workers add a record of each operation to a [`Recorder`], which the [`Sampler`] reads from its own
 //! thread.
+//!
+//! In an *open loop*, operations start on a schedule, and their *response time* counts from the scheduled
+//! start. In a *closed loop*, each starts when the previous one has ended, and there is only the *service
+//! time* of the operation itself.
 
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
@@ -33,17 +37,17 @@ pub struct Sample {
     pub max_ns: u64,
 }
 
-/// Sums over many short intervals, for comparisons between runs.
+/// Sums for each step of the run, for comparisons between runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    /// The length of each interval in seconds.
+    /// The length of each step in seconds.
     pub seconds: Vec<f64>,
-    /// The number of operations completed in each interval.
+    /// The number of operations completed in each step.
     pub operations: Vec<u64>,
-    /// The mean latency of each interval in nanoseconds; zero if no operation was timed.
+    /// The mean latency of each step in nanoseconds; zero if no operation was timed.
     pub mean_ns: Vec<f64>,
-    /// The CPU time of this process in each interval, in seconds. On a shared machine, operations by
-    /// CPU time vary far less than operations by time.
+    /// The CPU time of this process in each step, in seconds. On a shared machine, operations per CPU second
+    /// vary far less than operations per second.
     pub cpu_s: Vec<f64>,
 }
 
@@ -58,7 +62,8 @@ pub(crate) struct Sampler {
     pub(crate) series: Series,
     /// The records of the current interval.
     interval: Records,
-    /// Empty records that are swapped with those of a shard, so that its lock is held briefly.
+    /// Empty records that are swapped with those of each shard of the recorder, so that its lock is held
+    /// briefly.
     spare: Records,
     interval_start: Time,
     step_start: Time,

@@ -13,10 +13,12 @@
 //!    longer than most correlations between samples, and 10 to 30 of them are known to be about as good as
 //!    any larger number (Schmeiser, *Batch size effects in the analysis of simulation output*, Operations
 //!    Research 30, 1982).
-//! 2. The level of a run is the 20 % *trimmed mean* of its batches, and its variance comes from the
-//!    winsorized ones (Yuen, *The two-sample trimmed t for unequal population variances*, Biometrika 61,
-//!    1974). Bursts that affect up to a fifth of the run are therefore ignored. Events that occur more often
-//!    than once per batch, such as a pause every 100 ms, affect every batch and are included.
+//! 2. The level of a run is the 20 % *trimmed mean* of its batches: the mean without the lowest and the
+//!    highest fifth. Its variance comes from the *winsorized* batches, in which those extremes are replaced
+//!    by the nearest remaining value (Yuen, *The two-sample trimmed t for unequal population variances*,
+//!    Biometrika 61, 1974). Bursts that affect up to a fifth of the run are therefore ignored. Events that
+//!    occur more often than once per batch, such as a pause every 100 ms, affect every batch and are
+//!    included.
 //! 3. The remaining correlation between batches increases the variance by `(1 + r) / (1 - r)` and reduces the
 //!    degrees of freedom in proportion, with `r` the lag-1 autocorrelation corrected for its bias of `-1/n`,
 //!    never below 0 (the effective sample size of an AR(1) process: Bayley and Hammersley, *The "effective"
@@ -102,7 +104,8 @@ pub struct Criterion {
     /// The probability that two equal runs are reported as different. The confidence interval covers
     /// `1 - alpha`.
     pub alpha: f64,
-    /// A ratio this close to 1 is never reported as a difference, however certain it is.
+    /// Half the width of the *noise band* around 1. A ratio within it is never reported as a difference,
+    /// however certain it is.
     pub noise: f64,
 }
 
@@ -230,6 +233,7 @@ fn paired_estimate(pairs: &[(f64, f64)], criterion: &Criterion) -> Result<Estima
         .sum();
 
     let degrees_of_freedom = count - 1.0;
+    // Yuen's estimate of the variance of a trimmed mean.
     let variance = squares / (count * degrees_of_freedom);
     Ok(t_test(mean, variance, degrees_of_freedom, criterion.alpha))
 }
@@ -376,6 +380,7 @@ impl Level {
 
         Ok(Self {
             mean,
+            // Yuen's estimate, as in `paired_estimate`, times the factor of step 3.
             variance: squares / (remaining_count * (remaining_count - 1.0)) * variance_factor,
             degrees_of_freedom: ((remaining_count - 1.0) / variance_factor).max(1.0),
         })

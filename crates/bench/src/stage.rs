@@ -67,6 +67,7 @@ impl Stage {
         if let Some(started_at) = started_at {
             let elapsed_ns = self.clock.now().since(started_at).as_nanos();
             let elapsed_ns = u64::try_from(elapsed_ns).unwrap_or(u64::MAX);
+            // The histogram starts at 1 ns.
             self.shard().histogram.lock().saturating_record(elapsed_ns.max(1));
         }
     }
@@ -163,6 +164,7 @@ impl Stage {
 
     #[inline]
     fn shard(&self) -> &Shard {
+        // A thread that is ending may have lost its thread-local value, and then uses shard 0.
         &self.shards[SHARD.try_with(|shard| *shard).unwrap_or_default()]
     }
 }

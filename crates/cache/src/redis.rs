@@ -299,6 +299,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         let Value::Array(items) = reply else { return None };
 
         let response = match items.as_mut_slice() {
+            // Another caller has the lease, for `for_ms` longer.
             [Value::Int(LEASE_HELD), Value::Int(_), Value::Int(for_ms)] => LeaseResponse::Held {
                 for_ms: u64::try_from(*for_ms).unwrap_or_default(),
             },
@@ -344,7 +345,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
                 uses_mget: Arc::clone(&self.uses_mget),
             };
 
-            // Any two reads can share a command.
+            // The predicate accepts every waiting command, since any two reads can share one.
             return match guard.join(&name, |_| true, new_read).await {
                 Ok(reply) => self.decode_get_reply(reply),
                 Err(_) => Err(runtime_ended(self.redis.backend())),
@@ -369,6 +370,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
         let mut name = self.prefix.to_vec();
         for key in keys {
+            // The buffer is reused: only the prefix stays.
             name.truncate(self.prefix.len());
             key.encode(&mut name);
             gets.push_keyed(&get, &name);
@@ -436,8 +438,8 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
 
     /// The namespace of the entries of this store.
     fn place(&self) -> Option<String> {
-        // A namespace contains all others that begin with it. Entries of another codec are
-        // misses, so its fingerprint is part of the namespace.
+        // Two stores conflict if the namespace of one begins with that of the other. Entries of another codec
+        // are only misses, so its fingerprint is part of the namespace.
         //
         // With colons in keys, the prefix `a:` also reaches the keys of `a:b:`. Without them it does not, so
         // a line break keeps other namespaces from beginning with this one.

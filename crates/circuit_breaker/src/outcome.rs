@@ -116,7 +116,8 @@ impl<E: Error + 'static> Error for CallError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             Self::Open(_) => None,
-            // This error displays the text of its source, so the next source is returned.
+            // `Display` already shows the text of `error`. Returning `error` here would repeat it in a chain
+            // of sources.
             Self::Failed(error) => error.source(),
         }
     }

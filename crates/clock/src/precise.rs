@@ -261,13 +261,15 @@ mod tests {
             let start = calibration.recalibrate(&fake);
             assert_eq!(start, FIFTY_YEARS + uptime * SECOND);
 
+            // Ten seconds pass. Reading the clock makes it compare itself with the kernel's from time to
+            // time.
             for _ in 0..100 {
                 fake.advance(SECOND / 10);
                 calibration.time(&fake);
             }
 
             assert_eq!(calibration.time(&fake), start + 10 * SECOND);
-            // An hour of suspend, which only the time of day includes.
+            // An hour of suspend, which only the time of day includes. The counter restarts near zero.
             fake.wall.set(fake.wall.get() + 3_600 * SECOND);
             fake.counter.set(1_000);
             assert_eq!(
@@ -296,7 +298,7 @@ mod tests {
         }
 
         assert_eq!(calibration.time(&fake), start + 20 * SECOND);
-        // Also not when the counter restarts.
+        // When the counter restarts, a time of day that was set back is ignored, too.
         fake.wall.set(0);
         fake.counter.set(0);
         assert_eq!(calibration.time(&fake), start + 20 * SECOND);

@@ -95,7 +95,8 @@ impl KafkaFeed {
         let config = partition::config(kafka.client_config(), topic);
         let request_timeout = kafka.request_timeout();
 
-        // Unlike the other consumers, this one waits for new records.
+        // This consumer follows the end of the topic, so the brokers may hold a fetch for up to 500 ms until
+        // there are new records.
         let consumer: KafkaResult<StreamConsumer> = config.clone().set("fetch.wait.max.ms", "500").create();
         let consumer = consumer.map_err(|error| kafka_error("open", error))?;
         let consumer = Arc::new(consumer);

@@ -104,6 +104,7 @@ impl From<Position> for Checkpoint {
     }
 }
 
+/// Compares only the positions, and not how the checkpoint was made.
 impl PartialEq for Checkpoint {
     fn eq(&self, other: &Self) -> bool {
         self.seen == other.seen

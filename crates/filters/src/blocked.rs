@@ -138,6 +138,7 @@ impl Blocked {
 
     fn contains_all<const POSITIONS: u32>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         for batch in hashes.chunks(BATCH) {
+            // As in `insert_all`: request the cache lines of the whole batch first.
             for hash in batch {
                 prefetch::cache_line(&self.lines, self.line_index(*hash));
             }

@@ -67,9 +67,11 @@ fn is_prime(number: u64) -> bool {
 }
 
 fn prime_at_or_above(number: u64) -> u64 {
+    // There is always a larger prime, so the fallback is never used.
     (number..).find(|number| is_prime(*number)).unwrap_or(2)
 }
 
+/// Returns 2 if `number` is below every prime.
 fn prime_at_or_below(number: u64) -> u64 {
     (2..=number).rev().find(|number| is_prime(*number)).unwrap_or(2)
 }
@@ -254,6 +256,7 @@ mod tests {
 
         for words in [1, 2, 10, 1_000, 1_562_500, 1 << 30] {
             let (rows, columns) = dimensions(words);
+            // Rounding up to two primes adds at most 30 %, or the 6 words of the smallest shape.
             assert!(is_prime(rows) && is_prime(columns) && rows < columns);
             assert!(
                 (rows * columns) as f64 <= words as f64 * 1.3 + 6.0,

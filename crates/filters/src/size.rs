@@ -23,7 +23,8 @@ impl Plan {
             return Ok(self.total_bits());
         }
 
-        // An `RFilter` sets only one bit for each key, and so needs about `1 / rate` bits per key.
+        // The search is bounded by the largest table that is still reasonable. An `RFilter` sets only one bit
+        // for each key, and so needs about `1 / rate` bits per key.
         let max_bits_per_key = if kind == Kind::RFilter { 1_024 } else { 128 };
         let mut enough_bits = (self.items() * max_bits_per_key).max(SMALL_TABLE_BITS);
 
@@ -80,6 +81,7 @@ impl Plan {
                 rate::split(blocks, items) + collision_rate
             }
             Kind::RFilter => rate::bloom(bits, items, 1),
+            // `Bloom` and `Counting`. The static kinds are not sized here.
             _ => rate::bloom(bits, items, self.positions()) + double_hashing_penalty(bits, items),
         }
     }

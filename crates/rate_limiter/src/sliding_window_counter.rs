@@ -64,6 +64,8 @@ impl SlidingWindowCounter {
             return Err(QuotaError::Uncountable);
         }
 
+        // The shortest tick for which `tokens * period_ticks` stays exact. The period is then rounded down to
+        // whole ticks.
         let tick_micros = period_micros.div_ceil(MAX_EXACT / tokens);
         let period_ticks = period_micros / tick_micros;
 
@@ -91,7 +93,7 @@ impl SlidingWindowCounter {
         self.window.micros()
     }
 
-    /// The state of the window that contains `now`, and of the previous one.
+    /// Moves `state` to the window that contains `now`.
     #[inline]
     fn current(&self, state: CounterState, now: u64) -> CounterState {
         debug_assert!(now <= MAX_TIME, "callers check the range");
@@ -124,6 +126,7 @@ impl SlidingWindowCounter {
     #[inline]
     fn ticks_left(&self, current: CounterState, now: u64) -> u64 {
         let micros_left = current.end - now;
+        // The usual tick of 1 needs no division.
         let ticks_left = if self.tick_micros == 1 {
             micros_left
         } else {
@@ -210,6 +213,8 @@ impl Rule for SlidingWindowCounter {
         Decision::allowed(remaining, reset_after)
     }
 
+    /// Tries to take one token from a packed state. Returns the new word, and whether the request is allowed.
+    ///
     /// Fast path: in the same window as the last request, taking a token only adds 1 to the word, whose
     /// lowest bits are `taken`.
     #[inline(always)]
@@ -260,6 +265,7 @@ impl Rule for SlidingWindowCounter {
         }
     }
 
+    /// Whether the packed state ends more than a period after `now`, and so belongs to a later window.
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         CounterState::unpack(word).end.saturating_sub(now) > self.period_micros()
@@ -294,6 +300,7 @@ impl State for CounterState {
     #[inline]
     fn pack(&self) -> Option<u64> {
         let seconds = self.end / 1_000_000;
+        // A period well below a second wraps around, and is refused below.
         let period = self.period_log2.wrapping_sub(SECOND_LOG2);
 
         let end_fits = self.end.is_multiple_of(1_000_000) && seconds < (1 << END_BITS) - 1;

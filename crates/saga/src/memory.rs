@@ -57,8 +57,8 @@ impl Memory {
         Self::with_capacity(100_000)
     }
 
-    /// An empty log that keeps about `ended` sagas that have ended, with their outcome. Their ids stay in use
-    /// until then.
+    /// An empty log that keeps about `ended` sagas that have ended, with their outcome. The id of such a saga
+    /// stays in use until the saga is evicted.
     #[must_use]
     pub fn with_capacity(ended: usize) -> Self {
         Self(Arc::new(Inner {
@@ -136,6 +136,8 @@ impl SagaLog for Memory {
                 .find(hash, saga)
                 .ok_or_else(|| taken_over_error(BACKEND, saga))?;
             let had_ended = stored.head().phase == Phase::Ended;
+            // The stored saga refuses the append if another worker has claimed it, or if the record is not
+            // the next one. Otherwise it says whether a cancellation was requested.
             let is_cancelled = stored
                 .append(append)
                 .ok_or_else(|| taken_over_error(BACKEND, saga))?;
@@ -184,7 +186,8 @@ impl SagaLog for Memory {
                 }
             }
 
-            // Keeps only the smallest ids, so that a page takes little memory however many sagas there are.
+            // Keeps only the `limit` smallest ids, so that a page takes little memory however many sagas
+            // there are. Waiting for twice that many spreads the cost of the selection over many heads.
             if limit > 0 && heads.len() >= limit.saturating_mul(2) {
                 let (_, greatest, _) = heads.select_nth_unstable_by(limit - 1, |a, b| a.saga.cmp(&b.saga));
                 cutoff = Some(greatest.saga.clone());
@@ -208,7 +211,8 @@ impl SagaLog for Memory {
         let mut forgotten = 0;
         for shard in &self.0.shards {
             let shard = &mut *shard.lock();
-            // The queue is in the order in which the sagas ended.
+            // The queue is in the order in which the sagas ended, so the first one that is too recent ends
+            // the search in this shard.
             while forgotten < limit
                 && let Some(oldest) = shard.ended.front().cloned()
             {

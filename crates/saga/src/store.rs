@@ -54,7 +54,7 @@ backends::contract! {
         /// [cancel](Self::cancel) was requested.
         ///
         /// After a cancel request, an append with a record cannot end the saga: it stays running, because its
-        /// owner may have to turn back. The owner then ends it by an append without a record.
+        /// owner may have to undo its steps. The owner then ends it by an append without a record.
         ///
         /// # Errors
         ///

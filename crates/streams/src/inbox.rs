@@ -121,6 +121,7 @@ impl<Store: InboxStore> Inbox<Store> {
     /// Cancel safe.
     pub async fn open(plan: Plan, store: Store) -> Result<Self> {
         let filter = Bloom::new(plan)?;
+        // The filter must know every handled message. Whether a hash was new to it does not matter.
         store.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
 
         Ok(Self {
@@ -193,7 +194,8 @@ impl<Store: InboxStore> Inbox<Store> {
 
 backends::impl_debug!(<Store: fmt::Debug> Inbox { store });
 
-/// Mixes the bits: publishers and sequences are small numbers.
+/// Mixes the bits, because publishers and sequences are small numbers. The constant is the increment of
+/// `SplitMix64`.
 fn hash(Id { publisher, sequence }: Id) -> u64 {
     mix(mix(publisher.wrapping_add(0x9e37_79b9_7f4a_7c15)).wrapping_add(sequence))
 }
@@ -267,7 +269,8 @@ impl InboxStore for Sequences {
     }
 }
 
-/// Each number above the lowest unhandled one takes a bit, so `MAX_GAP` bounds the memory.
+/// Refuses an id that is more than `MAX_GAP` above `low_watermark`, the lowest number that is not handled.
+/// Each number in between takes a bit, so this bounds the memory.
 fn check_gap(id: Id, low_watermark: u64) -> Result<()> {
     if id.sequence.saturating_sub(low_watermark) > MAX_GAP {
         let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);

@@ -202,7 +202,8 @@ impl Shaper {
     /// If the call is dropped, the consumer leaves its group without waiting.
     pub async fn stop(mut self) -> Result<()> {
         self.shared.is_stopping.store(true, Ordering::Release);
-        // The feeder ends when all waiting entries have departed. The consumer is closed even if it failed.
+        // The feeder ends when all waiting entries have departed. An error means that it panicked or was
+        // cancelled; the consumer is closed then too.
         let _ = (&mut self.feeder).await;
         self.consumer.close().await
     }

@@ -119,6 +119,7 @@ impl Backend {
 
         if !matches!(self, Self::Memory | Self::Disk) {
             let home = env_var("BACKENDS_HOME").map_or_else(launcher::backends_home, PathBuf::from);
+            // Fails unless the script has recorded a server that still runs.
             record::check(&home, self)?;
         }
         Ok(self.default_url().to_owned())
@@ -137,6 +138,7 @@ impl Backend {
 
     /// The socket addresses of [`default_url`](Self::default_url).
     fn addresses(self) -> impl Iterator<Item = std::net::SocketAddr> {
+        // The URL of a backend without a server has no `://`, and gives no addresses.
         let (_, authority) = self.default_url().split_once("://").unwrap_or_default();
         authority
             .split(',')
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_parsed_and_unknown_names_are_told_the_known_ones() {
+    fn lists_are_parsed_and_an_error_names_the_known_backends() {
         assert_eq!(parse_list(""), Ok(vec![]));
         assert_eq!(
             parse_list(" redis, scylla-cluster,"),
@@ -209,11 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn an_explicit_url_is_used_unseen_and_an_empty_one_is_none() {
+    fn an_explicit_url_is_used_without_a_check_and_an_empty_one_is_ignored() {
         let url = Backend::Kafka
             .locate_with_env(|name| (name == "KAFKA_TEST_URL").then(|| "kafka://there:1".into()));
         assert_eq!(url.unwrap(), "kafka://there:1");
 
+        // An environment in which every URL variable is empty, and no server was started.
         let nothing = |name: &str| {
             Some(if name == "BACKENDS_HOME" {
                 "/nonexistent".into()

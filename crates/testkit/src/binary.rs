@@ -257,7 +257,7 @@ impl Report {
         names
     }
 
-    /// The number of operations in a class.
+    /// The number of operations in a class; 0 if the report does not list it.
     #[must_use]
     pub fn count(&self, class: &str) -> u64 {
         self.find_entry("classes", class)

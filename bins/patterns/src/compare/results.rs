@@ -147,6 +147,7 @@ impl Results {
 impl Comparison {
     pub(super) fn first_row_per_backend(&self) -> Vec<&Row> {
         let mut rows: Vec<_> = self.rows.iter().collect();
+        // The rows of a backend are consecutive, so this keeps the first of each.
         rows.dedup_by_key(|row| row.backend.clone());
         rows
     }

@@ -47,6 +47,7 @@ pub(super) fn run(plan: &Plan, runner: &Runner, progress: &mut Progress) -> Comp
             if state.fault.is_some() || round + 1 == plan.rounds {
                 state.storage = None;
             }
+            // A run that was skipped counts as well, so that the progress reaches its end.
             progress.end_run();
         }
     }
@@ -128,7 +129,8 @@ impl<'a> CaseState<'a> {
 
 impl CaseStorage {
     fn start(case: &Case) -> anyhow::Result<Self> {
-        // With `fsync`, a private Redis writes each change to disk before it replies.
+        // With `fsync`, a private Redis writes each change to disk before it replies. A cache never needs
+        // that.
         let cache_needs_fsync = false;
         let cache = case
             .cache

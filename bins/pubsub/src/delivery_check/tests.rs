@@ -72,7 +72,7 @@ fn holds(tally: &Tally) -> [bool; 3] {
 }
 
 #[test]
-fn what_a_bus_may_not_do_is_found() {
+fn missing_repeated_and_reordered_messages_are_detected() {
     let all = [Got(0, 1), Got(0, 2), Got(1, 1), Got(0, 3), Got(0, 4), Got(1, 2)];
     // `without` leaves the steps at these indices out of `all`, and `with` inserts a step at an
     // index.
@@ -88,6 +88,7 @@ fn what_a_bus_may_not_do_is_found() {
         steps
     };
 
+    // `expected` is the result of `holds`: complete, losses reported, each message once.
     for (what, steps, expected) in [
         ("all of it", all.to_vec(), [true; 3]),
         (
@@ -129,6 +130,8 @@ fn what_a_bus_may_not_do_is_found() {
             [false, true, true],
         ),
         (
+            // The gap comes before a message of the second publisher, so it does not explain the loss of that
+            // publisher's last one.
             "two are missing in a gap",
             with(1, Gap, without(&[1, 5])),
             [true, false, true],
@@ -153,13 +156,15 @@ fn what_a_bus_may_not_do_is_found() {
 fn a_group_gets_each_message_once_in_any_order() {
     let all = [Got(0, 2), Got(0, 1), Got(1, 2), Got(0, 4), Got(0, 3), Got(1, 1)];
     assert_eq!(holds(&tally(true, &all)), [true; 3]);
+    // A group has no order, so a missing message shows only in the total, and not as a silent loss.
     assert_eq!(holds(&tally(true, &all[1..])), [false, true, true]);
+    // A duplicate does not make up for the missing message.
     let twice: Vec<Step> = all[1..].iter().chain(&all[1..2]).copied().collect();
     assert_eq!(holds(&tally(true, &twice)), [false, true, false]);
 }
 
 #[test]
-fn what_was_perhaps_published_may_be_missing() {
+fn a_message_whose_publication_is_uncertain_may_be_missing() {
     let published = published();
     let first = publish(&published, 0);
     // A second message begins and never ends, so it is unknown whether the bus has it.
@@ -178,12 +183,13 @@ fn what_was_perhaps_published_may_be_missing() {
         assert_eq!(holds(&check.close(&published, false)), [true; 3]);
     }
 
+    // The first message was certainly published, so it must not be missing.
     let nothing = DeliveryCheck::new(0, false, Overflow::default(), &published).close(&published, false);
     assert_eq!(holds(&nothing), [false, false, true]);
 }
 
 #[test]
-fn what_is_of_another_topic_or_damaged_is_found() {
+fn a_damaged_message_or_one_of_another_topic_counts_as_wrong() {
     let published = published();
     let mut check = DeliveryCheck::new(0, false, Overflow::default(), &published);
     let right = message(&published, 0, 0, 1);
@@ -200,7 +206,7 @@ fn what_is_of_another_topic_or_damaged_is_found() {
 }
 
 #[test]
-fn one_that_was_disconnected_is_held_to_what_there_was() {
+fn a_disconnected_subscription_must_account_for_the_messages_until_then() {
     let published = published();
     let publish = |count: u64| (0..count).map(|_| publish(&published, 0)).max();
 

@@ -58,6 +58,7 @@ const SPEND: &str = "INSERT INTO shop_spent VALUES (?1, ?2)
     ON CONFLICT DO UPDATE SET cents = cents + ?2 RETURNING cents";
 
 impl OnDisk {
+    /// Takes one piece of `item` from the stock. `release` undoes that.
     pub(super) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
         let initial_stock = self.initial_stock;
         let reserve = move |connection: &Connection| {
@@ -80,6 +81,7 @@ impl OnDisk {
             .await
     }
 
+    /// Takes `cents` from the account of a customer, and returns the id of the payment.
     pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
         let charge = move |connection: &Connection| {
             let spent = add_to_total(connection, SPEND, customer, cents.cast_signed())?;

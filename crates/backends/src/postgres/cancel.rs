@@ -75,8 +75,8 @@ where
     token.cancel_query_raw(stream, WaitForCloseTls(connector)).await
 }
 
-/// A stream whose shutdown waits until the server has closed the connection. The driver shuts it down
-/// directly after the request, which makes PgBouncer 1.18 crash.
+/// A stream whose shutdown waits until the server has closed the connection. The driver shuts a stream down
+/// directly after the request, and without this wait that makes PgBouncer 1.18 crash.
 struct WaitForClose<S>(S);
 
 /// Establishes TLS connections as `T` does, and wraps their streams in [`WaitForClose`].

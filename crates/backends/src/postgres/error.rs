@@ -8,9 +8,9 @@ use tokio_postgres::error::{DbError, Error as DriverError, Severity, SqlState};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`. `Safe` means that the transaction was rolled back and may be repeated as
-/// a whole; this includes the errors of `COMMIT` itself. `Ambiguous` means that the connection was lost, and
-/// that the statement or the `COMMIT` may have been executed.
+/// Converts a driver error of `op`. In the result, `Retry::Safe` means that the transaction was rolled back
+/// and may be repeated as a whole; this includes the errors of `COMMIT` itself. `Retry::Ambiguous` means that
+/// the connection was lost, and that the statement or the `COMMIT` may have been executed.
 #[must_use]
 pub fn postgres_error(op: &'static str, error: DriverError) -> Error {
     let (kind, retry, text) = match error.as_db_error() {
@@ -59,8 +59,9 @@ pub(super) fn connect_error(op: &'static str, error: DriverError) -> Error {
     Error::new(kind, BACKEND, op, text).with_source(error)
 }
 
-/// Whether a login may succeed with TLS after it failed without, or the other way round. A certificate that
-/// `sslrootcert` does not vouch for is no reason to give up encryption.
+/// Whether a login may succeed with TLS after it failed without, or the other way round. That is so if the
+/// server's rules refuse the connection, or if the handshake fails. An untrusted certificate does not count:
+/// it is no reason to try again without encryption.
 pub(super) fn depends_on_encryption(error: &DriverError) -> bool {
     match error.code() {
         Some(code) => *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
@@ -104,7 +105,8 @@ fn cause_of(error: &DriverError) -> Option<String> {
     std::error::Error::source(error).map(|source| first_line(&source.to_string()).to_lowercase())
 }
 
-/// What to change in the URL after a failed handshake.
+/// What to change in the URL after a failed handshake; empty if no option helps, as for an expired
+/// certificate.
 fn remedy(cause: &str) -> &'static str {
     if !cause.contains("invalid peer certificate") || cause.contains("expired") {
         ""
@@ -135,6 +137,7 @@ fn is_network_error(error: &DriverError) -> bool {
     })
 }
 
+/// The kind of an error of the server, whether the statement may be repeated, and a summary for its text.
 fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
     let (kind, retry, text) = classify_by_code(error);
 

@@ -187,7 +187,8 @@ impl Pool {
                 Target::PreferReadWrite | Target::ReadWrite | Target::Primary
             );
             if needs_writes && is_read_only(&error) {
-                // An old connection may lead to a former primary, and the name of the host to the new one.
+                // After a failover, an old connection may still lead to the former primary, while the host
+                // name leads to the new one. So only a new connection is worth another attempt.
                 is_worth_repeating = !connection.is_new;
                 connection.retire_and_close_idle();
             }
@@ -196,6 +197,7 @@ impl Pool {
                 return Err(postgres_error(op, error));
             }
 
+            // The connection goes back to the pool for the time of the pause.
             drop(connection);
             sleep(backoff.pause()).await;
         }
@@ -227,12 +229,13 @@ impl Pool {
             match timeout(GRACE_PERIOD, session.reset()).await {
                 Ok(Ok(())) if self.matches_target(&session) => return self.put_back(session),
                 Ok(_) => {}
+                // The reset got no reply, so a statement of the caller may still be running.
                 Err(_) => session.cancel(),
             }
         }
 
         // `close` may have to cancel a statement, which takes a new connection. So it gets as long as
-        // connecting may take.
+        // connecting may take, but at most a minute.
         session.close(self.connect_timeout.min(CHECK_INTERVAL)).await;
     }
 
@@ -404,7 +407,8 @@ fn is_clean_after(session: &Session, sql: &str, reply: &Result<Vec<Row>, DriverE
 
     match reply {
         Ok(_) => true,
-        // After a conflict, the reset finds out whether the default isolation level has changed.
+        // The default isolation level may have been raised since the status was read, and have caused this
+        // conflict. The reset reads the status again.
         Err(error) if is_serialization_failure(error) => false,
         // Unless the default is READ COMMITTED, `Session::query` wraps the statement in a transaction, which
         // an error may have left open.

@@ -222,8 +222,8 @@ impl Session {
     }
 }
 
-/// Whether a statement neither reads nor writes rows. It may be refused in a transaction, as `VACUUM` is, or
-/// change the session, as `SET` does.
+/// Whether a statement neither reads nor writes rows. `query` does not wrap such a statement in a
+/// transaction: it may be refused there, as `VACUUM` is, or change the session, as `SET` does.
 pub(super) fn is_utility(sql: &str) -> bool {
     const ROW_STATEMENTS: [&str; 9] = [
         "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "MERGE", "VALUES", "TABLE", "DO",

@@ -134,6 +134,7 @@ async fn next_round(
         }
 
         for RoutedCommand { index, needs_asking } in commands {
+            // Only a refused command with a slot is sent again. Every other result is final.
             let Ok(Reply::Value(value)) = &replies[index] else {
                 continue;
             };

@@ -43,9 +43,11 @@ fn regularized_beta(a: f64, b: f64, x: f64) -> f64 {
     }
 
     if x > (a + 1.0) / (a + b + 2.0) {
+        // The fraction converges slowly here, so use the symmetry of the function.
         return 1.0 - regularized_beta(b, a, 1.0 - x);
     }
 
+    // The logarithm of `x^a * (1 - x)^b / beta(a, b)`.
     let log_factor = a * x.ln() + b * (-x).ln_1p() + ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b);
     log_factor.exp() / (a * continued_fraction(a, b, x))
 }
@@ -61,6 +63,7 @@ fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
     let mut numerator_ratio = 1.0;
     let mut denominator_ratio = 0.0;
 
+    // The loop ends when a step no longer changes the value. The bound only guarantees an end.
     for i in 1..1000 {
         // `term` is `d1`, `d2` and so on. The even ones and the odd ones have different formulas.
         let m = f64::from(i / 2);
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_is_one_at_zero_and_falls_to_zero() {
+    fn the_p_value_is_one_at_zero_and_falls_to_zero() {
         for freedom in [1.0, 2.5, 19.0, 1e4] {
             assert!((two_sided_p(0.0, freedom) - 1.0).abs() < 1e-12);
             assert!((two_sided_p(1.0, freedom) - two_sided_p(-1.0, freedom)).abs() < 1e-15);

@@ -33,7 +33,8 @@ use crate::{
 /// The table and the queues refer to nodes by their index.
 #[repr(C)]
 pub(super) struct Shard<K, V> {
-    /// These come first, in the cache line of the lock, so that a hit writes to no other line of the shard.
+    /// `repr(C)` keeps the counters first, in the cache line of the lock, so that a hit writes to no other
+    /// line of the shard.
     stats: ShardStats,
     table: HashTable<u32>,
     /// `None` at an index that is free for reuse.
@@ -73,6 +74,7 @@ pub(super) struct Lookup<'a> {
 
 impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     pub(super) fn new(capacity: usize, policy: Policy, weight_limit: Option<Arc<WeightLimit<K, V>>>) -> Self {
+        // The ghost remembers as many keys as the main queue holds. LRU has no use for it.
         let main_capacity = capacity - small_capacity(capacity);
         let ghost = Ghost::new(if policy == Policy::S3Fifo {
             main_capacity
@@ -204,6 +206,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.remove_if_ended(lookup, index)
     }
 
+    /// Drops the content and the lease of `key`, and keeps `floor` for `keep_ms`.
     pub(super) fn invalidate(
         &mut self,
         lookup: Lookup<'_>,
@@ -410,6 +413,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             return None;
         }
 
+        // Only content counts as expired, and not a lease or a floor.
         if self.queues.queue(index) != Queue::Bare {
             self.stats.expired += 1;
         }
@@ -471,7 +475,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// exceed their share. Otherwise, keys that are requested but never filled would displace all content.
     /// They are not always first, because a running load needs its lease.
     fn select_victim(&mut self, now: u64) -> Option<u32> {
-        // A tenth of the capacity. Small shards allow up to 16, but at most half.
+        // The share of bare nodes is a tenth of the capacity. A small shard allows up to 16, but at most half
+        // of its capacity.
         let small_shard_limit = (self.capacity / 2).min(16);
         let bare_limit = (self.capacity / 10).max(small_shard_limit);
 

@@ -1,8 +1,9 @@
 //! Invalidates the entries of rows that other programs write to PostgreSQL.
 //!
-//! A trigger logs each write in the table `row_changes1`, with its transaction id, version and key.
-//! Transactions do not commit in the order of their ids, so the follower polls the server's snapshot,
-//! computes which transactions have ended since the last one, and reads their changes page by page.
+//! A trigger logs each write in the table `row_changes1`, with its transaction id, version and key. That log
+//! is read by the *follower*, a call of `follow_changes`. Transactions do not commit in the order of their
+//! ids, so it cannot simply continue after the highest id. It polls the server's *snapshot*, which says which
+//! transactions have ended, and reads the changes of those that have ended since the last poll, page by page.
 
 use std::{collections::BTreeMap, error::Error as _, ops::Range, str::FromStr, time::Duration};
 
@@ -30,14 +31,14 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 const PAGE_SIZE: u16 = 2_000;
 /// The changes that one statement deletes.
 const TRIM_BATCH: i64 = 5_000;
-/// The invalidations that one task makes. A page has several tasks, since a store on a server takes a round
-/// trip for each.
+/// The invalidations that one task makes. Each may take a round trip to the store, so a page is split over
+/// several concurrent tasks.
 const INVALIDATIONS_PER_TASK: usize = 64;
 
 /// The `oid` under which the changes of the table `$1` are logged. For a partition, it is that of its root.
 const TABLE_OID: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
 
-/// How far a *follower*, one call of `follow_changes`, has come.
+/// How far the follower has come.
 #[derive(Default)]
 struct Progress {
     /// The changes of these transactions are handled, except for `pending`.
@@ -181,6 +182,7 @@ where
         }
 
         while let Some(joined) = tasks.join_next().await {
+            // A task panicked, or was cancelled.
             let Ok(result) = joined else {
                 let message = "an invalidation did not end";
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, OP, message));
@@ -215,7 +217,8 @@ where
             .literal(&change.key)
             .and_then(|literal| literal.parse().ok())
         else {
-            // If `K` is an integer type, the key is only out of its range.
+            // If the column and `K` are both integers, the key is only out of the range of `K`. Parsing "1"
+            // is the test for `K`, since `FromStr` tells nothing else about it.
             let cache_has_integer_keys = "1".parse::<K>().is_ok();
             if key_type == KeyType::Integer && cache_has_integer_keys {
                 return Ok(None);
@@ -277,7 +280,8 @@ where
 impl Progress {
     /// Makes the transactions that have ended since the last snapshot pending.
     fn advance_to(&mut self, current: Snapshot) {
-        // After a failover to a replica that lagged, numbers of transactions are given out again.
+        // After a failover to a replica that lagged, transaction ids are given out again, so the follower
+        // starts over.
         if current.end < self.seen.end {
             self.seen = Snapshot::default();
         }
@@ -445,6 +449,8 @@ fn is_permanent(error: &Error) -> bool {
         .source()
         .and_then(|source| source.downcast_ref::<DriverError>());
     let Some(driver_error) = driver_error else {
+        // Of the other errors, only those of this source are permanent, such as a missing trigger or an
+        // invalid key.
         return error.backend() == BACKEND && matches!(error.kind(), ErrorKind::Config | ErrorKind::Corrupt);
     };
 

@@ -68,6 +68,7 @@ impl Script {
 /// is the time in milliseconds, or 0 for the clock of the server.
 pub(super) fn command(name: &str, script: &str, key: &[u8], now: u64, arguments: impl Fn(&mut Cmd)) -> Cmd {
     let mut command = Cmd::new();
+    // The 1 is the number of keys.
     command.arg(name).arg(script).arg(1).arg(key).arg(now);
     arguments(&mut command);
     command

@@ -61,6 +61,7 @@ impl<K: Key> InvalidationStream<K> for RedisInvalidations {
                         InvalidationEvent::Lost
                     }
                 },
+                // The remaining event is `SubscriptionEvent::Lost`.
                 _ => InvalidationEvent::Lost,
             })
         })

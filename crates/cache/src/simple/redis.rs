@@ -85,7 +85,8 @@ impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
         K: Borrow<Q>,
     {
         let copies = self.copies.as_ref()?;
-        // An invalidation waits for a retry, perhaps that of this key. `Server::read` checks the key itself.
+        // A failed invalidation waits for its retry, and may be for this key, whose copy would then be stale.
+        // The caller goes on to `Server::read`, which checks the key itself.
         if self.server.has_queued_invalidations() {
             return None;
         }
@@ -121,11 +122,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
         copies: Option<Arc<LocalCopies<K, V>>>,
         settings: Settings<'_>,
     ) -> Result<Self> {
-        // A caller waits for another process for the duration of a lease, and then still needs time for its
-        // own load.
+        // A caller may wait a whole lease for the load of another process, and then still needs time for its
+        // own load. So a lease takes at most half of the timeout.
         let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
-        // The floor is the time for which an invalidation refuses old versions of a row. These values have no
-        // versions, so it can be short.
+        // `floor` sets how long the cache refuses old versions of a row after an invalidation. These values
+        // have no versions, so it can be short. For the same reason, invalidations below pass
+        // `Floor::UNKNOWN`.
         let Cache { inner: cache } = Cache::builder(NoSource, store)
             .name(settings.name.as_str())
             .lease(lease)
@@ -181,7 +183,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Serv
 
 /// Returns whether a read should *touch* `entry`: postpone its expiry by `idle`, which costs a write.
 fn needs_touch<V>(entry: &Entry<V>, idle: Duration) -> bool {
-    // Touch at most once in a tenth of the time to idle.
+    // `expires_ms` is the time until the entry expires. If nine tenths of `idle` remain, it was touched
+    // recently, and another write is not worth it.
     let was_touched_recently = Duration::from_millis(entry.expires_ms) >= idle - idle / 10;
     // `fresh_ms` is what remains of the time to live, which no touch extends.
     let can_be_extended = entry.expires_ms.cast_signed() < entry.fresh_ms;
@@ -275,7 +278,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, C: Codec<V>, T: Store<K, V>> Entr
             self.cache.flights.detach_all();
             let cleared = self.redis().clear().await;
 
-            // The published message reaches this process only a moment later.
+            // `clear` publishes a message that drops the copies of all processes. It arrives only a moment
+            // later, so this process drops its own now.
             if let Some(copies) = &self.copies {
                 copies.clear();
             }
@@ -323,7 +327,8 @@ impl<K: Sync, V: Sync> Source<K, V> for NoSource {
     }
 
     fn table(&self) -> Option<String> {
-        // Keys of different types may have the same encoding.
+        // Keys of different types may have the same encoding. Naming the type as the table lets the cache
+        // detect two caches that would read each other's entries.
         Some(std::any::type_name::<K>().to_owned())
     }
 }

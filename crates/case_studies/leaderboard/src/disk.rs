@@ -173,6 +173,7 @@ impl Inner {
             let state = self.state.lock();
             let checkpoint = Checkpoint {
                 last_command: state.last_command(),
+                // `changed_by` is the number of the last command that changed a part.
                 changed_parts: state.parts(|changed_by| changed_by > *last_checkpoint),
                 removals: state.removals(),
             };
@@ -363,6 +364,7 @@ mod tests {
                 })
                 .unwrap();
         }
+        // The first season ends at the time 2, so both seasons get the batch.
         for now in [1, 2] {
             boards
                 .report("race", &batch, None, Time::from_nanos(now))
@@ -373,7 +375,7 @@ mod tests {
 
         boards.remove_participant_from("race", None, "dan").await.unwrap();
         boards.remove_season("race", 1).await.unwrap();
-        // The settings are saved as season 0.
+        // The settings are saved as season 0, which must not be removable like a season.
         assert!(!boards.remove_season("race", 0).await.unwrap());
         boards.0.checkpoint().await.unwrap();
         drop(boards);
@@ -384,6 +386,7 @@ mod tests {
             .map(|row| (row.rank, &*row.id, row.points))
             .collect();
         assert_eq!(first, []);
+        // "ann" improved to 5 after "cem" had 5, so "cem" wins the tie.
         assert_eq!(second, [(1, "cem", 5), (2, "ann", 5), (3, "ben", 7)]);
     }
 }

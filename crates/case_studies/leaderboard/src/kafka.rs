@@ -1,11 +1,14 @@
 //! Boards on Apache Kafka.
 //!
 //! The boards called `shop` are the topic `shop.leaderboard1`, which has one partition. A record is a
-//! command, and every process applies all commands in their order. `log.rs` describes the records, and how a *snapshot*
-//! of all boards replaces old ones. A *mark* is the record as of which a snapshot has the boards. A *call*
-//! stores a record, and waits until this process has read it back and applied it.
+//! command, and every process applies all commands in their order. One task, `read_topic`, reads the records
+//! and applies them. `log.rs` describes the records.
 //!
-//! One task, `read_topic`, reads the records and applies them. The *driver* is librdkafka.
+//! - A *call* stores a record, and waits until this process has read it back and applied it.
+//! - A *snapshot* has all boards, and replaces the old records. This is called *compaction*; it is not
+//!   Kafka's own.
+//! - A *mark* is an empty record. A snapshot has the boards as they were at its mark.
+//! - The *driver* is librdkafka.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -230,10 +233,13 @@ impl Inner {
             }
 
             // There is a gap: records were deleted before this process read them, and no snapshot has made up
-            // for that yet. Records are deleted only after a complete snapshot. So if the gap was known
-            // before `end` was requested, that snapshot would have been read by now, and the records are
-            // lost. For a newer gap, the loop asks for the end again. After `fail`, the next pass returns the
-            // error.
+            // for that yet.
+            //
+            // Records are deleted only after a complete snapshot is stored. If the gap was known before `end`
+            // was requested, that snapshot would lie before `end`, and would have been read by now. So the
+            // records are lost, and after `fail` the next pass returns the error.
+            //
+            // The snapshot for a newer gap may lie beyond `end`, so the loop asks for the end again.
             if current.gap == before.gap {
                 self.fail(format!("records of the topic {} have been deleted", self.topic));
             }
@@ -287,6 +293,7 @@ impl Inner {
                 .map(drop)
                 .map_err(|error| kafka_error(op, error)),
             Ok(Err((error, _))) => Err(kafka_error(op, error)),
+            // The driver dropped the record without a report.
             Err(_) => Err(closed(op)),
         }
     }
@@ -294,6 +301,7 @@ impl Inner {
     /// Stores a record, and waits until this process has applied it. `make_key` makes the key of the record
     /// from the random number by which the reader of the topic finds this call.
     async fn call(&self, op: &'static str, make_key: fn(u64) -> Key, value: &[u8]) -> Result<Response> {
+        // Each `RandomState` has other random keys, so this is a random number.
         let call = RandomState::new().hash_one(0_u64);
         let (caller, response) = oneshot::channel();
         self.log.lock().waiting.insert(call, caller);
@@ -418,10 +426,12 @@ async fn read_topic(inner: Weak<Inner>, fetched: RecordQueue<DefaultConsumerCont
         if may_have_more {
             yield_now().await;
         } else {
+            // A notification and the timeout both mean: look again.
             let _ = timeout(POLL_INTERVAL, arrived.notified()).await;
         }
     }
 
+    // The queue belongs to a client of the driver, whose drop blocks.
     drop_later(fetched);
 }
 

@@ -134,6 +134,7 @@ impl Leaderboard {
     /// The number of participants with points.
     #[must_use]
     pub fn ranked(&self) -> u64 {
+        // A participant without points is not ranked.
         self.counts.above(0)
     }
 
@@ -158,6 +159,7 @@ impl Board for Leaderboard {
         scores.iter().try_for_each(|score| self.raise(*score).map(drop))
     }
 
+    // This and the next two call the synchronous methods of the same name, which take precedence.
     async fn leaders(&self) -> Result<Vec<Score>> {
         Ok(self.leaders())
     }

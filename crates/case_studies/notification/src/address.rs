@@ -107,6 +107,7 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
     // be dropped silently.
     let name = name.trim();
     let is_quoted = name.starts_with('"') && name.ends_with('"') && name.matches('"').count() == 2;
+    // A name that only repeats the address is accepted.
     let has_address = name.contains('@') || name.starts_with('+');
     if has_address && !is_quoted && name != address {
         return Err("it has more than one address");
@@ -121,7 +122,7 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
 
 /// Returns the domain in lower case, and an international one in ASCII.
 fn normalize_domain(domain: &str) -> Option<String> {
-    // An IP address.
+    // An IP address, as in `ada@[192.0.2.1]`.
     if domain.starts_with('[') {
         return EmailAddress::is_valid_domain(domain).then(|| domain.to_owned());
     }
@@ -138,6 +139,7 @@ fn normalize_domain(domain: &str) -> Option<String> {
 
 /// Reads an international number, and returns it as E.164 writes it.
 fn parse_phone(text: &str) -> Result<String, &'static str> {
+    /// The last three are the hyphen, the non-breaking hyphen and the en dash of Unicode.
     const PUNCTUATION: [char; 8] = ['-', '.', '/', '(', ')', '\u{2010}', '\u{2011}', '\u{2013}'];
 
     // The zero in `+49 (0)30 ..` is dialled within the country only.
@@ -205,7 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_its_cause() {
+    fn an_invalid_address_is_refused_with_its_cause() {
+        // The part before the @ may have 64 bytes.
         let long = format!("{}@x.example", "a".repeat(65));
         for (text, cause) in [
             ("not an address", "no @"),
@@ -239,7 +242,7 @@ mod tests {
         })]
 
         #[test]
-        fn a_normal_form_is_its_own_normal_form(text in "[aBü +<\"(0)]{0,6}@?[aBü1.>]{0,8}") {
+        fn normalizing_an_email_address_is_idempotent(text in "[aBü +<\"(0)]{0,6}@?[aBü1.>]{0,8}") {
             if let Ok(normal) = parse_email(&text) {
                 assert_eq!(parse_email(&normal), Ok(normal));
             }

@@ -187,8 +187,9 @@ impl Center {
             return Err(Error::new(ErrorKind::Closed, "notification", "test", text));
         }
 
-        // A worker is inside its *gate* from checking the opt-outs until it has handed a message over, and an
-        // opt-out waits for all gates. The test takes a gate like one more worker.
+        // An opt-out must not return while a message that ignores it is about to leave. For that purpose each
+        // worker has a *gate*. The worker is inside it from checking the opt-outs until it has handed the
+        // message over, and an opt-out waits for all gates. The test takes a gate like one more worker.
         let Some(gate) = ReservedGate::reserve(&dispatcher.recipients, 1).and_then(|mut gates| gates.pop())
         else {
             let text = format!("the maximum is {MAX_WORKERS} workers");
@@ -214,6 +215,7 @@ impl Center {
             handle: 0,
         };
 
+        // This outcome stays if the channel has no provider.
         let mut outcome = Outcome::NoAddress;
         for provider in &dispatcher.providers[channel as usize] {
             outcome = test_outcome(dispatcher.attempt(provider, &message, &mut now, gate.get()).await);

@@ -153,11 +153,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_stored_is_read_back_and_damage_is_seen() {
+    fn the_stored_form_round_trips_and_damaged_bytes_are_refused() {
         let content = Content::message("Grüße", "a\r\nb");
         let bytes = content.to_bytes();
         assert_eq!(Content::from_bytes(&bytes).as_ref(), Some(&content));
         assert_eq!(Content::from_bytes(&bytes[..bytes.len() - 1]), None);
+        // The first length exceeds the bytes.
         assert_eq!(Content::from_bytes(&[255; 9]), None);
     }
 }

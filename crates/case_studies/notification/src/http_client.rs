@@ -1,7 +1,7 @@
 //! A small HTTP client for providers. A connection has one request at a time, and is kept for the next one.
 //!
-//! Unlike general clients, it tells a request that was not sent from one that may have arrived. Only the
-//! second kind is marked as a repeat when it is sent again.
+//! Unlike general clients, it distinguishes a request that was not sent from one that may have arrived. Only
+//! a message of the second kind is marked as a possible repeat when it is sent again.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -147,6 +147,7 @@ impl Client {
         if let Ok(body) = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await {
             let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
             let first_line = text.lines().next().unwrap_or_default();
+            // Redirects are not followed, so every status from 300 on is an error.
             let is_error = status >= StatusCode::MULTIPLE_CHOICES;
             if is_error && !first_line.is_empty() {
                 reason.push_str(": ");
@@ -297,7 +298,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_provider_says_how_long_to_stay_away_in_seconds_or_by_a_date() {
+    fn retry_after_is_read_as_seconds_or_as_a_date() {
+        // 21 October 2015, 07:27:50 UTC.
         let now = Time::ZERO + Duration::from_secs(1_445_412_470);
         assert_eq!(parse_retry_after("120", now), Some(Duration::from_secs(120)));
         assert_eq!(

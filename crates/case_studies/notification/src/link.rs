@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_leads_to_the_domain_that_was_named() {
+    fn an_international_domain_is_written_in_punycode() {
         let link =
             Links::new("https://grüße.example", [7; 32]).unsubscribe(RecipientId(1), 0, Channel::Email);
         assert!(
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_good_for_one_person_and_one_purpose() {
+    fn a_token_is_read_back_and_refused_if_changed_or_signed_with_another_secret() {
         let links = Links::new("https://example.com/", [7; 32]);
         let link = links.unsubscribe(RecipientId(70_000), 3, Channel::Email);
         let token = link.strip_prefix("https://example.com/unsubscribe/").unwrap();

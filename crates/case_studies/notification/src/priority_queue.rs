@@ -35,7 +35,8 @@ pub(super) struct QueuedMessage {
 #[derive(Debug, Default)]
 pub(super) struct PriorityQueue {
     lanes: [Lane; Priority::ALL.len()],
-    /// CRITICAL messages that were taken since the other lanes had their share.
+    /// The critical messages that were taken while other lanes waited. It earns those lanes their share, and
+    /// falls as they use it.
     critical_streak: usize,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct PriorityQueue {
 #[derive(Debug, Default)]
 struct Lane {
     tenants: HashMap<u32, VecDeque<QueuedMessage>>,
-    /// Each tenant that has messages, once.
+    /// The tenants that have messages, each once, in the order of their turns.
     turns: VecDeque<u32>,
     /// Empty queues, whose memory is reused.
     spare: Vec<VecDeque<QueuedMessage>>,
@@ -224,6 +225,7 @@ mod tests {
         }
     }
 
+    /// Takes one batch at `now` (in milliseconds) with an `aging` of one second, and returns its slots.
     fn taken(lanes: &mut PriorityQueue, now: u64, only_critical: bool, max: usize) -> Vec<u32> {
         let mut slots = Vec::new();
         lanes.take(
@@ -268,6 +270,7 @@ mod tests {
     #[test]
     fn a_lane_that_has_waited_goes_before_a_higher_one_that_came_later() {
         let mut lanes = PriorityQueue::default();
+        // With one second of `aging`, this message counts as due at 1,000 ms: between the two others.
         lanes.push(Priority::Normal, 0, queued(1, 0));
         lanes.push(Priority::High, 0, queued(2, 999));
         lanes.push(Priority::High, 0, queued(3, 1_001));
@@ -276,13 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn normal_keeps_a_twentieth_under_endless_critical() {
+    fn the_normal_lane_gets_between_a_twentieth_and_a_tenth_under_constant_critical_load() {
         let mut lanes = PriorityQueue::default();
         (0..10_000).for_each(|slot| lanes.push(Priority::Normal, 0, queued(slot, 0)));
 
         let mut critical = 0;
         let mut normal = 0;
         while critical < 20_000 {
+            // The critical lane never runs empty. The slot `u32::MAX` marks its messages.
             for _ in 0..16 {
                 lanes.push(Priority::Critical, 0, queued(u32::MAX, 5_000));
             }
@@ -305,16 +309,18 @@ mod tests {
     fn a_campaign_does_not_fill_the_lane_of_others() {
         let mut lanes = PriorityQueue::default();
         (0..100_000).for_each(|slot| lanes.push(Priority::Normal, 1, queued(slot, 0)));
+        // The only message of a second tenant comes after the campaign, yet leaves with the first batch.
         lanes.push(Priority::Normal, 2, queued(u32::MAX, 1));
         let slots = taken(&mut lanes, 1, false, 256);
         assert!(slots.len() == 256 && slots.contains(&u32::MAX));
     }
 
     #[test]
-    fn what_was_cancelled_does_not_count_for_a_batch() {
+    fn cancelled_messages_do_not_count_for_a_batch() {
         let mut lanes = PriorityQueue::default();
         (0..100).for_each(|slot| lanes.push(Priority::High, 0, queued(slot, 0)));
         lanes.push(Priority::Low, 0, queued(100, 0));
+        // All messages of the high lane count as cancelled, so the same call goes on to the low lane.
         let accept = |queued: QueuedMessage| queued.slot == 100;
         assert_eq!(lanes.take(Time::ZERO, SECOND, false, 10, accept), 1);
     }

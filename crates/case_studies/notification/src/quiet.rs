@@ -107,10 +107,12 @@ impl Quiet {
             }
         }
 
+        // `at` has moved only if the first pass found a quiet time.
         let is_quiet_now = at > start;
         if is_quiet_now { from_unix_seconds(at) } else { None }
     }
 
+    /// Whether this minute of the day is within the quiet hours.
     fn covers(self, minute: i64) -> bool {
         let from = i64::from(self.from);
         let to = i64::from(self.to);

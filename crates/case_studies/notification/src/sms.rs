@@ -22,8 +22,9 @@ use crate::{
 
 /// Sends text messages over a gateway.
 ///
-/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": "..", "repeat": false}`, with its name
-/// as the header `Idempotency-Key`.
+/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": "..", "repeat": false}`. The `id` is
+/// the name of the message, which is also sent as the header `Idempotency-Key`. `repeat` says whether an
+/// earlier attempt may have arrived.
 pub struct Sms {
     client: Client,
     gateway: Uri,
@@ -71,7 +72,8 @@ impl Sms {
             return Outcome::NoAddress;
         };
 
-        // A profile may have the number as a person wrote it. Other forms are left to the gateway.
+        // A profile may have the number as a person wrote it, so it is normalized. One that cannot be parsed
+        // goes to the gateway as it is.
         let phone = match Address::parse(Channel::Sms, &phone) {
             Ok(address) => address.text,
             Err(_) => phone.into(),

@@ -121,7 +121,7 @@ impl StoredPlan {
         })
     }
 
-    /// Gives the plan back to an entry that was loaded, unless that has started.
+    /// Gives the plan back to an entry that was loaded, unless its delivery has started.
     ///
     /// The due time of a local time is computed again, since the rules of its zone may have changed. If the
     /// zone no longer exists, the due time stays as it was.
@@ -150,6 +150,7 @@ impl StoredPlan {
             zone: Zone::named(&self.zone).ok()?,
             is_fixed: self.text.starts_with(FIXED_ZONE_PREFIX),
         };
+        // Both parsers skip the leading space of a fixed zone.
         match parse_local_time(&self.text) {
             Ok(local) => Some(Plan::Local(local, zone)),
             Err(_) => Some(Plan::Recurring(self.text.parse().ok()?, zone)),

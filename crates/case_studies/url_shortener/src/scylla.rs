@@ -5,8 +5,9 @@
 //! - Processes take numbers in ranges, and use each range for a second at most, so numbers grow with time
 //!   across all processes. Unused numbers are gaps.
 //! - No cell is written both by lightweight transactions and by plain writes, and plain writes set their own
-//!   timestamps, so the clocks of clients and servers do not matter. A list entry is written at timestamp 1
-//!   and deleted at 2, so it cannot come back.
+//!   timestamps, so the clocks of clients and servers do not matter. For example, the entry of a link in the
+//!   list of its owner is written with the timestamp 1 and deleted with 2. The higher timestamp wins, so a
+//!   late write cannot bring the entry back.
 //! - Partitions are bounded: one holds the links of an owner from a range of 4 million numbers, or the clicks
 //!   on a link in 30 days.
 
@@ -84,7 +85,8 @@ impl Store for CqlStore {
         let (found, details) = tokio::try_join!(self.0.find(code), self.0.find_details(code))?;
         let Some(stored) = found else { return Ok(None) };
 
-        // The details of a removed link are deleted a little later.
+        // The details of a removed link are deleted a little later, so they may still be there and have to be
+        // hidden.
         let details = if stored.link.is_removed {
             Details::default()
         } else {

@@ -142,6 +142,7 @@ where
 
     fn call(&mut self, request: Request) -> Self::Future {
         self.policy.budget.deposit();
+        // The request is kept for a retry only if one is allowed.
         let next_request = (self.policy.attempts > 1).then(|| request.clone());
 
         RetryFuture {

@@ -56,6 +56,7 @@ async fn metadata_comes_back_with_its_event(fixture: Fixture) {
         .zip([&none, &ann, &none, &bob, &none, &none].map(Clone::clone))
         .collect();
 
+    // The first append mixes events with and without metadata. The second has no metadata at all.
     append(&fixture, 0, &events[..5]).await;
     let shard = append(&fixture, 5, &events[5..]).await;
 
@@ -94,6 +95,8 @@ async fn the_largest_metadata_fits_beside_the_largest_event(fixture: Fixture) {
 
 async fn concurrent_commands_keep_their_own_metadata(fixture: Fixture) {
     let echoes = Aggregates::<Echo, _>::new(&fixture.store);
+    // The text of each command is the name of its user, so an event shows which metadata it must have. User 0
+    // has none.
     let metadata_for = |user: &str| {
         if user == "0" {
             Metadata::new()
@@ -126,7 +129,7 @@ async fn concurrent_commands_keep_their_own_metadata(fixture: Fixture) {
     }
 }
 
-/// Appends to the stream `a`, and returns its shard.
+/// Appends to the stream `a`, which must have `expected` events so far, and returns its shard.
 async fn append(fixture: &Fixture, expected: u64, events: &[(Text, Metadata)]) -> u32 {
     let mut new_events = NewEvents::new();
     for (text, metadata) in events {
@@ -138,6 +141,7 @@ async fn append(fixture: &Fixture, expected: u64, events: &[(Text, Metadata)]) -
         .shard
 }
 
+/// Reads the stream `a` to its end through the second handle, without the first `after` events.
 async fn read_stream(fixture: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
     let mut events = Vec::new();
     loop {
@@ -154,6 +158,7 @@ async fn read_stream(fixture: &Fixture, after: u64) -> Vec<(Text, Metadata)> {
     }
 }
 
+/// Reads `count` events of the log of a shard through the second handle, without the first `after` ones.
 async fn read_log(fixture: &Fixture, shard: u32, after: u64, count: usize) -> Vec<(Text, Metadata)> {
     let mut events = Vec::new();
     while events.len() < count {

@@ -130,6 +130,7 @@ impl PostgresStore {
         let values: [Value<'_>; 2] = [(&self.0.store, Type::INT4), (&register, Type::TEXT)];
         let rows = self.0.postgres.query_in(tx, OP, LOAD_REGISTER, &values).await?;
         let Some(stored) = parse_register(&rows)? else {
+            // A new read model starts at the first event. The revision 0 stands for a missing register.
             return Ok((0, Checkpoint::default()));
         };
 

@@ -1,10 +1,13 @@
 //! The files in which a filter survives the process. An *epoch* is one version of the filter, from one
 //! rebuild to the next.
 //!
-//! `current` contains the number of the valid epoch. `<epoch>.filter` is the filter as it came into use, and
-//! `<epoch>.journal` contains the keys added since it was created. `ledger` contains the keys of unsettled
-//! writes. `hasher` identifies the hasher of the caller, if the builder did not set one. Files of other
-//! epochs are obsolete.
+//! - `current` contains the number of the valid epoch. Files of other epochs are obsolete.
+//! - `<epoch>.filter` is the filter as it came into use.
+//! - `<epoch>.journal` contains the keys added since the rebuild of that epoch began.
+//! - `hasher` identifies the hasher of the caller, if the builder did not set one.
+//! - `lock` is locked by the process that uses the directory.
+//! - `ledger` contains the keys whose write to the database is still in progress. This module does not touch
+//!   it.
 //!
 //! A rebuild calls `begin` to create the journal of the new epoch. It ends with `commit`, or with `abandon`
 //! if it fails.
@@ -83,7 +86,7 @@ pub(super) struct StoredFilter {
     pub(super) filter: AnyFilter,
     /// The maximum number of keys that may be added to a static filter after its build.
     pub(super) late_keys: u64,
-    /// The keys that were added after the filter was stored.
+    /// The hashes of the keys in the journal, which `filter` may lack.
     pub(super) journaled: Vec<u64>,
 }
 

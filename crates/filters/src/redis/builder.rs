@@ -207,8 +207,10 @@ impl HostedBuilder {
 
         Ok(HostedBloom {
             empty_head: CachedHead::new(Head::empty(settings), &segment_keys[0]),
+            // A *head* is the record of a segment that names its tables. None is cached yet.
             heads: ArcSwap::new(Arc::new(vec![None; segment_keys.len()])),
             scripts: Scripts::new(),
+            // A random number, which identifies this handle in the lock for rebuilds.
             id: RandomState::new().hash_one(&self.prefix),
             is_rebuilding: AtomicBool::new(false),
             counters: Counters::default(),

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_comes_back() {
+    fn a_head_is_decoded_as_it_was_encoded() {
         for head in [
             head(),
             Head::empty(SETTINGS),
@@ -398,6 +398,7 @@ mod tests {
         }
 
         let mut newer = bytes.clone();
+        // The version of the format.
         newer[1] = 2;
         assert_eq!(kind(&newer, SETTINGS), Err(ErrorKind::Unsupported));
 
@@ -427,7 +428,8 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_no_longer_than_a_string() {
+    fn a_table_must_fit_into_a_redis_string() {
+        // 4 GiB of bits: each of 8 segments has exactly the maximum, so 7 are too few.
         let plan = Plan::for_bits(1 << 32, 8.0).unwrap();
         assert_eq!(
             Table::new(plan, plan.total_bits(), 8, 1, 1).unwrap().bytes(),
@@ -436,6 +438,7 @@ mod tests {
         assert_eq!(Table::new(plan, plan.total_bits(), 7, 1, 1), None);
 
         assert_eq!(
+            // Even a single bit gives each segment one block.
             Table::new(Plan::for_bits(1, 1.0).unwrap(), 1, 64, 1, 1)
                 .unwrap()
                 .blocks,

@@ -1,7 +1,8 @@
 //! Rebuilds the Bloom filter on Redis while it is in use.
 //!
 //! The filter is split into segments. Each has a *head*, the record that names its serving table and the one
-//! being built. A rebuild takes these steps:
+//! being built. A writer *announces* a key, which adds it to the filter, before it writes the row to the
+//! database. A rebuild takes these steps:
 //!
 //! 1. Take the lock, which is renewed until the end.
 //! 2. *Open* an empty table in each segment. From then on, writers add their keys to both tables. The keys
@@ -43,7 +44,7 @@ use crate::{Plan, Rebuilt, Scan, blocked::rule, format};
 const PIECE_WORDS: usize = 8_192;
 /// The number of pieces that are sent together.
 const PIECES_PER_BATCH: usize = 64;
-/// How often a segment's head may change while a rebuild starts.
+/// How many attempts `open_tables` makes. Each uses the heads that the previous one has found.
 const MAX_ATTEMPTS: usize = 8;
 
 /// How long a slot of a cluster may take to move.
@@ -176,6 +177,7 @@ impl HostedBloom {
         bits: &mut SegmentBits,
         lock: &mut Lock<'_>,
     ) -> Result<(Vec<Arc<CachedHead>>, u64)> {
+        // `pending` has the segments that are not open yet, and `opened` the new head of each that is.
         let mut pending: Vec<u16> = (0..self.settings.segments).collect();
         let mut opened = vec![None; pending.len()];
 
@@ -481,6 +483,7 @@ impl<'a> Lock<'a> {
         let filter = self.filter;
         let holder = self.holder;
 
+        // The whole filter has one lock, which is stored with the first segment.
         let arguments = |_, command: &mut Cmd| {
             command
                 .arg(filter.segment_keys[0].lock())
@@ -516,6 +519,7 @@ impl<'a> Lock<'a> {
         }
 
         match self.acquire().await {
+            // Another rebuild holds the lock now.
             Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
             Err(_) => {
                 // Try again after a tenth of the lease.

@@ -1,9 +1,11 @@
 //! One layer of a Ribbon filter: the solution of a system of linear equations, one for each key.
 //!
-//! An equation selects some of 32 *slots* from its start on, whose exclusive or must equal its *sum*. Each
-//! bit of a sum is a *column*. Equations that contradict others are *bumped* to the next layer, which is
-//! recorded for each *group* of 64 slots. A *mixed* hash is the hash of a key after it was scrambled for this
-//! layer.
+//! The unknowns are the *slots*, numbers of a few bits each. The hash of a key gives its equation: a start,
+//! and a choice among the 32 slots from there on. The exclusive or of the chosen slots must equal the *sum*
+//! of the equation. Each bit position of the slots is a *column*.
+//!
+//! Equations that contradict others are *bumped* to the next layer. That is recorded for each *group* of 64
+//! slots. A *mixed* hash is the hash of a key after it was scrambled for this layer.
 //!
 //! A key may be present if its equation holds. The system is solved in *segments*, ranges of consecutive
 //! groups.
@@ -186,6 +188,7 @@ impl Layer {
     /// Returns the size of a stored layer in bytes, or `None` on overflow.
     pub(super) fn stored_bytes(groups: u64, bits: u32) -> Option<u64> {
         let blocks = groups.checked_mul(BLOCKS_PER_GROUP as u64)?.checked_add(1)?;
+        // Each block has `bits` words of 4 bytes, and each group one byte for its limit.
         blocks.checked_mul(u64::from(bits) * 4)?.checked_add(groups)
     }
 

@@ -48,6 +48,7 @@ impl Vectors {
         // later code for CPUs without AVX could be slow.
         unsafe {
             asm!(
+                // The same steps as `lane_positions` and `all_set`. First the products of the lanes.
                 "vmovd xmm0, {hash:e}",
                 "vpbroadcastd ymm0, xmm0",
                 "vpmulld ymm0, ymm0, [rip + {factors}]",
@@ -58,6 +59,7 @@ impl Vectors {
                 "vmovdqa ymm2, [{line}]",
                 "vblendvps ymm0, ymm2, [{line} + 32], ymm0",
                 "vpsllvd ymm0, ymm0, ymm1",
+                // Collect the top bit of each lane.
                 "vmovmskps {lanes_found:e}, ymm0",
                 "vzeroupper",
                 hash = in(reg) hash,
@@ -163,6 +165,7 @@ fn as_floats(vector: __m256i) -> __m256 {
     _mm256_castsi256_ps(vector)
 }
 
+/// The body of `Vectors::contains_all`, compiled with AVX2.
 #[target_feature(enable = "avx2")]
 fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     let mut found = found.iter_mut();
@@ -175,6 +178,7 @@ fn contains_all(lines: &Lines, hashes: &[u64], found: &mut [bool]) {
     });
 }
 
+/// The body of `Vectors::set_all`, compiled with AVX2. A key is new if one of its bits was not set.
 #[target_feature(enable = "avx2")]
 fn set_all(lines: &mut Lines, hashes: &[u64]) -> u64 {
     let mut new_keys = 0;

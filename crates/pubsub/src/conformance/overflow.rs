@@ -69,6 +69,7 @@ async fn check_losses_are_reported_in_order(fixture: Fixture, overflow: Overflow
         }
     }
 
+    // The reports must not claim more losses than there were messages.
     assert!(expected <= sent, "{expected} of {sent}");
 }
 
@@ -141,6 +142,8 @@ async fn a_slow_subscriber_does_not_cost_others_anything(fixture: Fixture) {
     let mut other = fixture.subscribe("a").await;
     fixture.publish_numbers("a", COUNT as usize).await;
     expect_numbers(&mut other, COUNT as usize).await;
+    // The stalled subscription is still alive. It starts with a loss, or with a message if nothing was
+    // dropped yet.
     assert!(matches!(
         next_event(&mut stalled).await,
         Event::Lagged(_) | Event::Message(_)
@@ -149,6 +152,7 @@ async fn a_slow_subscriber_does_not_cost_others_anything(fixture: Fixture) {
 
 async fn block_loses_nothing(fixture: Fixture) {
     let mut subscription = subscribe_small(&fixture, Overflow::Block).await;
+    // The publisher waits while the subscription is full, so it needs a task of its own.
     let publisher = fixture.clone();
     let publishing = tokio::spawn(async move { publisher.publish_numbers("a", COUNT as usize).await });
     expect_numbers(&mut subscription, COUNT as usize).await;

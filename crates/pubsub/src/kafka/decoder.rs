@@ -70,7 +70,8 @@ impl Decoder {
         }
     }
 
-    /// Adds a record. Returns whether the caller should now [`take`](Self::take) the messages.
+    /// Adds a record of the Kafka topic `source`. `receipt` acknowledges the record. Returns whether the
+    /// caller should now [`take`](Self::take) the messages.
     pub(super) fn push(&mut self, source: &mut SourceTopic, record: &Record, receipt: Receipt) -> bool {
         let Self { buffer, parts } = self;
         let record_start = buffer.len();
@@ -128,6 +129,7 @@ impl Decoder {
             MessageBuilder::new(parts.topic, payload, parts.origin)
                 .key(key)
                 .id(id)
+                // `push` has encoded these bytes itself, so they can be decoded.
                 .headers(Headers::decode(headers).unwrap_or_default())
                 .receipt(parts.receipt)
                 .build()
@@ -170,6 +172,7 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
                 has_version = true;
                 true
             }
+            // A header of the user. It is dropped only if its name is too long to store.
             _ => name.len() > MAX_HEADER_NAME_LEN,
         };
 

@@ -346,7 +346,7 @@ impl Producer {
         };
 
         let sent = self.get_or_create_driver(size_class).and_then(|driver| {
-            // The message was not sent, so the driver's permanent failure is the reason.
+            // If this driver has failed too, its fatal error says more than the refusal of the message.
             driver
                 .send(record)
                 .map_err(|(error, _)| fatal_error(&driver).unwrap_or(error))
@@ -451,6 +451,7 @@ mod tests {
     async fn a_driver_that_failed_permanently_is_reported_and_replaced() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
+        // The broker refuses only the first request for a producer id, so a new driver works.
         let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED];
         brokers.request_errors(RDKafkaApiKey::InitProducerId, &refused);
 
@@ -478,13 +479,15 @@ mod tests {
         let refused = producer.send(&target, &message).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Config);
         assert_eq!(producer.fault().unwrap().kind(), ErrorKind::Config);
+        // The failed driver is now old enough to be replaced.
         advance(MIN_DRIVER_AGE).await;
         producer.send(&target, &message).await.unwrap();
         assert!(producer.fault().is_none());
     }
 
     /// After a broker has refused the first request to a partition, it may accept the second one. It then
-    /// accepts no request with the number of the first, and the driver reports both as stored.
+    /// accepts no request with the sequence number of the first, yet the driver reports both as stored. The
+    /// producer must report the first as failed.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_message_that_is_lost_is_not_reported_as_stored() {
         let brokers = MockCluster::new(1).unwrap();
@@ -512,9 +515,10 @@ mod tests {
                 .await
         };
 
-        // The driver has no sequence number before the first message.
+        // The driver has no sequence number before the first message, so one is sent in advance.
         send().await.unwrap();
-        // On a busy machine, the response may arrive before the second request is sent.
+        // The loss needs both requests in flight at once. On a busy machine, the response may arrive before
+        // the second request is sent, so the test tries up to 50 times.
         for _ in 0..50 {
             let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION];
             brokers.request_errors(RDKafkaApiKey::Produce, &refused);

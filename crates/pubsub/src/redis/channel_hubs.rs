@@ -123,8 +123,8 @@ impl ChannelHubs {
         };
 
         server.subscribe(numbered).await?;
-        // Join the hub only after the server has confirmed. Messages that reach the hub until then, for other
-        // subscriptions, were published earlier.
+        // Join the hub only after the server has confirmed. The hub may already receive messages for other
+        // subscriptions. Those that reach it before the confirmation were published too early for this one.
         hub.subscribe(pattern, options, Some(Box::new(guard)))
             .map_err(|Closed| closed())
     }
@@ -145,6 +145,7 @@ impl ChannelHubs {
         // Only on a cluster does a subscription have several channels, and there all have the same hub.
         let hub = match numbered.first().and_then(|(_, number)| state.hubs.get(number)) {
             Some(entry) => &entry.hub,
+            // `acquire` has just made an entry for each channel, so only an empty list gets here.
             None => &self.cluster_hub,
         };
 
@@ -158,6 +159,7 @@ impl ChannelHubs {
             return usage.number;
         }
 
+        // Only the channels of a cluster have a slot.
         let (number, hub) = match self.names.slot_of(channel) {
             Some(slot) => (slot, Arc::clone(&self.cluster_hub)),
             None => {

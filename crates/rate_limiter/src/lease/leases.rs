@@ -2,7 +2,8 @@
 //!
 //! A lease is a batch of permits that this process has taken from a remote store, the *source*, and grants
 //! locally. A *fetch* gets the next batch of a key from the source. At most one is in progress for a key;
-//! callers that find too few permits wait for it.
+//! callers that find too few permits wait for it. A *peek* asks whether permits are available, and takes
+//! none.
 //!
 //! A fetch runs in a task (`fetch.rs`), and passes through these calls:
 //!
@@ -201,7 +202,7 @@ impl Leases {
     }
 
     /// Returns the unused permits of a lease that has ended, which have to be given back, and how many
-    /// permits to fetch.
+    /// permits to fetch. That is at least `cost`, which the request needs.
     pub(super) fn prepare_fetch(
         &self,
         key: &[u8],
@@ -212,6 +213,7 @@ impl Leases {
         self.trips.fetch_add(1, Ordering::Relaxed);
         let mut shard = self.shard(key).lock();
         let Some(lease) = shard.get_mut(key) else {
+            // A lease with a fetch is not evicted, so `close` has removed it.
             return (None, cost);
         };
 
@@ -290,7 +292,7 @@ impl Leases {
         true
     }
 
-    /// Ends a fetch without a response, because its task was dropped.
+    /// Ends a fetch without a response, because its task was dropped. The caller wakes the waiters.
     pub(super) fn abandon_fetch(&self, key: &[u8]) {
         if let Some(lease) = self.shard(key).lock().get_mut(key) {
             lease.fetch = None;
@@ -459,9 +461,10 @@ impl FetchWaiter {
     pub(super) async fn finished(mut self) -> Result<()> {
         let outcome = self.0.wait_for(|outcome| *outcome != Outcome::InProgress).await;
         match outcome.map(|outcome| *outcome) {
+            // The wait never ends with `InProgress`.
             Ok(Outcome::Finished | Outcome::InProgress) => Ok(()),
             Ok(Outcome::Failed(kind)) => Err(source_failed(kind)),
-            // The runtime was shut down.
+            // The notifier was dropped without an outcome, as when the runtime is shut down.
             Err(_) => Err(source_failed(ErrorKind::Unavailable)),
         }
     }
@@ -517,12 +520,15 @@ mod tests {
     #[test]
     fn an_ended_lease_is_evicted_once_its_permits_have_refilled() {
         let limit: Limit = "10/s".parse().unwrap();
+        // Each shard has room for one lease, and this many keys fill all of them.
         let leases = Leases::new(SHARDS);
         for key in 0..10_000_u32 {
             lease(&leases, &key.to_be_bytes(), &limit);
         }
 
         let lookup_new_key = |now| leases.lookup(b"new", now, Request::Take(1)).unwrap().0;
+        // A lease ends after one second, and its 10 permits take another to refill. Until then, the shard
+        // stays full.
         assert!(matches!(lookup_new_key(2 * SECOND - 1), Lookup::Miss));
         assert_eq!(leases.stats().lost, 0);
 

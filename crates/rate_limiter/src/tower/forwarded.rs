@@ -33,7 +33,8 @@ pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Op
     let elements = lines.flat_map(|line| ElementsFromRight {
         unread: Some(line.as_bytes()),
     });
-    // The `?` only ends the closure: an element with unbalanced quotes becomes an item of `None`.
+    // An element with unbalanced quotes is `None`. The `?` passes that on as the item, and does not end the
+    // iteration.
     elements.map(move |element| parse_element(element?, field))
 }
 
@@ -74,7 +75,8 @@ impl<'a> Iterator for ElementsFromRight<'a> {
     }
 }
 
-/// Parses `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` and `[2001:db8::1]:80`.
+/// Parses `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` and `[2001:db8::1]:80`. An IPv4 address
+/// that is mapped into IPv6 is returned as IPv4.
 fn parse_address(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(address.to_canonical());

@@ -1,8 +1,10 @@
 //! The tower service that decides on each HTTP request, and then calls the inner service or refuses.
 //!
-//! A tier is a class of requests with a limiter of its own. A plan is a limit chosen at run time, which
-//! replaces that of the tier. "Fields" are the headers `RateLimit` and `RateLimit-Policy`.
-//! The *policies* are the parts of a limit, prepared as values for those headers.
+//! - A *tier* is a class of requests with a limiter of its own.
+//! - A *plan* is a limit chosen at run time, which replaces that of the tier.
+//! - The *fields* are the response headers `RateLimit` (`Fields::limit`) and `RateLimit-Policy`
+//!   (`Fields::policy`).
+//! - The *policies* are the parts of a limit, prepared as values for those headers.
 
 use std::{
     fmt, mem,
@@ -243,6 +245,7 @@ impl<L, F, R> Inner<L, F, R> {
 
         match self.on_store_error {
             OnStoreError::Allow => {
+                // In the other arm, `refuse` does the counting.
                 self.counts.count_store_failure();
                 Verdict::Pass {
                     delay: Duration::ZERO,
@@ -277,7 +280,8 @@ impl<L, F, R> Inner<L, F, R> {
         };
         let mut response = self.refuse(&denial, fields);
 
-        // `Retry-After` equals the parameter `t` of `RateLimit`, unless `on_denied` has set it.
+        // `Retry-After` has the same seconds as the parameter `t` of `RateLimit`, unless `on_denied` has set
+        // it.
         response
             .headers_mut()
             .entry(RETRY_AFTER)

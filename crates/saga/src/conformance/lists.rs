@@ -32,6 +32,7 @@ async fn what_is_due_is_listed(fixture: Fixture) {
         );
     }
 
+    // The leases of these two end at 100 as well, but only running sagas are due.
     for (id, phase) in [("ended", Phase::Ended), ("parked", Phase::Parked)] {
         let saga = fixture.begin(id).await;
         let append = Append {

@@ -76,7 +76,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move {
             let saga = id.into();
             match self.execute(saga.clone(), value).await {
-                // Also if this call began the saga, and another process has taken it over.
+                // The saga is in progress elsewhere. That includes one that this call began, and that another
+                // process has taken over. If it is gone from the log by now, the conflict is returned.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
                     wait_for_outcome(&self.0, &saga).await?.ok_or(error)
                 }
@@ -141,6 +142,7 @@ async fn wait_for_outcome<T: Value, S, L: SagaLog>(
         if let Some(outcome) = stored_outcome(&stored, engine.log.capability().backend)? {
             return Ok(Some(outcome));
         }
+        // The end of the pause and a notification both mean: read again.
         let _ = timeout(backoff.pause(), end).await;
     }
 }

@@ -45,6 +45,7 @@ async fn calls_fail_in_time_without_brokers_and_go_on_with_them() {
     let first = 1.into();
     let (write, read) = tokio::join!(begin(&log, 2), log.load(&first));
     assert!(start.elapsed() < TIMEOUT / 2, "{:?}", start.elapsed());
+    // The write may still reach a broker, while a read has no effect.
     assert_eq!(write.unwrap_err().retry(), Retry::Ambiguous);
     assert_eq!(read.unwrap_err().retry(), Retry::Safe);
     brokers.broker_up(1).unwrap();
@@ -69,8 +70,10 @@ async fn nothing_is_left_of_a_log_that_is_closed_or_dropped() {
     let dropped = open(&brokers.bootstrap_servers()).await;
     begin(&closed, 1).await.unwrap();
     closed.close().await.unwrap();
+    // The reading thread has its own reference while it runs. After `close`, only that of the handle is left.
     assert_eq!(Arc::strong_count(closed.topic_log()), 1, "the thread has it, too");
 
+    // Without `close`, the thread ends when the last clone is dropped.
     let left: Weak<TopicLog> = Arc::downgrade(dropped.topic_log());
     let clone = dropped.clone();
     drop(dropped);

@@ -188,8 +188,8 @@ impl Assignor {
 mod tests {
     use super::*;
 
-    /// Lets the members beat in turn, without entries in progress, until nothing changes. Returns how many
-    /// partitions each has.
+    /// Sends ten rounds of heartbeats, in which each member gives up at once what it was asked to. That is
+    /// enough for the assignment to settle. Returns how many partitions each member has.
     fn settle(assignor: &mut Assignor, now: u64, members: &[u64]) -> Vec<usize> {
         let mut leaving = vec![Vec::new(); members.len()];
         let mut counts = vec![0; members.len()];
@@ -209,6 +209,7 @@ mod tests {
     fn members_come_and_go_and_each_has_its_share() {
         for partitions in [1, 4, 16, 17] {
             let mut assignor = Assignor::new(partitions);
+            // The group grows to six members, and then shrinks and grows again.
             for count in (1..=6).chain([3, 1, 5]) {
                 let members: Vec<u64> = (0..count).collect();
                 (count..6).for_each(|member| assignor.leave(member));
@@ -228,6 +229,7 @@ mod tests {
     fn a_clock_that_is_set_back_makes_no_lease_longer() {
         let mut assignor = Assignor::new(4);
         assignor.heartbeat(3_600_000, 1, 10, &[]);
+        // The clock goes back. Member 1 keeps its partitions, but its lease now ends at 1,010.
         assert!(assignor.heartbeat(1_000, 2, 10, &[]).partitions.is_empty());
         assert_eq!(
             (assignor.count_members(1_009), assignor.count_members(1_010)),
@@ -240,12 +242,13 @@ mod tests {
         {
             let stored = assignor.encode();
             assert_eq!(Assignor::decode(&stored), Some(assignor));
+            // A cut within a number is refused. A cut between numbers may read as fewer partitions.
             assert!((1..stored.len()).all(|end| end % 8 == 0 || Assignor::decode(&stored[..end]).is_none()));
         }
     }
 
     #[test]
-    fn what_a_silent_member_had_is_free_after_its_lease_and_not_before() {
+    fn the_partitions_of_a_silent_member_are_freed_only_when_its_lease_ends() {
         let mut assignor = Assignor::new(4);
         assert_eq!(assignor.heartbeat(0, 1, 10, &[]).partitions, [0, 1, 2, 3]);
         assert!(assignor.heartbeat(9, 2, 10, &[]).partitions.is_empty());

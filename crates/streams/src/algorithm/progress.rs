@@ -92,6 +92,7 @@ impl Progress {
         self.words[word] |= bit;
         self.drop_full_words();
 
+        // A done entry needs no attempts.
         if !self.attempts.is_empty() {
             self.attempts.remove(&offset);
         }
@@ -203,18 +204,20 @@ mod tests {
     }
 
     #[test]
-    fn suspects_stay_suspects_after_a_clean_stop_and_no_others_join_them() {
+    fn a_clean_stop_keeps_earlier_suspects_and_adds_none() {
         let mut progress = Progress::new(0);
+        // The first owner crashes while active, and the partition has 10 entries, so these are suspects.
         progress.mark_active();
         let mut next = stored(&progress);
         next.limit_suspects(10);
+        // The next owner fetches more entries, but stops cleanly.
         next.mark_delivered(500);
         next.release();
         assert_eq!([9, 10].map(|offset| stored(&next).tries(offset)), [1, 0]);
     }
 
     #[test]
-    fn an_entry_that_waits_for_hours_makes_no_later_one_come_again() {
+    fn done_entries_far_beyond_a_waiting_one_are_stored_as_done() {
         let mut progress = Progress::new(0);
         progress.set_attempts(0, failed(1_800_000_000_000));
         (1..100_000).for_each(|offset| _ = progress.mark_done(offset));
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_failures_of_an_outage_fit_into_little_room_and_are_not_due_earlier() {
+    fn many_consecutive_retries_fit_the_size_limit_and_are_not_due_earlier() {
         let mut progress = Progress::new(0);
         (0..20_000).for_each(|offset| progress.set_attempts(offset, failed(1_800_000_000_000 + 7 * offset)));
         let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
@@ -247,6 +250,7 @@ mod tests {
         let mut progress = Progress::new(0);
         for offset in 0..120_000 {
             if offset % 1_000 == 0 {
+                // The prime factor scatters the due times over a day.
                 progress.set_attempts(offset, failed(1_800_000_000_000 + offset * 7_919 % 86_400_000));
             } else {
                 progress.mark_done(offset);
@@ -296,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_that_is_open_is_where_to_go_on() {
+    fn the_low_watermark_is_the_first_entry_that_is_not_done() {
         let mut progress = Progress::new(70);
         assert_eq!((progress.low_watermark(), progress.count_pending(75)), (70, 5));
         assert!(progress.mark_done(71) && !progress.mark_done(71) && !progress.mark_done(3));
@@ -315,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_behind_open_entries_are_done() {
+    fn skipped_offsets_after_an_open_entry_count_as_done() {
         let mut progress = Progress::new(0);
         progress.skip(1, 100);
         assert_eq!((progress.low_watermark(), progress.count_pending(101)), (0, 2));
@@ -324,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_behind_a_hole_stays_done() {
+    fn done_entries_after_a_skipped_range_stay_done() {
         let mut progress = Progress::new(10);
         [75, 200]
             .into_iter()
@@ -341,13 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_and_not_done_is_counted() {
+    fn deleted_entries_that_were_not_done_are_counted() {
         let mut progress = Progress::new(10);
         [12, 30, 75]
             .into_iter()
             .for_each(|offset| _ = progress.mark_done(offset));
         assert_eq!(
             (
+                // Of the 50 entries from 20 up to 70, only 30 was done.
                 progress.skip_deleted(20, 70),
                 progress.low_watermark(),
                 progress.is_done(75)
@@ -364,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_after_a_cut_is_not_done() {
+    fn truncation_resets_the_entries_from_the_cut_on() {
         let mut progress = Progress::new(100);
         [102, 103, 300]
             .into_iter()
@@ -391,10 +396,12 @@ mod tests {
         assert_eq!([3, 4, 10].map(|offset| progress.tries(offset)), [4, 1, 0]);
 
         let stored = Progress::decode(&progress.encode()).unwrap();
+        // Without a release, the reader assumes a crash: entry 4 is a suspect, but 5,000 is too far ahead.
         assert_eq!([3, 4, 5_000].map(|offset| stored.tries(offset)), [4, 1, 0]);
         progress.release();
 
         let stored = Progress::decode(&progress.encode()).unwrap();
+        // After a release, only the recorded deliveries count.
         assert_eq!([3, 4, 10].map(|offset| stored.tries(offset)), [4, 0, 0]);
     }
 
@@ -402,7 +409,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn little_room_loses_details_and_invents_none(
+        fn a_size_limit_marks_no_open_entry_as_done_and_makes_no_retry_earlier(
             done in prop::collection::vec(0_u64..12_000, 0..2_000),
             due in prop::collection::btree_map(0_u64..12_000, 0_u64..1 << 41, 0..400),
         ) {
@@ -420,7 +427,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_stored_is_read_and_anything_else_is_no_panic(
+        fn the_stored_form_round_trips_and_garbage_does_not_panic(
             start in 0_u64..1_000, done in prop::collection::vec(0_u64..3_000, 0..300),
             garbage in prop::collection::vec(any::<u8>(), 0..60),
         ) {
@@ -430,6 +437,7 @@ mod tests {
             prop_assert_eq!(stored.low_watermark(), progress.low_watermark());
             prop_assert!((0..4_000).all(|offset| stored.is_done(offset) == progress.is_done(offset)));
             prop_assert_eq!(progress.count_pending(4_000), (start..4_000).filter(|offset| !done.contains(offset)).count() as u64);
+            // Any result will do, as long as it does not panic.
             let _ = Progress::decode(&garbage);
         }
     }

@@ -66,7 +66,8 @@ struct AssignedPartition {
     next_position: u64,
     /// The progress has changed since it was stored.
     is_dirty: bool,
-    /// The stored progress says that no entry is being handled. The next delivery has to change that.
+    /// The stored progress says that no entry is being handled. That has to be corrected before the next
+    /// delivery, or a crash would leave no trace of it.
     is_stored_as_idle: bool,
 }
 
@@ -150,6 +151,7 @@ impl PostgresMember {
         let ends = self.shared.partition_ends("beat").await?;
 
         for row in rows {
+            // The columns are `partition`, `low` and `progress`. `parse_progress` reads the last two.
             let partition: i32 = column("beat", &row, 0)?;
             let mut progress = parse_progress("beat", &row, 1)?;
 
@@ -312,7 +314,8 @@ impl PostgresMember {
         }
     }
 
-    /// The partitions that are not revoked. Each call starts with another one, so that they take turns.
+    /// The partitions of the member, except for those in `revoked`, which it is about to give up. Each call
+    /// starts with another one, so that they take turns.
     fn next_read_order(&mut self, revoked: &[u32]) -> Vec<u32> {
         let mut partitions: Vec<u32> = self.assigned.keys().copied().collect();
         partitions.retain(|partition| !revoked.contains(partition));

@@ -185,6 +185,7 @@ impl ProxiedConnection {
                 continue;
             }
 
+            // Only a connection that discards has no target, and its chunks were dropped above.
             let Some(target) = target else { return };
             if bytes.is_empty() {
                 // Pass the end of the stream on. If that fails, the target is disconnected already.

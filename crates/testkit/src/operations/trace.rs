@@ -137,7 +137,7 @@ impl State {
         self.events.push((self.started_at.elapsed(), event));
     }
 
-    /// What the next call of an item does.
+    /// What the next call of the handler does for an item. After the end of its script, every call succeeds.
     pub(super) fn take_next_call(&mut self, id: usize) -> Call {
         self.scripts.get_mut(id).and_then(Vec::pop).unwrap_or(Call::DONE)
     }

@@ -12,6 +12,7 @@ const GENERALIZED_TIME: u8 = 0x18;
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 
+// The object identifiers 2.5.4.3 and 2.5.29.17. DER packs their first two numbers into one byte.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
 
@@ -43,7 +44,8 @@ impl<'a> Certificate<'a> {
         let signature_algorithm = parts.next_with_tag(SEQUENCE)?.content;
         let signature = parts.next_bit_string()?;
 
-        // Skips the version, which a certificate of version 1 lacks, and the serial number after it.
+        // The first field is the version, and the second the serial number. A certificate of version 1 has no
+        // version field, and starts with the serial number. Neither value is needed.
         let mut fields = Elements(signed.content);
         let is_version_1 = fields.next()?.tag != VERSION;
         if !is_version_1 {
@@ -251,6 +253,8 @@ mod tests {
         assert_eq!(certificate.common_name(), Some("db"));
         assert!(certificate.has_alternative_names() && !certificate.is_version_1);
 
+        // Every truncated certificate is refused. One with a changed byte may parse, but reading it must not
+        // panic.
         for index in 0..der.len() {
             assert!(Certificate::parse(&der[..index]).is_none());
 

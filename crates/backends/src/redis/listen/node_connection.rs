@@ -46,7 +46,8 @@ pub(super) struct NodeConnection {
     pub(super) fence_waiters: Vec<Arc<ActivationWaiter>>,
     pub(super) pending: PendingReplies,
     pub(super) health_check: HealthCheck,
-    /// How often the login had changed when the connection logged in.
+    /// How often the login had changed when the connection logged in. If the settings have another count, the
+    /// connection logs in again.
     login_version: u64,
     /// The time of the next health check.
     pub(super) next_check_at: Instant,
@@ -284,7 +285,7 @@ pub(super) const FENCE: Channel = Channel {
     name: bytes::Bytes::new(),
 };
 
-/// Whether the node reports that it is a replica.
+/// Whether the reply to `INFO replication` says that the node is a replica.
 pub(super) fn is_replica(reply: &[u8]) -> bool {
     const REPLICA: &[u8] = b"role:slave";
     reply.windows(REPLICA.len()).any(|part| part == REPLICA)

@@ -153,7 +153,8 @@ mod tests {
     use super::*;
     use crate::{Kind, Order};
 
-    /// Requests of random traders, some of them invalid. Returns the entries of the journal.
+    /// Makes `requests` random requests of three traders, some of them invalid. Returns the entries of the
+    /// journal.
     fn trade(market: &mut Market, random: &mut SplitMix64, requests: u64) -> Vec<u8> {
         let mut journal = Vec::new();
         let mut accepted = 0;
@@ -165,8 +166,11 @@ mod tests {
             let price = 95 + random.below(11) as u32;
             let quantity = random.below(9) as u32;
             let newest = market.orders(trader).next_back().map_or(0, |order| order.number);
+            // `~N` names the order with the number `N`: here, one of the trader's latest 20.
             let known = format!("~{}", newest.saturating_sub(random.below(20)));
 
+            // Of ten requests, one cancels, one replaces, and eight place an order: two of each kind but the
+            // first.
             accepted += u64::from(match random.below(10) {
                 0 => market.cancel(trader, &known, &mut journal).is_ok(),
                 1 => market
@@ -187,15 +191,17 @@ mod tests {
                 }
             });
 
+            // Nothing reads the changes here, so they are discarded.
             market.take_changes(&mut Vec::new());
         }
 
+        // The test would prove little if nearly all requests were refused.
         assert!(3 * accepted >= requests, "{accepted} of {requests}");
         journal
     }
 
     #[test]
-    fn a_restored_market_goes_on_as_the_one_before() {
+    fn a_restored_market_behaves_like_the_original() {
         let symbols = ["OAK", "ELM"].map(String::from).to_vec();
         let setup = Setup {
             traders: 1,
@@ -217,6 +223,7 @@ mod tests {
             let mut again = Market::with_state(setup.clone(), &state[len..]).unwrap();
             assert!(again.state() == state, "after {requests} requests");
 
+            // The same further requests must have the same effects on both markets.
             let seed = random.below(u64::MAX);
             let journals =
                 [&mut market, &mut again].map(|market| trade(market, &mut SplitMix64(seed), 10_000));
@@ -225,6 +232,7 @@ mod tests {
                 "after {requests} requests"
             );
 
+            // A truncated state is refused.
             for end in [len, len + 1, state.len().midpoint(len), state.len() - 1] {
                 assert!(
                     Market::with_state(setup.clone(), &state[len..end]).is_err(),

@@ -188,6 +188,7 @@ impl Store for RedisStore {
             return Ok(false);
         };
 
+        // One command deletes the board together with all its seasons.
         let mut unlink = cmd("UNLINK");
         unlink.arg(&keys.board);
         for season in inner.seasons("remove", &keys).await? {
@@ -354,6 +355,7 @@ impl Store for RedisStore {
     }
 
     async fn around(&self, board: &str, season: u32, id: &str, neighbours: usize) -> Result<Vec<Row>> {
+        // No participant has an empty id, and `rows.lua` would take it for "from the top".
         if id.is_empty() {
             return Ok(Vec::new());
         }
@@ -469,6 +471,7 @@ impl Inner {
 
     /// The seasons of a board that have had points.
     async fn seasons(&self, op: &'static str, keys: &BoardKeys) -> Result<Vec<u32>> {
+        // The hash of the board has a field `season N` for each of them, next to `settings`.
         let fields: Vec<String> = self.query(op, cmd("HKEYS").arg(&keys.board)).await?;
         let seasons = fields
             .iter()
@@ -510,14 +513,18 @@ impl Inner {
     fn parse_rows(&self, reply: Value, ranking: Ranking) -> Result<Vec<Row>> {
         let op = "rows";
         let mut values = self.parse::<Vec<Value>>(op, reply)?.into_iter();
+        // An empty reply means that there are no such rows.
         let (Some(offset), Some(with_more_merit)) = (values.next(), values.next()) else {
             return Ok(Vec::new());
         };
+        // The *place* counts rows. The *rank* may be shared by rows with equal merit, also with rows before
+        // this range.
         let mut numbering = ranking.numbering(self.parse(op, offset)?, self.parse(op, with_more_merit)?);
 
         let mut rows = Vec::new();
         while let (Some(id), Some(score), Some(name)) = (values.next(), values.next(), values.next()) {
-            // Redis writes whole numbers up to 2^53 without an exponent.
+            // The score is a float, but parses as an integer: Redis writes whole numbers up to 2^53 without
+            // an exponent.
             let merit = self.parse::<i64>(op, score)?.saturating_neg();
             let (place, rank) = numbering.next(merit);
             let name: String = self.parse(op, name)?;
@@ -539,6 +546,7 @@ impl Inner {
 impl Inner {
     /// Sends one command, and parses its reply.
     async fn query<T: FromRedisValue>(&self, op: &'static str, command: &mut Cmd) -> Result<T> {
+        // A pipeline returns one reply for each command, so there is exactly one.
         let reply = self.pipeline(op, &[command.take()]).await?.pop();
         self.parse(op, reply.unwrap_or(Value::Nil))
     }
@@ -615,6 +623,7 @@ fn report_arguments(
 }
 
 fn random_generation() -> u64 {
+    // Each `RandomState` has other random keys, so the hash of any value is a random number.
     RandomState::new().hash_one(0)
 }
 

@@ -74,6 +74,7 @@ impl DeliveryQueue {
                 delivery.state = State::Sent;
                 delivery.was_recorded = Some(provider == ProviderKind::Recording);
                 self.counts.sent[index] += 1;
+                // An earlier attempt may have arrived too, so the recipient may have the message twice.
                 self.counts.repeated[index] += u64::from(delivery.may_have_arrived);
             }
             Verdict::Again {
@@ -187,12 +188,14 @@ impl DeliveryQueue {
             let index = channel as usize;
             let delivery = &mut entry.deliveries[index];
             match delivery.state {
+                // A held message is in no counter, and its timer was removed above.
                 State::Held => {}
                 State::Queued => self.counts.queued[index][entry.priority as usize] -= 1,
                 State::Waiting => {
                     self.counts.waiting[index] -= 1;
                     self.timers.remove(Timer::retry(delivery.retry_at, slot, channel));
                 }
+                // The message is with a worker, has ended, or was never requested.
                 _ => continue,
             }
 

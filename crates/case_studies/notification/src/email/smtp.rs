@@ -76,7 +76,8 @@ impl Failure {
         }
     }
 
-    /// A failure that this client has found by itself, without a reply of the server.
+    /// A failure that this client has found by itself. `code` is the reply that a server would have given, if
+    /// there is one.
     fn local(stage: Stage, code: Option<u16>, reason: &str) -> Self {
         Self {
             stage,
@@ -91,7 +92,8 @@ impl Server {
     /// Reads a URL as [`Email::new`](crate::Email::new) describes it. Its path is the name for the greeting.
     /// An error does not repeat the URL, which may have a password.
     pub(super) fn parse(url: &str) -> Result<Self, &'static str> {
-        // The rest of a password with such a character would be read as the path or the query.
+        // A password with an unescaped `/`, `?` or `#` is refused: the rest of it would be read as the path,
+        // the query or the fragment.
         let user_info = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
         if user_info.is_some_and(|(user_info, _)| user_info.contains(['/', '?', '#'])) {
             return Err("write / ? # in the password of the mail server as %2F %3F %23");
@@ -202,6 +204,7 @@ impl Server {
                     "the mail server does not offer STARTTLS; use smtps://, or allow plain text by ?tls=none";
                 return Err(Failure::local(Stage::Connection, None, reason));
             }
+            // The connection is encrypted from the start, or may stay in plain text.
             _ => {}
         }
 
@@ -313,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_says_how_to_log_in_and_how_to_encrypt() {
+    fn a_url_gives_the_host_the_port_and_the_login() {
         let server = Server::parse("smtps://me%40shop:a%2Bb%25@bücher.example/shop.example").unwrap();
         assert_eq!((&*server.host, server.port), ("xn--bcher-kva.example", 465));
         assert_eq!(
@@ -329,6 +332,7 @@ mod tests {
         ];
 
         assert_eq!(ports.map(|url| Server::parse(url).unwrap().port), [25, 587, 2525]);
+        // Each is refused, and no error shows the password.
         for wrong in [
             "",
             "mail.example.com",

@@ -37,8 +37,8 @@ pub(super) struct PostgresStorage {
     holder: String,
     /// The number of the queue in `notice_queues1`, once it was claimed; 0 before.
     queue_number: AtomicI32,
-    /// The number of the last write. A write that was given up may still arrive, and must not undo later
-    /// ones.
+    /// The number of the last write. A write that was given up may still reach the server, which tells by its
+    /// number that it must not undo later ones.
     last_write: AtomicI64,
 }
 
@@ -53,6 +53,7 @@ impl PostgresStorage {
         }
     }
 
+    /// The SQL that creates the tables and functions in `schema`.
     pub(super) fn migration(schema: &str) -> String {
         migration(schema, "notification", STEPS)
     }
@@ -68,7 +69,8 @@ impl PostgresStorage {
 
     /// Adds a row of the query in `load`.
     fn load_row(&self, row: &Row, loaded: &mut LoadedValues) -> Result<()> {
-        // Column 1 is the shortened key, which only paging needs. `add` refuses a kind that it does not know.
+        // The columns are the kind, the shortened key (which only paging needs), the full key and the value.
+        // A negative kind becomes `usize::MAX`, which `add` refuses like any unknown kind.
         let kind = usize::try_from(column::<i32>("open", row, 0)?).unwrap_or(usize::MAX);
         let full_key = column("open", row, 2)?;
         let value = column("open", row, 3)?;

@@ -59,7 +59,7 @@ pub struct QuietHours {
     pub to: Box<str>,
 }
 
-/// Stands for a key of a browser in responses, since those are secret.
+/// Replaces the keys of a push subscription in responses, since those are secret.
 const HIDDEN: &str = "..";
 
 /// The name and the profile with which a recipient is added. A name that is an address is normalized, and is
@@ -78,6 +78,7 @@ pub(super) fn set_address(profile: &mut Profile, address: &Address) {
     let text = Some(address.text.as_str().into());
     match address.channel {
         Channel::Sms => profile.phone = text,
+        // An `Address` is never for push, so this is e-mail.
         _ => profile.email = text,
     }
 }
@@ -93,8 +94,8 @@ pub(super) fn parse_address(channel: Channel, text: &str) -> Result<Address> {
     })
 }
 
-/// Normalizes a posted address. One that the `stored` profile has already stays as it is even if it is not
-/// valid, so that the rest of that profile can be changed.
+/// Normalizes a posted address. An invalid one is accepted if the `stored` profile already has it, so that
+/// the rest of that profile can still be changed.
 fn normalize(channel: Channel, posted: Option<Box<str>>, stored: &Profile) -> Result<Option<Box<str>>> {
     let Some(posted) = posted else { return Ok(None) };
 

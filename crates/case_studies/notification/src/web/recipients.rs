@@ -53,6 +53,8 @@ type OptOutPath = Path<(String, String, Channel)>;
 
 pub(super) async fn get(State(app): State<AppState>, Path(name): Path<String>) -> HandlerResult {
     let recipients = app.recipients();
+    // `find_any_spelling` skips a recipient that release 0.1.0 added under a name like
+    // `Ada <ada@example.com>`, without an address. The exact name still finds it.
     let Some(id) = recipients
         .find_any_spelling(&name)
         .or_else(|| recipients.find(&name))

@@ -85,6 +85,7 @@ async fn send_to(app: &AppState, to: RecipientId, channel: Channel) -> Result<Te
         Outcome::Unknown { why } => TestResult::not_sent("unknown", why),
         Outcome::Refused { why } => TestResult::not_sent("refused", why),
         Outcome::Gone { why } => TestResult::not_sent("unreachable", why),
+        // The recipient has an address, so what is missing is a provider that can use it.
         Outcome::NoAddress if has_address => TestResult::not_sent("unreachable", NO_SERVER),
         Outcome::NoAddress => {
             TestResult::not_sent("unreachable", "the recipient has no address for this channel")

@@ -89,7 +89,8 @@ impl Connections {
     /// Evicts a connection, and waits for its permit. `None` if none waits for its client, or it is not
     /// closed in time.
     async fn evict_for_permit(&self) -> Option<OwnedSemaphorePermit> {
-        // `overload_log` limits how often this warning is logged.
+        // `overload_log` limits how often this warning is logged. `connections` is how many have found the
+        // server full since the last warning.
         if let Some(connections) = self.overload_log.record_event() {
             tracing::warn!(
                 target: SERVER_TARGET,

@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::quote;
 
-/// Characters that group thousands under both conventions.
+/// Characters that group thousands under both conventions: spaces of several widths, and apostrophes.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
 /// An `i128` holds every number of this many digits.
 const MAX_DIGITS: u32 = 38;
@@ -32,7 +32,8 @@ pub enum DecimalMark {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decimal {
-    /// The value is `digits / 10^decimals`. The fraction has no trailing zeros, so equal numbers are equal.
+    /// The value is `digits / 10^decimals`. The fraction has no trailing zeros, so equal numbers have equal
+    /// fields.
     digits: i128,
     decimals: u32,
 }
@@ -120,6 +121,7 @@ impl NumberFormat {
 
     /// Reads a cell of a column whose numbers may have fractions.
     pub(super) fn decimal(self, cell: &str) -> Result<Decimal, String> {
+        // A comma-separated file has no decimal commas, so the point is the fallback there.
         self.read(cell, self.is_comma_separated.then_some(DecimalMark::Point))
     }
 
@@ -278,6 +280,7 @@ fn is_grouped(whole: &str, group_mark: char) -> bool {
     else {
         return false;
     };
+    // A valid number has fewer groups than this, so the limit only bounds the work for a long cell.
     let groups: Vec<&str> = whole.splitn(MAX_DIGITS as usize, mark).collect();
     let [first, middle @ .., last] = &groups[..] else {
         return false;

@@ -32,9 +32,9 @@ pub(super) struct LinkText {
     text: Box<str>,
 }
 
-/// How long the texts are used. Other processes may have changed links meanwhile.
+/// Texts are dropped at this age, because other processes may have changed links meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(600);
-/// After this time, they are read again while they are used.
+/// Texts of this age are read again in the background. Searches use the old ones until then.
 const REFRESH_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of links of an owner whose texts are kept. With texts of 100 bytes, that is 150 MB.
 pub(super) const MAX_LINKS: usize = 1 << 20;
@@ -110,8 +110,9 @@ impl Texts {
         }
     }
 
-    /// Adds the newest links of an owner, the newest first. `limit` is how many were requested, so a full
-    /// list may be followed by more. Returns `false` if the texts cannot be used.
+    /// Adds those links in `newest` that have no text yet. `newest` has the latest links of the owner from
+    /// the store, the newest first. `limit` is how many were requested, so the store may have more if the
+    /// list is full. Returns `false` if the texts cannot be used.
     pub(super) fn add_newest(
         &self,
         owner: &str,

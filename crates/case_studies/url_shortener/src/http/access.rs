@@ -79,7 +79,8 @@ impl Service {
     /// Charges new links to the quota of the sender or, without tokens, of the address.
     pub(super) fn charge_quota(&self, permit: &Permit, links: u32) -> Result<(), Problem> {
         let address = permit.client.map(|client| client.to_string()).unwrap_or_default();
-        // A service without tokens is "open".
+        // An *open* service has no tokens. Its clients whose address is unknown share the quota of the empty
+        // key.
         let key = if self.access.is_open() {
             &*address
         } else {
@@ -159,8 +160,8 @@ impl Service {
         }
     }
 
-    /// Up to `limit` links of a scope that contain `text`, behind the link `after`: owner by owner, and the
-    /// newest first.
+    /// Up to `limit` links of a scope that contain `text`, and that follow the link `after`. They are listed
+    /// owner by owner, and the newest first.
     pub(super) async fn search(
         &self,
         scope: &Scope,

@@ -139,6 +139,7 @@ pub(super) fn unset_if_none<T>(value: Option<T>) -> MaybeUnset<T> {
     value.map_or(MaybeUnset::Unset, MaybeUnset::Set)
 }
 
+/// Cuts `time` to whole seconds. A CQL timestamp counts milliseconds.
 pub(super) fn to_timestamp(time: Time) -> CqlTimestamp {
     CqlTimestamp(seconds(time).cast_signed().saturating_mul(1_000))
 }

@@ -140,6 +140,7 @@ impl Client {
             }
         };
 
+        // Step 1, and then step 2. The lock is held until both are done.
         let (created, number) = self.put(new, now).await?;
         let Some(code) = created.code() else {
             return Ok((created, number));
@@ -204,6 +205,8 @@ impl Client {
             .cql
             .row::<(i64, String, bool, i64)>("create", &self.statements.select_response, key)
             .await?;
+        // `digest` is a hash of the parameters of the first request, and `was_new` whether that created the
+        // link.
         let Some((digest, code, was_new, written_at)) = row else {
             return Ok(StoredResponse::default());
         };
@@ -293,8 +296,8 @@ impl Client {
         Ok(())
     }
 
-    /// Deletes a link whose code was not returned to any caller. If that fails, the link works, but its code
-    /// remains unknown.
+    /// Deletes a link whose code was not returned to any caller. An error is ignored: the link then stays,
+    /// but nobody knows its code.
     async fn delete_unused(&self, code: &Code, number: u64) {
         let values = (&*self.name, code.as_str(), number.cast_signed());
         let _ = self

@@ -1,7 +1,10 @@
-//! The tables and the prepared statements. A *transaction* is a lightweight transaction, a statement with
-//! `IF`. A *part* numbers the partitions over which the links of an owner, or the clicks on a link, are
-//! spread. A *writer* is a process that sends numbered batches of clicks; `up_to` is the last batch that a
-//! row includes.
+//! The tables and the prepared statements.
+//!
+//! - A *transaction* is a lightweight transaction, a statement with `IF`.
+//! - The links of an owner, and the clicks on a link, are spread over several partitions. A *part* is the
+//!   number of one of them.
+//! - A *writer* is a process that sends numbered batches of clicks. `up_to` is the last batch that a row
+//!   includes.
 //!
 //! Every key includes the name of the store, so any number of stores can share the tables. In the column
 //! "key", a semicolon separates the partition key from the clustering columns.
@@ -218,7 +221,8 @@ impl Statements {
                 "SELECT digest, code, is_new, at FROM short1_requests WHERE name = ? AND owner = ? AND key = ?",
             )
             .await?,
-            // Twice the validity of a response, since the clocks of the client and the server may differ.
+            // The row lives for two days. That is twice the validity of a response, since the clocks of the
+            // client and the server may differ.
             store_response: transaction(
                 "UPDATE short1_requests USING TTL 172800 SET digest = ?, code = ?, is_new = ?, at = ? \
                  WHERE name = ? AND owner = ? AND key = ? IF at = ?",

@@ -32,8 +32,8 @@ pub(super) struct Backlog {
     free_numbers: Vec<usize>,
     /// The messages before this number are released next.
     release_mark: u64,
-    /// The number of readers that have not reached the mark. Between calls, 0 means that all have read
-    /// everything.
+    /// The number of readers that have not reached the mark. The mark moves on as soon as this is 0. So
+    /// outside the methods, 0 means that all readers have read everything.
     readers_behind: usize,
     /// Gaps in order, at most one before each message number.
     gaps: VecDeque<Gap>,
@@ -212,7 +212,7 @@ impl Backlog {
         self.reader_count()
     }
 
-    /// Returns the note that the inbox keeps with each reader, about its waker.
+    /// Returns what the inbox has noted about the waker of a reader. The backlog only stores it.
     pub(super) fn registration(&mut self, reader: usize) -> &mut Registration {
         &mut self.readers[reader].registration
     }
@@ -270,6 +270,7 @@ impl Backlog {
                 self.messages.drain(..count.min(self.messages.len()));
                 self.first = self.release_mark;
 
+                // All readers have passed these gaps.
                 while self.gaps.front().is_some_and(|gap| gap.before < self.first) {
                     self.gaps.pop_front();
                 }

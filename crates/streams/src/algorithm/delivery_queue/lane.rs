@@ -40,7 +40,8 @@ impl Lane {
 
     /// Takes the next entry, if it may be delivered early.
     pub(super) fn pop_early(&mut self, max_in_progress: usize) -> Option<QueuedEntry> {
-        // A redelivered entry may crash its consumer, so nothing follows it early.
+        // An entry that is delivered again may have crashed its consumer. So early delivery stops at such an
+        // entry, and also when no entry waits.
         let is_next_new = self.waiting.first().is_some_and(|next| next.attempts.is_new());
         self.allows_early &= is_next_new;
         if !self.can_deliver_early(max_in_progress) {

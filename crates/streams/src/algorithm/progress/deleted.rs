@@ -27,7 +27,7 @@ impl Progress {
         unhandled
     }
 
-    /// The offsets from `from` to `to` that are marked as done in the bitmap.
+    /// The offsets from `from` up to, but not including, `to` that are marked as done in the bitmap.
     #[cfg(any(test, feature = "kafka"))]
     fn done_between(&self, from: u64, to: u64) -> impl Iterator<Item = u64> {
         let end = self.bitmap_end();
@@ -36,6 +36,7 @@ impl Progress {
 
     /// Forgets the entries from `end` on: the log has lost them, and gives their offsets to new ones.
     pub(crate) fn truncate(&mut self, end: u64) {
+        // All remaining entries are done, so the progress starts anew at `end`.
         if end <= self.low_watermark() {
             *self = Self {
                 is_active: self.is_active,

@@ -40,6 +40,8 @@ impl Progress {
             return;
         }
 
+        // `base` is the offset of the first bit. `done` counts the set bits, so it equals the distance from
+        // `base` to the low watermark exactly if no later entry is done.
         let done: u64 = self.words.iter().map(|word| u64::from(word.count_ones())).sum();
         // If all entries before `from` are done, and none after the low watermark, the bitmap can start anew
         // at `to`. That takes constant time, however large the hole is.
@@ -57,6 +59,7 @@ impl Progress {
         let Self { base, words, .. } = Self::new(start);
         self.base = base;
         self.words = words;
+        // Keeps only the attempts from `start` on.
         self.attempts = self.attempts.split_off(&start);
         self.delivered_end = self.delivered_end.max(start);
     }
@@ -100,9 +103,12 @@ impl Progress {
             return full_form;
         }
 
-        // Done entries can be stored as words of the bitmap, at 8 bytes each, or as runs in the extension, at
-        // about 3 bytes each. Choose the shorter form. The runs of deliveries for release 0.1.0 are left out,
-        // since the extension has the attempts too.
+        // Done entries can be stored as words of the bitmap, at 8 bytes each, or as ranges in the extension,
+        // at about 3 bytes each. Choose the shorter form: what the bitmap does not cover goes into the
+        // extension.
+        //
+        // The runs of deliveries for release 0.1.0 are left out (`max_runs` is 0), since the extension has
+        // the attempts too.
         let bytes_as_runs = self.done_runs(0, MAX_WORDS).len() * 3;
         let bytes_as_bitmap = self.words.len().min(MAX_WORDS) * 8;
         let max_words = if bytes_as_runs > bytes_as_bitmap {
