@@ -62,6 +62,7 @@ fn read(path: &Path) -> anyhow::Result<ExtendedReport> {
     // Some editors begin a file with a byte-order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let value: serde_json::Value = serde_json::from_str(text).with_context(name)?;
+    // The version is checked first, so that a report of another version gets a clear error.
     match value.get("schema").and_then(serde_json::Value::as_u64) {
         Some(version) if version == u64::from(SCHEMA_VERSION) => {}
         Some(version) => {

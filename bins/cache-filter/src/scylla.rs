@@ -1,4 +1,5 @@
-//! Rows in ScyllaDB or Cassandra.
+//! The database of the load test on ScyllaDB or Cassandra: fills its table before a run, and deletes the
+//! inserted rows afterwards.
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ impl CqlRows {
         let payload = args.rows.size.payload;
         let url = args.db_url.as_deref();
         let table = CqlTable::open(args.db, url, "cache_filter_bench", items, payload).await?;
+        // Reads and writes both use quorums.
         let rows = table.source(Consistency::Quorum, Consistency::Quorum).await?;
         let value = move |key| value(key, payload);
 
@@ -42,6 +44,8 @@ impl CqlRows {
         &self,
         keys: impl Iterator<Item = u64> + Send + 'static,
     ) -> anyhow::Result<()> {
+        // `IN_FLIGHT` tasks take keys from one iterator. It is fused, because each of them reads past its
+        // end.
         let keys = Arc::new(Mutex::new(keys.fuse()));
         let mut writers = JoinSet::new();
         for _ in 0..IN_FLIGHT {

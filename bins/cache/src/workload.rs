@@ -37,7 +37,7 @@ tokio::task_local! {
 
 /// Marks the read that runs in this task as a hit. The store calls it when it finds an entry.
 pub(crate) fn record_hit() {
-    // A background refresh belongs to no operation.
+    // This fails outside `RunState::read`, as in a background refresh or a batch, where no hit is recorded.
     let _ = WAS_HIT.try_with(|hit| hit.set(true));
 }
 
@@ -174,6 +174,7 @@ impl<T: Store<u64, Value>> RunState<T> {
 
     async fn write(&self, key: u64) -> Result<Acks, WriteError> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        // `assigned_version` learns which version the database gives this write.
         let (value, assigned_version) = Value::new_write(key, sequence, self.args.size.payload);
         self.versions.begin_write(key);
 
@@ -181,7 +182,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         // A write is confirmed if no later read may return an older version.
         let is_confirmed = match &written {
             Ok(_) => true,
-            // A failover may undo this invalidation.
+            // Too few replicas have acknowledged the invalidation, so a failover may undo it.
             Err(WriteError::Under { .. }) => !self.fails_over,
             // While an invalidation is queued, this process no longer uses the entry.
             Err(WriteError::NotInvalidated { queued, .. }) => *queued && !self.fails_over,
@@ -306,7 +307,8 @@ impl<T: Store<u64, Value>> RunState<T> {
             }
 
             let rows = self.keys.count();
-            // After failovers, an entry may lack unconfirmed writes. Otherwise, no stale entry is excused.
+            // The check excuses an outdated entry whose version is at least `min_version`. After failovers,
+            // an entry may lack the unconfirmed writes. Otherwise, `u64::MAX` excuses none.
             let min_version = |key| {
                 if self.fails_over {
                     self.versions.min_version(key)

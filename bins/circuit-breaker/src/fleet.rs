@@ -121,6 +121,7 @@ async fn start_processes(
     // The fleet makes one probe at a time, which may take up to `TIMEOUT`.
     let rules = FleetRules::new(args.agree, OPEN_FOR).probes(1, TIMEOUT);
     let memory = Memory::new();
+    // On Redis, each process gets a connection of its own, and all use this name.
     let name = servers::run_name("fleet").replace(':', "-");
 
     for number in 0..count {
@@ -160,6 +161,7 @@ async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
     // The processes keep calling for as long as `_callers` lives.
     let (mut processes, _callers) = start_processes(args, count, &dependency).await?;
 
+    // A process is *stopped* while its circuit is open.
     let stopped_others = count_stopped_by_too_few(&processes, &dependency, args.agree).await?;
 
     let mut stop_delays = Vec::new();
@@ -205,6 +207,7 @@ async fn count_stopped_by_too_few(
 ) -> anyhow::Result<usize> {
     let too_few = agree - 1;
     dependency.cut_off.store(too_few, Relaxed);
+    // Leave enough time for the votes to open the other circuits, if they wrongly did.
     sleep(2 * OPEN_FOR).await;
 
     let others = &processes[too_few as usize..];
@@ -255,6 +258,7 @@ async fn measure_concurrent_probes(dependency: &Dependency, process_count: u32) 
     }
 
     dependency.max_in_flight.store(0, Relaxed);
+    // Watch for long enough that an open interval ends and probes are sent.
     sleep(3 * OPEN_FOR).await;
     dependency.max_in_flight.load(Relaxed)
 }

@@ -68,6 +68,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let run_args = run_args(args, &state.schedule);
     let config = run_args.config(None);
+    // A ceiling is the throughput of one part alone, with which the report compares the run.
     let target_ceiling = ceilings::target(args, &runtime, &config, plan)?;
     let backend_ceiling = ceilings::backend(args, &runtime, &config, directory.path(), &run_name)?;
 
@@ -86,6 +87,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
 
         report::add(args, &plan, &state, report);
+        // On Redis, also report the memory of the server.
         if let Ok(Some(server)) = args.redis_config() {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }

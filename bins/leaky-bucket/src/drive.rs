@@ -105,6 +105,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     });
 
     if let Some(killer) = killer {
+        // The task still waits if the run has ended before half of the entries had departed.
         killer.abort();
     }
     runtime.block_on(async {
@@ -161,7 +162,7 @@ fn start_shapers(
         let mut cpu_waits = CpuWaits::default();
         let sink = move |entry: &Delivery, now| {
             stats.record_departure(entry, now, &mut cpu_waits);
-            // The shaper is to acknowledge the entry.
+            // `true` tells the shaper to acknowledge the entry.
             true
         };
 

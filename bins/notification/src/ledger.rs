@@ -134,6 +134,8 @@ const LAP_BITS: u64 = !ID_BITS;
 impl ArrivedIds {
     /// Creates a ring for at least `window` ids.
     fn new(window: u64) -> Self {
+        // Add one word for the rounding of the division, and one because the window may begin in the middle
+        // of a word.
         let len = (window / IDS_PER_WORD + 2).next_power_of_two() as usize;
         Self {
             words: bytemuck::allocation::zeroed_slice_box(len),
@@ -151,15 +153,18 @@ impl ArrivedIds {
         let word = &self.words[position as usize & (self.words.len() - 1)];
         let lap = (position >> self.words.len().ilog2()) << IDS_PER_WORD;
 
+        // A word of another lap starts over, with this lap and no ids.
         let add_bit = |old: u64| {
             let current = if old & LAP_BITS == lap { old } else { lap };
             Some(current | bit)
         };
+        // `add_bit` never returns `None`, so the update always succeeds.
         let (Ok(old) | Err(old)) = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_bit);
 
         if old & LAP_BITS == lap {
             return old & bit == 0;
         }
+        // The update has overwritten the ids of another lap, which `count` must still include.
         self.cleared.fetch_add(count_ids(old), Ordering::Relaxed);
         true
     }
@@ -184,6 +189,7 @@ fn a_run_that_is_longer_than_the_window_has_only_real_repeats() {
     let ids = ArrivedIds::new(WINDOW);
     for id in FIRST_ID..FIRST_ID + COUNT {
         assert!(ids.insert(id), "{id} is new");
+        // The oldest id in the window is still known, although the ring has gone round many times.
         assert!(!ids.insert((id - WINDOW).max(FIRST_ID)), "a repeat after {id}");
     }
     assert_eq!(ids.count(), COUNT);

@@ -127,6 +127,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
             return closed;
         }
 
+        // Another process has taken over: stop sending, and stand by again.
         server.wait_for(LEASE_EXPIRED);
         center.close(DRAIN_TIMEOUT).await;
     }
@@ -285,7 +286,8 @@ impl ServeArgs {
             }
         }
 
-        // This comes last, since it prevents the process that opened the store before from writing to it.
+        // `--people-url` moves the recipients to a database of their own. It is opened last, since that
+        // prevents the process that opened it before from writing to it.
         if let Some(url) = &self.people_url {
             store = remote_queue::recipients(&read_secret(url)?, self.service.name(&SERVICE)).await?;
         }

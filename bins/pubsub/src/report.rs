@@ -14,7 +14,8 @@ const MAX_LISTED: usize = 8;
 pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     let subscribers = &state.reading;
     let final_state = state.final_state.lock();
-    // The ledger has a lower and an upper bound, since a failed call may have published its message.
+    // The ledger of published messages has a lower and an upper bound, since a failed call may have published
+    // its message. The lower one counts only those that were confirmed.
     let confirmed = subscribers.published.ledger.sum().min;
 
     add_totals(confirmed, &final_state, report);

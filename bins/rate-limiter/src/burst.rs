@@ -39,6 +39,7 @@ struct Slot {
 
 impl WorstBurst {
     pub(crate) fn new(limit: &Limit) -> Self {
+        // A limit may combine several quotas. The shortest period counts.
         let period = limit
             .parts()
             .map(|part| part.quota().period())
@@ -131,5 +132,7 @@ fn a_burst_across_the_border_of_two_periods_counts_as_one() {
         }
     }
 
+    // One second holds the first two bursts, which are 150 ms apart. A tenth holds only one, of which the
+    // last is the largest.
     assert_eq!(burst.max_counts(), [20, 15]);
 }

@@ -138,7 +138,8 @@ mod tests {
 
     use super::*;
 
-    /// The invariants that are violated by greedy demand for one key. The limiter uses `limiter_clock`.
+    /// Requests one key every millisecond for 10 s of `clock`, and returns the names of the violated
+    /// invariants. The limiter has `limiter_clock`, so a test can stop time for it alone.
     fn broken(limiter_clock: &ManualClock, clock: &ManualClock, algorithm: &str) -> Vec<String> {
         let limit = Limit::new(algorithm.parse().unwrap(), "10/s burst 5".parse().unwrap()).unwrap();
         let store = Memory::builder().clock(limiter_clock.clone()).build().unwrap();
@@ -172,6 +173,7 @@ mod tests {
         for algorithm in ["token-bucket", "leaky-bucket-queue"] {
             let clock = ManualClock::new();
             assert_eq!(broken(&clock, &clock, algorithm), [""; 0]);
+            // With a clock that never advances, the limiter grants only its burst.
             let stopped = ManualClock::new();
             let expected = ["the busiest key was granted what flowed in"];
             assert_eq!(broken(&stopped, &clock, algorithm), expected);

@@ -245,6 +245,8 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invarian
     Invariant::new("no key was admitted more than its quota", keys_above == 0, detail)
 }
 
+/// A key starts with a full quota, so it must not be denied before it was granted the smallest burst of the
+/// limit.
 fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
     let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
     let denied_early = counts
@@ -264,6 +266,9 @@ fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
 mod tests {
     use super::*;
 
+    /// Counts these decisions for one key, and returns which invariants hold: within the quota, no early
+    /// denial, not crowded out, and counted once. The limit admits 25 in the 2 s: a burst of 5, and 10 a
+    /// second.
     fn checked(allowed: u64, denied: u64) -> Vec<bool> {
         let tally = Tally::new(2);
         let worker = tally.worker();
@@ -287,9 +292,10 @@ mod tests {
     }
 
     #[test]
-    fn one_grant_too_many_is_found_and_one_denial_too_early() {
+    fn the_check_finds_an_excess_grant_and_an_early_denial() {
         assert_eq!(checked(25, 100), [true; 4]);
         assert_eq!(checked(25, 1_000), [true; 4], "counts beyond a byte are carried");
+        // Without the carry, this would look like 25 grants.
         assert_eq!(checked(256 + 25, 0), [false, true, true, true]);
         assert_eq!(checked(26, 100), [false, true, true, true]);
         assert_eq!(checked(4, 1), [true, false, true, true]);

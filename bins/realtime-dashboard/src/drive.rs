@@ -46,6 +46,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         None => args.check().map_err(Usage)?,
     }
 
+    // Fill in the default concurrency of the backend. The batch size is passed in, so the one that comes back
+    // is not needed.
     let (run, _) = binkit::defaults::concurrency_and_batch(
         "realtime-dashboard",
         args.backend,
@@ -85,6 +87,7 @@ impl LoadTest<'_> {
     fn run_in_memory(&self) -> anyhow::Result<ExitStatus> {
         let points = BarePoints((0..self.args.participants).map(|_| AtomicU32::new(0)).collect());
         let ceiling = alone(&self.config, "points alone, without ranks and leaders", points)?;
+        // The ceiling was measured in single scores, but an operation of the run is a batch.
         let ceiling = binkit::in_batches(ceiling, self.args.batch());
 
         let board = Arc::new(Leaderboard::new(self.limits())?);
@@ -191,6 +194,7 @@ impl LoadTest<'_> {
 
         *state.watcher.lock() = Some(self.runtime.spawn(watcher.watch()));
 
+        // Adds the details of this test to the report, after the run.
         let complete = |report: &mut Report| {
             args.describe(report);
             report.ceilings.extend(ceiling);
@@ -228,7 +232,8 @@ impl LoadTest<'_> {
             bench::print_error(&format!("the page is at http://{address}"));
         }
 
-        // The number of the last list of leaders is set when the run is over.
+        // The server stops when the run is over, which is when `last_board` gets the number of the last list
+        // of leaders.
         let mut last_board = state.page_times.last_board.subscribe();
         let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
         self.runtime.spawn(http::serve(

@@ -53,6 +53,7 @@ pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::
         for entry in board["entries"].as_array().into_iter().flatten() {
             apply_entry(&mut leaders, entry);
         }
+        // The number of the board is one of the figures above the leaders.
         board_number = times.record_arrival(&board["figures"]);
     }
 }

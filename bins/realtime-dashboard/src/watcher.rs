@@ -63,6 +63,7 @@ impl<B: Board + 'static> Watcher<B> {
         loop {
             // Pause for at least half of the interval, so that slow reads cannot keep the gate closed.
             next_read = (next_read + self.interval).max(Instant::now() + self.interval / 2);
+            // Wait for the end of the run or for the next read, whichever comes first.
             let has_ended = tokio::select! {
                 () = async { drop(is_over.wait_for(|is_over| *is_over).await) } => true,
                 () = self.read_bus_until(next_read) => false,
@@ -107,7 +108,8 @@ impl<B: Board + 'static> Watcher<B> {
         let expected = block_in_place(|| self.recount());
         observations.record(leaders, &expected);
 
-        // Behind a closed gate, no update has happened since the read.
+        // The next lag counts from the last moment at which this board was up to date. Behind a closed gate,
+        // that is now, since no update has happened during the recount.
         meter.previous_read = if closed_gate.is_some() {
             meter.clock.now()
         } else {
@@ -124,6 +126,8 @@ impl<B: Board + 'static> Watcher<B> {
             ..
         } = &*self.state;
         let updates = gate.updates();
+        // The oldest update that is new on this board came just after `previous_read`, so this is the longest
+        // lag.
         let lag_ms = meter.clock.now().since(meter.previous_read).as_secs_f64() * 1e3;
 
         let figures = [
@@ -137,7 +141,7 @@ impl<B: Board + 'static> Watcher<B> {
         // A simulated page that receives the list with this number measures its delay from `previous_read`.
         page_times.record_board(board_number, meter.previous_read);
 
-        // Numbers and names can always be serialized.
+        // `show` fails only if serialization does, and numbers and names can always be serialized.
         let _ = self.page.show(leaders.to_vec(), &figures);
     }
 
@@ -175,7 +179,8 @@ impl<B: Board + 'static> Watcher<B> {
     /// Reads the messages that are still in flight on the bus.
     async fn drain_bus(&mut self) {
         let Some(bus) = &mut self.bus else { return };
-        // `gate.updates()` is the number of scores that the workers have sent successfully.
+        // Read until as many scores have arrived as the workers have sent successfully (`gate.updates()`),
+        // and the points equal those of the game. An error or a long silence ends the wait early.
         let has_all_points = |bus: &BusReplica| bus.points.iter().copied().eq(self.state.game.points());
         while bus.scores < self.state.gate.updates() || !has_all_points(bus) {
             if !matches!(timeout(IDLE_TIMEOUT, bus.apply_next()).await, Ok(Ok(()))) {

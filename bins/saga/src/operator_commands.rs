@@ -113,7 +113,8 @@ impl LogArgs {
             ));
         }
 
-        // Opening the directory would create it.
+        // Without `--backend`, clap requires `--folder`, so the empty path is never used. The directory is
+        // checked first, because opening would create it.
         let directory = self.folder.as_deref().unwrap_or(Path::new(""));
         if !directory.is_dir() {
             bail!(Usage(format!(
@@ -141,7 +142,7 @@ impl LogArgs {
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::with_threads(1)?;
     let text = runtime.block_on(execute(command))?;
-    // It is not an error if the reader of the output closes it early.
+    // `print` returns no error if the reader of the output has closed it early, as `head` does.
     bench::print(&text)?;
     Ok(ExitStatus::Ok)
 }
@@ -178,6 +179,7 @@ async fn list(operator: &Operator<Log>, only_parked: bool, limit: u64) -> anyhow
     };
     let now = WallClock.now().as_micros();
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    // A head is the summary of a saga, without its records. `None` starts the list at the first saga.
     let heads = operator.list(filter, None, limit).await?;
 
     let mut text = format!("{:<40} {:<9} {:>7}  last record\n", "saga", "", "records");

@@ -41,6 +41,7 @@ pub(crate) fn text(history: &History) -> String {
 /// The history as a section of the HTML report.
 pub(crate) fn html(history: &History) -> String {
     let entries = timed_entries(history);
+    // At least 1, since the bars are divided by it.
     let total_micros = entries.last().map_or(0, |last| last.micros).max(1) as f64;
 
     let mut rows = String::new();

@@ -315,6 +315,8 @@ impl Workload for OrderWorkload {
             }
             Ok(Response::Refused(reason)) => {
                 self.account(worker.id).numbers.lock().refused += 1;
+                // `Outcome::Error` only attaches the reason for the report. The class still counts as
+                // rejected.
                 Outcome::Error(REFUSED, reason)
             }
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
@@ -337,11 +339,14 @@ impl Workload for OrderWorkload {
 
         let refused: u64 = all_numbers.iter().map(|numbers| numbers.refused).sum();
         let repeated = binkit::wait(self.repeat_last_orders());
+        // The traders whose last order was repeated. Each must have got its old number again.
         let traders = all_numbers
             .iter()
             .filter(|numbers| numbers.last.is_some())
             .count();
 
+        // Each placed order has a number of its own, so the ranges cannot be smaller than their count. They
+        // may be larger only by the refused orders.
         let none_lost = executed >= answered;
         // After an interruption, some executed orders lack their response.
         let none_doubled = run.interrupted || executed <= answered + refused;

@@ -139,6 +139,7 @@ impl Disk {
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if the file is damaged, [`Closed`](crate::ErrorKind::Closed)
     /// after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
+        // `read` needs the feature `rusqlite-0_39`, so this calls what is below it.
         let job = erase(|connection| connection.query_row("SELECT 1", [], |_| Ok(())));
         self.run_read("health", job).await.map(drop)
     }
@@ -219,7 +220,8 @@ impl Disk {
 
     fn run_read(&self, op: &'static str, job: Job) -> BoxFuture<'_, Result<Output>> {
         Box::pin(async move {
-            // The queue is requested only because that fails after `close`.
+            // A read does not use the write queue. Asking for it is only the check that the disk was not
+            // closed.
             drop(self.write_queue(op)?);
             let inner = Arc::clone(&self.inner);
 
@@ -320,6 +322,7 @@ impl Writer {
     }
 }
 
+/// Boxes a job and its result. `downcast` recovers the type of the result.
 fn erase<T: Send + 'static>(job: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static) -> Job {
     Box::new(|connection| Ok(Box::new(job(connection)?)))
 }
@@ -394,6 +397,7 @@ fn connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
 
 fn try_connect(directory: &Path, access: Access) -> rusqlite::Result<Connection> {
     // Readers open the file for writing too. `query_only` at the end is what keeps them from changing it.
+    // SQLite needs no mutex, since only one thread uses a connection at a time.
     let flags =
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(directory.join(FILE), flags)?;

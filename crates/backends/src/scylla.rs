@@ -57,7 +57,7 @@ impl Cql {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node replies, which may be retried.
     pub async fn connect(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Scylla])?;
-        // Connecting takes several requests, one after the other.
+        // Connecting takes several requests, one after the other. The factor of 4 is an allowance for them.
         let total_timeout =
             (config.effective_connect_timeout() + config.effective_request_timeout()).saturating_mul(4);
         let session = timeout(total_timeout, session::connect(config))

@@ -43,7 +43,10 @@ pub(crate) fn expand(
     // The first argument is the program.
     let mut expanded: Vec<_> = arguments.next().into_iter().collect();
     while let Some(argument) = arguments.next() {
+        // An argument that is not UTF-8 becomes empty here. It matches nothing below, and is passed on as it
+        // is.
         let text = argument.to_str().unwrap_or_default();
+        // What follows `--` is not a flag.
         if text == "--" {
             expanded.push(argument);
             expanded.extend(arguments);
@@ -104,6 +107,7 @@ mod tests {
     use super::*;
 
     fn expand_line(line: &str) -> Result<String, String> {
+        // Only the subcommand `list` has `--folder`, so only it takes a directory.
         let flag = |name: &'static str| Arg::new(name).long(name);
         let list = Command::new("list").args(["backend", "url", "folder"].map(flag));
         let command = Command::new("saga")

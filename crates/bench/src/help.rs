@@ -72,6 +72,7 @@ fn a_command_and_its_subcommands_show_their_own_example() {
             .subcommands(["serve", "bench", "look"].map(Command::new)),
     );
 
+    // These commands have no description, so the help begins with the example, or else with the usage.
     let first_line = |command: &mut Command| {
         let help = command.render_help().to_string();
         help.lines().find(|line| !line.is_empty()).unwrap().to_owned()

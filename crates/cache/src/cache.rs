@@ -186,6 +186,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 }
             }
 
+            // There is one value for each allowed key, so the fallback below is not expected to be used.
             let mut values = self.get_many_unfiltered(&allowed).await.into_iter();
 
             // Put the keys that the filter denied back between the others.
@@ -317,6 +318,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
         let written =
             run_to_completion(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
+        // There is no result only if the runtime has ended during the write.
         written.unwrap_or_else(|| {
             Err(WriteError::Source(
                 self.inner.closed_error("write", RUNTIME_ENDED),
@@ -451,10 +453,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     #[inline]
     fn serve(self: &Arc<Self>, key: &K, entry: Entry<V>) -> Option<V> {
         self.counters.hits.increment();
+        // The entry says that there is no row.
         if entry.value.is_none() {
             self.counters.negative_hits.increment();
         }
 
+        // `fresh_ms` is how much longer the entry is fresh.
         if entry.fresh_ms <= 0 {
             self.counters.stale_hits.increment();
         }
@@ -483,6 +487,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Returns whether the filter knows that `key` has no row, and counts that. A filter that fails denies
     /// nothing.
     async fn filter_denies(&self, key: &K) -> bool {
+        // `None` means that the filter cannot answer without waiting.
         let is_absent = match self.filter.is_absent_now(key) {
             Some(is_absent) => is_absent,
             None => match self.filter.which_are_absent(std::slice::from_ref(key)).await {

@@ -54,6 +54,7 @@ impl<K: Key> Cooldowns<K> {
     pub(crate) fn record_failure(&self, key: &K, random: u64) {
         let now = Instant::now();
         let mut keys = self.keys.lock();
+        // Each pause advances the backoff, which is stored again below.
         let mut backoff = keys.get(key).map_or(BACKOFF, |cooldown| cooldown.backoff);
         let until = now + backoff.pause_with_random(random);
 

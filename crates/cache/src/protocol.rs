@@ -1,4 +1,7 @@
 //! Protocols that coordinate reads and writes.
+//!
+//! A *load* reads a row from the database after a miss, to fill its entry. A *lease* is the right to fill the
+//! entry. A *floor* is what a write leaves in the cache: it says which versions of the row are stale.
 
 use std::{fmt, str::FromStr};
 

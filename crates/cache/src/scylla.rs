@@ -168,7 +168,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
                     (self.codec.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
                 Ok(Row::new(value, version))
             }
-            // Another program has set the value to null, so the row counts as absent.
+            // There is no row, or another program has set its value to null.
             _ => Ok(Row::ABSENT),
         }
     }
@@ -182,7 +182,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         let version = self.timestamps.next()?;
         let floor = self.timestamps.floor(version);
 
-        // A version is at most 2^53 - 1.
+        // The cast is lossless: a version is at most 2^53 - 1.
         let timestamp = version.get() as i64;
         let written = match value {
             Some(value) => {
@@ -195,6 +195,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
 
         match written {
             Ok(_) => Ok(floor),
+            // The write may have been applied, so the cache needs the floor after a failure too.
             Err(error) => Err(SourceError {
                 error: write_error(error),
                 floor,
@@ -268,7 +269,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_of_several_attempts_is_never_known_not_to_have_happened() {
+    fn a_failed_write_is_ambiguous_and_a_failed_read_is_safe_to_retry() {
+        // `EmptyPlan` says that the driver had no node to try. Even that is ambiguous for a write.
         assert_eq!(write_error(ExecutionError::EmptyPlan).retry(), Retry::Ambiguous);
         let timeout = || ExecutionError::RequestTimeout(std::time::Duration::ZERO);
         assert_eq!(write_error(timeout()).retry(), Retry::Ambiguous);
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_is_none() {
+    fn a_writetime_outside_the_range_of_versions_is_refused() {
         assert_eq!(to_version(1), Version::new(1));
         assert_eq!(to_version((1 << 53) - 1), Some(Version::MAX));
         for writetime in [i64::MIN, -1, 0, 1 << 53, i64::MAX] {

@@ -1,4 +1,5 @@
-//! [`SimpleCache`], a cache whose callers pass the load of a missing value with each read.
+//! [`SimpleCache`], a cache without a fixed source. With each read, the caller passes a *load*: a future that
+//! fetches the value if it is missing.
 
 use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc, time::Duration};
 
@@ -95,9 +96,9 @@ where
     /// Returns the value of `key`. After a miss, runs `load` and caches its value. To cache that something
     /// does not exist, let `V` be an `Option`.
     ///
-    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own.
-    /// They wait until its [`load_timeout`](SimpleBuilder::load_timeout) at most. If the server fails, every
-    /// call is a miss.
+    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own
+    /// `load`. They wait at most for the [`load_timeout`](SimpleBuilder::load_timeout) of the running one. If
+    /// the server fails, every call is a miss.
     ///
     /// `load` runs in the task of the caller, like any other future: it may borrow, it sees task-local
     /// values, and a timeout around this call ends it unless it blocks the thread. It may read the cache. If

@@ -1,4 +1,7 @@
-//! The circuit breaker that users call.
+//! [`CircuitBreaker`], the handle that users call. The state machine behind it is in `atomic_circuit.rs`.
+//!
+//! A *closed* circuit lets calls through, and an *open* one rejects them. After its open interval, it lets
+//! *probes* through: trial calls whose outcomes decide whether it closes again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -184,8 +187,8 @@ impl<C: Clock> CircuitBreaker<C> {
         self.circuit.mode()
     }
 
-    /// Forces the circuit open, disables it, or returns it to automatic operation. It then starts closed and
-    /// without recorded calls.
+    /// Forces the circuit open, disables it, or returns it to automatic operation. A change of the mode also
+    /// resets the circuit: automatic operation starts closed and without recorded calls.
     pub fn set_mode(&self, mode: Mode) {
         self.circuit.set_mode(mode);
     }

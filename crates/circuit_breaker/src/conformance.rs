@@ -142,6 +142,7 @@ async fn an_unknown_circuit_is_closed(fixture: Fixture) {
     );
 }
 
+/// The quorum counts processes, so repeated votes of one process count once.
 async fn one_process_does_not_open_the_circuit_of_others(fixture: Fixture) {
     let rules = rules_with_quorum(3);
     for _ in 0..5 {
@@ -152,6 +153,7 @@ async fn one_process_does_not_open_the_circuit_of_others(fixture: Fixture) {
     assert_eq!(fixture.vote(&rules, Process(3), 0).await.state, State::Open);
 }
 
+/// A vote expires, and then no longer counts towards the quorum.
 async fn what_a_process_has_said_grows_old(fixture: Fixture) {
     let rules = rules_with_quorum(2).vote_ttl(INTERVAL);
     fixture.vote(&rules, Process(1), 0).await;
@@ -159,6 +161,8 @@ async fn what_a_process_has_said_grows_old(fixture: Fixture) {
     assert_eq!(fixture.vote(&rules, Process(2), 0).await.state, State::Closed);
 }
 
+/// An open circuit grants no probe during its interval. After it, the first request for a probe makes it
+/// half-open.
 async fn an_open_circuit_waits_for_its_interval(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     let open = fixture.open(&rules).await;
@@ -178,6 +182,7 @@ async fn an_open_circuit_waits_for_its_interval(fixture: Fixture) {
     );
 }
 
+/// The limit of probes applies to all processes together.
 async fn a_fleet_has_as_many_probes_as_it_may(fixture: Fixture) {
     let rules = rules_with_quorum(1).probes(3, INTERVAL * 10);
     fixture.open(&rules).await;
@@ -192,6 +197,7 @@ async fn a_fleet_has_as_many_probes_as_it_may(fixture: Fixture) {
     assert_eq!(probes, 3);
 }
 
+/// With two probes, the circuit closes only after both have succeeded.
 async fn probes_that_succeed_close_it(fixture: Fixture) {
     let rules = rules_with_quorum(1).probes(2, INTERVAL * 10);
     fixture.open(&rules).await;
@@ -230,6 +236,7 @@ async fn a_probe_that_fails_opens_it_for_longer(fixture: Fixture) {
     }
 }
 
+/// A probe that ends with `Outcome::Ignored` lets another process probe.
 async fn a_probe_that_was_called_off_gives_its_place_back(fixture: Fixture) {
     let rules = rules_with_quorum(1).probes(1, INTERVAL * 10);
     fixture.open(&rules).await;
@@ -245,6 +252,8 @@ async fn a_probe_that_was_called_off_gives_its_place_back(fixture: Fixture) {
     assert!(fixture.request_probe(&rules, Process(2)).await.is_probe);
 }
 
+/// After the lease of a probe, another process may probe. The late success of the first one does not close
+/// the circuit.
 async fn a_probe_that_hangs_loses_its_place(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     fixture.open(&rules).await;
@@ -265,6 +274,7 @@ async fn a_probe_that_hangs_loses_its_place(fixture: Fixture) {
     );
 }
 
+/// Votes and outcomes from earlier epochs are ignored. A vote with the current epoch still counts.
 async fn late_news_changes_nothing(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     fixture.open(&rules).await;
@@ -302,6 +312,7 @@ async fn circuits_do_not_mix(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     fixture.open(&rules).await;
 
+    // Only `payments` is open. Similar and unusual names are other circuits.
     for other in ["payment", "payments:", "", "{payments}", "Zahlungen/\u{e4}"] {
         assert_eq!(
             fixture
@@ -317,6 +328,7 @@ async fn circuits_do_not_mix(fixture: Fixture) {
 async fn a_closed_store_says_so(fixture: Fixture) {
     expect_ok(fixture.store.health().await);
     for _ in 0..2 {
+        // Closing a second time is no error.
         expect_ok(fixture.store.close().await);
     }
 

@@ -45,6 +45,7 @@ pub(crate) async fn append(
         response,
     };
 
+    // `push` returns a worker only to the caller that has to start it.
     match queue.push(job, MAX_WAITING) {
         Ok(Some(worker)) => spawn_worker(worker),
         Ok(None) => {}

@@ -115,7 +115,8 @@ impl Memory {
         }
     }
 
-    /// Appends events, and calls `wait` before they become visible. For tests of concurrent readers.
+    /// Appends events, and calls `wait` while it still holds the lock of the shard, so before readers can see
+    /// them. For tests of concurrent readers.
     ///
     /// # Errors
     ///
@@ -189,6 +190,7 @@ impl Feed for Memory {
     }
 
     async fn close(&self) -> Result<()> {
+        // Close the shards, and then wake the waiting readers, so that they get the error.
         for CachePadded(shard) in &self.0.shards {
             shard.lock().close();
         }
@@ -225,6 +227,7 @@ impl CheckpointStore for Memory {
         Ok(self.0.registers.lock().get(name).cloned())
     }
 
+    /// Writes a register if it is at `revision`, which is 0 for one that does not exist.
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         let mut registers = self.0.registers.lock();
         let found = registers.get(name).map_or(0, |register| register.revision);

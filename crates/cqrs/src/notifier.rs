@@ -33,6 +33,8 @@ impl Notifier {
             return result;
         }
 
+        // From here on, `notify` sees this caller. It did not during the first check, so the loop checks
+        // again.
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _guard = WaitGuard(&self.waiting);
 

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, fmt};
 
 use crate::{Checkpoint, EventError, Position, Recorded, parts::take};
 
-/// The maximum number of parked streams. More of them have another cause than a few faulty events.
+/// The maximum number of parked streams. If more fail, the cause is more general than a few faulty events.
 pub(crate) const MAX_PARKED: usize = 1_000;
 
 /// The version of the format, stored in the first byte.
@@ -137,7 +137,7 @@ impl Progress {
         MAX_PARKED.saturating_sub(self.parked.len())
     }
 
-    /// The errors that delay streams which are retried automatically.
+    /// The error of the first stream that is retried automatically, and the number of other such streams.
     pub(crate) fn last_error(&self) -> Option<String> {
         let mut failing = self
             .parked
@@ -173,7 +173,7 @@ impl Progress {
             }
         }
 
-        // The stream of that write was checked above, and no other stream matters.
+        // The goal is one particular write. Its stream was checked above, and no other stream matters.
         if goal.is_single_write() {
             return Some(Ok(()));
         }
@@ -189,7 +189,7 @@ impl Progress {
         Some(Ok(()))
     }
 
-    /// Starts the round `round`, in which each parked stream is retried once.
+    /// Starts the round `round` of a reactor, in which each parked stream is retried once.
     pub(crate) fn begin_trial(&mut self, round: u64) {
         self.round = round;
         for parked in self.parked.values_mut() {
@@ -248,7 +248,7 @@ impl Progress {
         });
     }
 
-    /// Begins another round for parked streams.
+    /// Begins the next round of a read model.
     pub(crate) const fn begin_round(&mut self) -> Pass {
         self.round += 1;
         Pass::Round(self.round)
@@ -314,6 +314,8 @@ impl Progress {
             return Err(TooManyParked);
         }
 
+        // Progress that was loaded from storage may not know this round yet. The stream must be marked with
+        // it, so that the round offers it no further events.
         if let Pass::Round(round) = pass {
             self.round = self.round.max(round);
         }
@@ -442,6 +444,7 @@ mod tests {
         let mut progress = Progress::default();
         let mut applied = Vec::new();
 
+        // The log has one shard, and numbers the events from 1.
         let all: Vec<Batch> = (0_u64..)
             .zip(events)
             .collect::<Vec<_>>()
@@ -474,6 +477,7 @@ mod tests {
                 }
 
                 progress.finish_batch(pass, batch.last().unwrap().position());
+                // As after a restart: the stored form must lose nothing that matters.
                 *progress = Progress::decode(&progress.encode()).unwrap();
             }
         };
@@ -498,12 +502,14 @@ mod tests {
         ) {
             let (applied, progress) = read(&events, batch, rounds);
             for stream in 0..5 {
+                // A stream is applied up to its first event that fails and that no round heals.
                 let in_stream = (1_u64..).zip(&events).filter(|(_, event)| event.0 == stream);
                 let good = in_stream.take_while(|(_, (_, fails, heals))| !fails || *heals && rounds > 0);
                 let expected: Vec<u64> = good.map(|(number, _)| number).collect();
                 let of_stream = |number: &u64| events[*number as usize - 1].0 == stream;
                 let found: Vec<u64> = applied.iter().copied().filter(of_stream).collect();
                 prop_assert_eq!(&found, &expected);
+                // The stream is parked at that event, if there is one.
                 let next = (1_u64..).zip(&events).find(|(n, e)| e.0 == stream && !expected.contains(n));
                 let parked = progress.parked().get(format!("s-{stream}").as_str());
                 prop_assert_eq!(parked.map(|parked| parked.position().number), next.map(|(number, _)| number));

@@ -27,8 +27,8 @@ mod state;
 use attempts::Attempts;
 use state::ReactorState;
 
-/// When a reactor retries the streams that were parked before its start. New events come first, and a process
-/// that ends at once repeats no reaction.
+/// How long after its start a reactor retries the streams that were parked earlier. The delay lets new events
+/// go first. It also keeps a process that ends at once from repeating their reactions.
 const RETRY_PARKED_AFTER: Duration = Duration::from_secs(1);
 
 /// Reacts to events: publishes them, or sends commands to other aggregates.
@@ -51,12 +51,14 @@ pub trait Reaction: Send + Sync + 'static {
 /// The ids of the commands that follow from one event. They are the same in every attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
+    /// With the position of the event, this determines the ids.
     source: &'a str,
     position: Position,
 }
 
 impl CommandIds<'_> {
-    /// Returns the id for a command. The reaction numbers its commands.
+    /// Returns the id for a command. Give each command that follows from the event its own `index`, the same
+    /// in every attempt.
     #[must_use]
     pub fn command(&self, index: u16) -> CommandId {
         CommandId::following(self.source, self.position, index)
@@ -118,6 +120,7 @@ impl Reactor {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
         let name: Arc<str> = Arc::from(name);
         let attempts = Attempts::new(Arc::clone(&name), reaction, Arc::clone(&feed));
+        // In a *round*, each parked stream is retried once. The numbering continues from the stored progress.
         let round = AtomicU64::new(stored.progress.round());
 
         let state = ReactorState {

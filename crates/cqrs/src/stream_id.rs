@@ -1,4 +1,5 @@
-//! The names of streams. A name is hashed once, and stores remember in it where they keep the stream.
+//! The names of streams. A name is hashed once, when it is created. It also caches the index of its stream in
+//! an in-memory store, which saves that store a lookup. The store is identified by its *tag*, a number.
 
 use std::{
     fmt,
@@ -107,7 +108,8 @@ impl StreamId {
         self.0.hash
     }
 
-    /// Returns the index of the stream in the store with this tag, unless another store has replaced it.
+    /// Returns the cached index of the stream in the store with this tag. The cache has room for one store,
+    /// so this is `None` if another one has used the name since.
     pub(crate) fn cached_index(&self, tag: u32) -> Option<u32> {
         let slot = self.0.slot.load(Ordering::Relaxed);
         let cached_tag = (slot >> 32) as u32;
@@ -115,7 +117,8 @@ impl StreamId {
         (cached_tag == tag).then_some(index)
     }
 
-    /// Stores the index of the stream in the store with this tag. Tags begin at 1.
+    /// Caches the index of the stream in the store with this tag. Tags begin at 1, so the initial 0 matches
+    /// no store.
     pub(crate) fn cache_index(&self, tag: u32, index: u32) {
         let slot = u64::from(tag) << 32 | u64::from(index);
         self.0.slot.store(slot, Ordering::Relaxed);
@@ -132,7 +135,7 @@ pub(crate) fn hash_of<T: Hash>(value: &T) -> u64 {
     HASHER.hash_one(value)
 }
 
-/// The bytes come from a `str`.
+/// The bytes come from a `str`, so the empty fallback is never used.
 fn as_utf8(bytes: &[u8]) -> &str {
     str::from_utf8(bytes).unwrap_or_default()
 }

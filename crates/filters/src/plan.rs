@@ -57,6 +57,7 @@ impl Plan {
             )));
         }
 
+        // A high rate needs less than one bit per key, which `for_bits` would refuse.
         let bits = -rate.log2() / std::f64::consts::LN_2;
         let plan = Self::for_bits(items, bits.max(1.0))?;
         let plan = Self {
@@ -64,6 +65,7 @@ impl Plan {
             ..plan
         };
 
+        // The best number of positions for a rate is `log2(1/rate)`.
         plan.with_positions(round_positions(-rate.log2()))
     }
 
@@ -158,6 +160,7 @@ mod tests {
 
     #[test]
     fn plans_that_cannot_work_are_refused() {
+        // 1e-12 is too close to the rate at which 64-bit hashes collide with ten million keys.
         for rate in [0.0, 1.0, -0.5, f64::NAN, 1e-12] {
             assert!(Plan::for_rate(10_000_000, rate).is_err(), "{rate}");
         }

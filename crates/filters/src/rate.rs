@@ -152,12 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn blocks_cost_what_their_uneven_load_does() {
+    fn blocked_and_split_rates_have_the_expected_values() {
         // The values of a simulation with 100M absent keys (0.9664 % and 0.0884 %), and a filter without
         // keys.
         assert!((blocked(19_532, 1_000_000, 7) - 0.009_684).abs() < 1e-6);
         assert!((blocked(93_750, 3_000_000, 11) - 0.000_885_3).abs() < 1e-7);
         assert!(blocked(10, 0, 7).abs() < f64::EPSILON && blocked(1, 10_000_000, 7) > 0.999);
+        // Overfull blocks have a rate near 1.
         assert!(blocked(1, u64::MAX, 32) > 0.999 && blocked(1, 1_500, 20) > 0.99);
 
         assert!(

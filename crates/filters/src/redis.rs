@@ -6,7 +6,8 @@
 //!
 //! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
 //! that names the table in use, and the one that a rebuild is filling. A writer *announces* (adds) a key
-//! before it writes the row.
+//! before it writes the row. A *rebuild* fills new tables from a scan of the database. A check answers
+//! `Absent` if there is certainly no such row, and otherwise `Maybe`.
 //!
 //! | | |
 //! |---|---|
@@ -259,7 +260,8 @@ impl Membership for HostedBloom {
             }
         }
 
-        // Rebuilds replace the tables as fast as they are read. The remaining answers stay `Maybe`.
+        // All attempts are used up, as when rebuilds replace the tables as fast as they are read. The
+        // remaining answers stay `Maybe`.
         increment(&self.counters.unknown, pending.len());
         Ok(answers)
     }
@@ -391,7 +393,8 @@ impl HostedBloom {
         }
         increment(&self.counters.absent, absent_count);
 
-        // Hashes whose segment still has no table stay `Maybe`.
+        // The heads were just read. A hash whose segment now has a table is checked in the next attempt. The
+        // others stay `Maybe`.
         let heads = self.heads.load();
         for UncheckedHash { index, segment } in batch.unchecked {
             let head = heads[usize::from(segment)].as_ref();
@@ -442,6 +445,7 @@ impl HostedBloom {
             });
         }
 
+        // Read the head of each segment with unchecked hashes, once.
         let mut segments: Vec<u16> = unchecked.iter().map(|hash| hash.segment).collect();
         segments.sort_unstable();
         segments.dedup();

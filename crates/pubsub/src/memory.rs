@@ -15,9 +15,11 @@ use crate::{
     telemetry::{self, Results as _},
 };
 
+/// This bus supports groups of subscribers, and subscriptions that make publishers wait.
 const CAPABILITY: Capability = Capability::new("memory").groups().back_pressure();
 
-/// The number of messages in a batch after which subscribers are woken.
+/// `publish_batch` wakes subscribers after this many messages, so that they need not wait for the end of a
+/// long batch.
 const WAKE_EVERY: usize = 32;
 
 /// A bus within one process.
@@ -88,6 +90,7 @@ impl Memory {
         self.confirm_delivery()
     }
 
+    /// Like `try_deliver`, but waits while a subscription that blocks publishers is full.
     async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<()> {
         self.ensure_open("publish")?;
         let message = self.publisher.stamp(message);
@@ -124,6 +127,7 @@ impl Default for Memory {
 }
 
 impl Clone for Memory {
+    /// The clone is a new publisher, with its own sequence numbers.
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -165,6 +169,7 @@ impl Bus for Memory {
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {
         let call = async {
             options.check(&CAPABILITY)?;
+            // This bus has nothing to clean up when a subscription ends, so the hub gets no hook (`None`).
             self.shared
                 .hub
                 .subscribe(pattern, &options, None)

@@ -145,6 +145,7 @@ impl RedisBus {
         let mut subscriber = self.shared.subscriber.lock();
         let subscriber = subscriber.as_mut().ok_or_else(|| self.closed("subscribe"))?;
 
+        // Opening spawns a task, which would panic outside a runtime.
         let is_in_runtime = Handle::try_current().is_ok();
         if subscriber.hubs.is_closed() && is_in_runtime {
             *subscriber = SubscriberConnections::open(&self.shared.redis, &self.shared.names)?;
@@ -188,6 +189,7 @@ impl RedisBus {
 }
 
 impl Clone for RedisBus {
+    /// The clone is a new publisher, with its own sequence numbers.
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -215,6 +217,7 @@ impl Bus for RedisBus {
             self.add_publish_command(message, slot_map_epoch(&connection), &mut batch)?;
 
             let mut replies = connection.send("publish", &batch).await;
+            // A successful reply is the number of receivers, which is not needed.
             match replies.pop() {
                 Some(Err(error)) => Err(error),
                 Some(Ok(_)) | None => Ok(()),

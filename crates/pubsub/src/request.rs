@@ -145,6 +145,7 @@ impl<B: Bus> Requester<B> {
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(number, sender);
 
+        // Removes the sender again on every way out, including a dropped call.
         let _guard = RequestGuard {
             pending: &self.pending,
             number,
@@ -158,6 +159,7 @@ impl<B: Bus> Requester<B> {
                 .with_retry(Retry::Never));
         }
 
+        // A message that is forwarded may already have a `reply-to` header, which must not stay.
         let message = message
             .without_header(REPLY_TO)
             .with_header(REPLY_TO, format!("{}.{number}", self.inbox));
@@ -175,6 +177,7 @@ impl<B: Bus> Requester<B> {
         }
     }
 
+    /// An ambiguous error: the request may have been published and handled.
     fn error(&self, kind: ErrorKind, text: &str) -> Error {
         Error::new(kind, self.bus.capability().backend, "request", text).with_retry(Retry::Ambiguous)
     }
@@ -195,6 +198,7 @@ impl Dispatcher {
             return;
         };
 
+        // There is no sender for a second reply, or for one that comes after the timeout.
         let sender = pending.lock().remove(&number);
         if let Some(sender) = sender {
             // The send fails only if the caller has given up.

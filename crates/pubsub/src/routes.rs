@@ -135,6 +135,7 @@ impl<T: Clone + PartialEq> Routes<T> {
         standby.wait_for_readers();
         let replaced_copy = standby.replace_if_in_use(&self.current);
         let earlier_change = standby.apply_pending();
+        // No thread reads the standby copy now, so `make_mut` does not clone it.
         let removed = change.apply(Arc::make_mut(&mut standby.trie));
         let has_changed = change.is_insert || removed.is_some();
 

@@ -138,6 +138,7 @@ impl<T> Trie<T> {
 
         self.len -= 1;
 
+        // The pattern stays if it has other values.
         if let Values::Many(values) = &mut entry.get_mut().values
             && values.len() > 1
         {
@@ -233,6 +234,7 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
             self.visit_candidate(extend_hash(hash, STAR_HASH), candidate);
         }
 
+        // What remains are the patterns that go on after this prefix in another way.
         if counts.continues == 0 {
             return;
         }

@@ -54,6 +54,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
 
     Ok(match storage {
         Storage::Memory => {
+            // `in_memory` returns the same store for each call with this name. It uses `health` to replace
+            // one that was closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             let create = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
             backend.in_memory(name.as_str(), health, create).await?
@@ -114,6 +116,8 @@ mod tests {
         assert_eq!(table("shop-api_2"), "shop_2dapi_5f2");
         assert_ne!(table("Shop"), table("shop"));
 
+        // These do not begin with a lower-case letter, or are too long. They get a substitute, which begins
+        // with `x`.
         for name in ["Shop", "7", &"shop-".repeat(40)] {
             assert!(table(name).starts_with('x') && table(name).len() <= 48, "{name}");
         }

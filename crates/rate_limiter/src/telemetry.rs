@@ -79,6 +79,7 @@ pub(crate) fn count_local_decision(backend: &'static str, policy: &'static str) 
         metrics::counter!("patterns.rate_limiter.decided_here", &labels).increment(1);
     }
 
+    // Unused without the feature.
     let _ = (backend, policy);
 }
 
@@ -105,6 +106,7 @@ pub(crate) async fn in_span(
         .instrument(span)
     };
 
+    // Unused without the feature.
     let _ = backend;
     acquire.await
 }

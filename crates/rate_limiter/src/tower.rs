@@ -221,7 +221,7 @@ impl<L, F, R> RateLimitLayer<L, F, R> {
 }
 
 impl<L, F, R> Inner<L, F, R> {
-    /// The index of the tier `name`, or of the first one.
+    /// The index of the tier `name`. Without a name, or with an unknown one, it is that of the first tier.
     #[inline]
     fn tier_index(&self, name: Option<&str>) -> usize {
         let Some(name) = name else { return 0 };
@@ -231,7 +231,8 @@ impl<L, F, R> Inner<L, F, R> {
             .unwrap_or(0)
     }
 
-    /// The policies of a request: those of its plan, or else of its tier.
+    /// The policies of a request: those of its plan (a limit that was chosen at run time), or else of its
+    /// tier.
     #[inline]
     fn policies<'a>(&'a self, tier: usize, plan: Option<&'a Plan>) -> &'a Policies {
         plan.map_or(&self.tiers[tier].policies, |plan| plan.policies(self.unit))

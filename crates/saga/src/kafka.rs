@@ -83,7 +83,7 @@ use topic_log::TopicLog;
 const BACKEND: &str = "kafka";
 /// The only partition of the topic.
 const PARTITION: i32 = 0;
-/// The longest record in bytes. The longest that an engine writes has 1 MiB and the plan of the saga's steps.
+/// The longest record of a saga in bytes. An engine writes at most 1 MiB plus the plan of the saga's steps.
 const MAX_RECORD_BYTES: usize = 1_100_000;
 /// The longest message that the topic has to accept, in bytes: such a record with its other fields.
 const MAX_MESSAGE_BYTES: usize = 1_200_000;
@@ -260,6 +260,7 @@ impl SagaLog for KafkaLog {
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
         let topic_log = self.topic_log();
+        // Wait until this process has applied all that is in the topic now, so that the read is not stale.
         topic_log.catch_up("load").await?;
         let stored = topic_log.state.lock().sagas().get(saga).cloned();
         Ok(stored.map(|stored| stored.to_stored()))
@@ -308,6 +309,7 @@ impl SagaLog for KafkaLog {
     }
 
     async fn health(&self) -> Result<()> {
+        // Catching up needs both the brokers and the thread that reads the topic.
         self.topic_log().catch_up("health").await
     }
 

@@ -201,6 +201,7 @@ impl Inner {
         while total < limit && !partitions.is_empty() {
             let quotas = split_evenly(limit - total, partitions.len());
 
+            // One call of `forget.lua` for each partition that has a share of the remaining limit.
             let mut calls = Vec::new();
             for (&keys, &quota) in partitions.iter().zip(&quotas) {
                 if quota > 0 {
@@ -287,6 +288,7 @@ impl SagaLog for RedisLog {
             .run(&inner.redis, &keys, &&arguments[..])
             .await?;
         match reply {
+            // 0 means that another saga has this id. A repetition with the same record gets 1.
             Value::Int(begun @ 0..=1) => Ok(begun == 1),
             _ => Err(inner.unexpected_reply("begin")),
         }

@@ -248,7 +248,8 @@ impl Inner {
     }
 
     /// The number of records that each group has not handled, by its name. [`ALL_GROUPS`] has the number of
-    /// records that the stream still keeps for any group.
+    /// records that the stream still keeps for any group. "Pending" here means unhandled, and is not limited
+    /// to `stream_pending2`.
     async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
@@ -259,6 +260,7 @@ impl Inner {
         for row in &rows {
             let group: String = column(op, row, 0)?;
             let partition: i32 = column(op, row, 1)?;
+            // Reads the columns `low` and `progress`.
             let progress = parse_progress(op, row, 2)?;
 
             let end = ends.get(&partition).copied().unwrap_or(0);
@@ -426,6 +428,8 @@ impl Stream for PostgresStream {
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
         self.0.postgres.health().await?;
+        // Fails if too many records are kept that nobody reads. This stream has no capacity, so a default is
+        // assumed.
         check_backlog(self, CAPACITY).await
     }
 
@@ -438,7 +442,8 @@ impl Stream for PostgresStream {
     }
 }
 
-/// The progress in a partition, from the column `low` at `index`, and the column `progress` after it.
+/// The progress in a partition, from the column `low` at `index`, and the column `progress` after it. If
+/// `progress` is NULL, exactly the records before the position `low` are handled.
 fn parse_progress(op: &'static str, row: &Row, index: usize) -> Result<Progress> {
     match column::<Option<&[u8]>>(op, row, index + 1)? {
         Some(stored) => Progress::decode(stored).ok_or_else(|| Error::unexpected_reply(BACKEND, op)),

@@ -127,14 +127,17 @@ backends::contract! {
 /// Both have the same methods, and importing both makes calls ambiguous. Import `Stream` alone and write
 /// `Arc<dyn streams::DynStream>`.
 pub trait DynStream: fmt::Debug + Send + Sync {
+    // Declares the methods of `Stream` with boxed futures.
     Stream!(declared);
 }
 
 impl<S: Stream> DynStream for S {
+    // Each method calls that of `Stream`, and boxes its future.
     Stream!(boxed);
 }
 
 impl Stream for Arc<dyn DynStream + '_> {
+    // Each method calls that of `DynStream`.
     Stream!(forwarded);
 }
 

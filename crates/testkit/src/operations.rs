@@ -72,7 +72,8 @@ pub trait Service {
     /// If the stop was not clean. That fails a history without faults.
     async fn stop(&mut self, instance: Self::Instance) -> Result<(), Failed>;
 
-    /// Ends an instance as a crash does. The calls and requests of its [`Process`] hang already.
+    /// Ends an instance as a crash does. Before this is called, its [`Process`] has been made to hang in all
+    /// handler calls and requests.
     async fn kill(&mut self, instance: Self::Instance) {
         drop(instance);
     }
@@ -156,7 +157,8 @@ impl Histories {
         env_number("HISTORIES")
     }
 
-    /// A time limit for a trial that runs a series.
+    /// A time limit for a trial that runs a series: five minutes, and one more for each history that
+    /// `HISTORIES` requests.
     #[must_use]
     pub fn deadline() -> Duration {
         Duration::from_secs(300 + 60 * Self::requested().unwrap_or(0))

@@ -39,6 +39,7 @@ pub(crate) fn run_with_deadline<T: Send + 'static>(
     match receiver.recv_timeout(deadline) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => Err(format!("no result within {deadline:?}").into()),
+        // The sender was dropped without a result, so the task has panicked.
         Err(RecvTimeoutError::Disconnected) => match thread.join() {
             Err(panic) => resume_unwind(panic),
             Ok(()) => unreachable!("the thread sends before it ends"),
@@ -74,6 +75,7 @@ mod tests {
 
     #[test]
     fn a_hanging_trial_is_given_up() {
+        // The task blocks for as long as the sender lives, which is until the end of the test.
         let (_hold, forever) = sync_channel::<()>(0);
         let hang = move || Ok(forever.recv()?);
         let error = run_with_deadline(Duration::from_millis(1), "hangs", hang).unwrap_err();

@@ -73,6 +73,7 @@ pub fn wait<T>(future: impl Future<Output = T>) -> T {
 
 /// Waits in synchronous code for a future whose timers and tasks belong to `runtime`.
 pub fn wait_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
+    // The output goes into a variable, so that `block_on` has no type parameter and is compiled once.
     let future = pin!(future);
     let mut output = None;
     block_on(runtime, pin!(async { output = Some(future.await) }));
@@ -80,5 +81,6 @@ pub fn wait_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
 }
 
 fn block_on(runtime: &Handle, future: Pin<&mut dyn Future<Output = ()>>) {
+    // `block_in_place` allows this call on a thread of another runtime too.
     block_in_place(|| runtime.block_on(future));
 }

@@ -5,6 +5,7 @@ use crate::ErrorKind;
 
 #[test]
 fn urls_are_read() {
+    // A configuration is displayed as a URL with explicit ports, and without its login and most options.
     let check = |url: &str, shown: &str| assert_eq!(Config::parse(url).unwrap().to_string(), shown);
     check("redis://localhost", "redis://localhost:6379");
     check("redis://h:1/3", "redis://h:1/3");
@@ -46,7 +47,7 @@ fn urls_are_read() {
 }
 
 #[test]
-fn malformed_urls_are_told_without_their_secrets() {
+fn malformed_urls_are_refused_without_showing_secrets() {
     for url in [
         "",
         "localhost:6379",

@@ -29,6 +29,7 @@ enum Addressing {
 
 /// Parses the URL of any server but PostgreSQL.
 pub(super) fn parse(url: &str) -> crate::Result<Config> {
+    // Without `://`, the whole text is taken as the scheme, and nothing follows it.
     let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
     let Some(UrlScheme {
         scheme,
@@ -149,6 +150,7 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The options that the error about an unknown option lists.
 fn option_names(scheme: Scheme) -> &'static str {
     match scheme {
         Scheme::Redis | Scheme::RedisCluster => {
@@ -188,7 +190,7 @@ fn parse_login(scheme: Scheme, login: &str) -> Result<(String, String), String> 
         .ok_or_else(|| "user or password is not percent-encoded utf-8".into())
 }
 
-/// Applies `/run/redis.sock`.
+/// Makes the path of a Unix socket, such as `/run/redis.sock`, the only node. Its port is a placeholder.
 fn set_socket(config: &mut Config, location: &str) -> Result<(), String> {
     let path = decode(location).filter(|path| path.starts_with('/') && path.len() > 1);
     let path = path.ok_or("a socket needs an absolute path: unix:///run/redis.sock")?;
@@ -279,7 +281,7 @@ fn is_valid_host(host: &str) -> bool {
     host.starts_with('[') == host.ends_with(']')
 }
 
-/// Decodes percent-encoding.
+/// Decodes percent-encoding; `None` for a malformed escape, or if the result is not UTF-8.
 pub(crate) fn decode(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
     let mut decoded = Vec::with_capacity(text.len());

@@ -86,6 +86,7 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
     /// the partition after a pause or a rebalance. Seek back to the record after an error.
     #[must_use]
     pub fn take(&self, max: usize) -> RecordBatch<C> {
+        // The timeout of 0 below means no waiting. A negative count is an error, and gives an empty batch.
         let mut records = Vec::with_capacity(max);
         // SAFETY: the buffer has capacity for `max` addresses. The driver writes at most that many, and
         // returns their number.

@@ -90,8 +90,9 @@ pub(super) fn topics(
 /// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`. The wait is
 /// best effort, so errors only end it early.
 ///
-/// The leader of a consumer group queries one broker which partitions there are. If this broker does not know
-/// a new topic yet, no member reads it, and nothing makes the driver assign it later.
+/// The wait matters for consumer groups, whose leader asks a single broker which partitions there are. If
+/// this broker does not know a new topic yet, no member reads it, and nothing makes the driver assign it
+/// later.
 pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_wait: Duration) {
     let deadline = Instant::now() + max_wait;
     let remaining = || deadline.saturating_duration_since(Instant::now());
@@ -160,6 +161,7 @@ fn broker_ids(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i
     }
 }
 
+/// Reads the reply to `describe_topics`, which has one description for each of `names`, in their order.
 #[expect(unsafe_code, reason = "the reply is in memory of the driver")]
 fn parse_topics(reply: &Reply, names: &[String]) -> KafkaResult<Vec<Result<Option<TopicInfo>, Code>>> {
     let mut count = 0;
@@ -248,6 +250,7 @@ fn request(
     send: impl FnOnce(*mut rd_kafka_t, *const rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
 ) -> KafkaResult<Reply> {
     let client = producer.client().native_ptr();
+    // At least 1 ms: with 0, the poll below would not wait for the reply at all.
     let millis = timeout.as_millis().max(1) as c_int;
 
     // SAFETY: the client is alive as long as the producer, and each value is used before it is freed.

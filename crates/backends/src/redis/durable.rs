@@ -137,6 +137,8 @@ impl Wait {
         command
     }
 
+    /// `WAIT` replies with the number of replicas. `WAITAOF` replies with two numbers: 1 if the server's own
+    /// disk has the write, and the number of replicas.
     pub(super) fn parse_reply(self, reply: &Value) -> Option<WaitReply> {
         let (local, replicas) = match (self.kind, reply) {
             (WaitKind::Replication, Value::Int(replicas)) => (0, *replicas),
@@ -254,7 +256,8 @@ async fn send_to(target: Target, write: &Cmd, wait: Wait) -> Result<Replies, Fai
     let timeout = node.settings.request_timeout + wait.capped_timeout();
     let wait_command = wait.command();
 
-    // A node of a cluster needs `ASKING` first if the slot is still moving to it.
+    // There is one reply each for the write and the wait. A node of a cluster needs `ASKING` before them if
+    // the slot is still moving to it, which adds a third.
     let reply_count = 2 + usize::from(needs_asking);
     let encode = |out: &mut Vec<u8>| {
         if needs_asking {

@@ -248,7 +248,8 @@ async fn dial_unix_socket(address: &Address, _: Instant) -> Result<Stream, Failu
     ))
 }
 
-/// Checks a reply to `ROLE`, which is a list that begins with the role.
+/// Checks a reply to `ROLE`, which is a list that begins with the role. Any other reply, such as an error for
+/// a user without the permission, does not count against the server.
 fn has_other_role_than_master(reply: &Value) -> bool {
     let Value::Array(fields) = reply else { return false };
     !matches!(fields.first(), Some(Value::BulkString(role)) if role == b"master")
@@ -263,8 +264,8 @@ pub(super) fn auth_command(user: &str, password: &str) -> Cmd {
     auth
 }
 
-/// Sends all commands of the greeting at once. Each has a separate reply, because a server that refuses a
-/// client closes the connection after the first one.
+/// Sends all commands of the greeting at once, but as separate requests. A server that refuses a client
+/// closes the connection after the first reply, which would be lost if one request waited for all replies.
 pub(super) async fn greet(
     connection: &MultiplexedConnection,
     greeting: Vec<(GreetingStep, Cmd)>,

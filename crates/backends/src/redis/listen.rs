@@ -107,6 +107,7 @@ impl Redis {
     /// Outside of a Tokio runtime with I/O and time.
     pub fn channels(&self, sink: impl ChannelSink) -> Result<Channels> {
         let connection = self.open(OP)?;
+        // The task gets only a weak reference, so that it does not keep the connections of a cluster alive.
         let (settings, cluster) = match connection.server() {
             Server::Single(node) => (Arc::clone(&node.settings), None),
             Server::Cluster(cluster) => (Arc::clone(&cluster.settings), Some(Arc::downgrade(cluster))),
@@ -154,6 +155,7 @@ impl Channels {
         let (sender, receiver) = oneshot::channel();
         self.enqueue(Command::Subscribe(channels, Some(sender)));
 
+        // The sender is dropped without a result if the task has ended.
         receiver.await.unwrap_or_else(|_| {
             let text = "the subscriptions were ended";
             Err(Error::new(ErrorKind::Closed, self.backend, OP, text))

@@ -55,6 +55,7 @@ impl Script {
             reply.map_err(|error| redis_error(redis.backend(), self.op, error))
         };
 
+        // `EVAL` also stores the script on the server, so later calls by hash succeed.
         match send(self.by_hash(keys, arguments)).await {
             Err(error) if is_unknown_script(&error) => send(call("EVAL", self.text, keys, arguments)).await,
             reply => reply,

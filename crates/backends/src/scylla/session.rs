@@ -98,7 +98,8 @@ impl LazySession {
         self.session_now(op)
     }
 
-    /// The session, if it exists.
+    /// The session, without waiting. If there is none yet, starts to connect, and returns the error of the
+    /// last attempt.
     pub(super) fn session_now(self: &Arc<Self>, op: &'static str) -> Result<Arc<Session>> {
         if let Some(session) = self.session.get() {
             return Ok(Arc::clone(session));
@@ -112,6 +113,7 @@ impl LazySession {
 
     /// Tries to connect in the background until it succeeds, unless such a task is running.
     fn connect_in_background(self: &Arc<Self>) {
+        // No task can be spawned outside a runtime. A later call from within one starts it.
         let Ok(runtime) = Handle::try_current() else {
             return;
         };
@@ -129,7 +131,8 @@ impl LazySession {
     }
 }
 
-/// Reports the end of the task, also if the runtime drops it. The next request then starts a new one.
+/// Owned by the task that connects. Its drop clears `is_connecting`, even if the runtime drops the task
+/// unfinished. The next request can then start a new task.
 struct ConnectGuard {
     lazy_session: Weak<LazySession>,
 }
@@ -147,8 +150,8 @@ impl Drop for ConnectGuard {
 async fn connect_until_success(guard: ConnectGuard) {
     let mut backoff = BACKOFF;
     loop {
-        // The task ends once all handles of the connection are dropped, so it holds none during an attempt or
-        // a pause.
+        // The task must end once all clones of the connection are dropped. So it keeps only a weak reference
+        // during an attempt or a pause, and copies the configuration.
         let Some(config) = guard
             .lazy_session
             .upgrade()
@@ -209,7 +212,8 @@ pub(super) async fn connect(config: &Config) -> Result<Session, NewSessionError>
     Ok(session)
 }
 
-/// Tries the name as it is written, and then in lower case.
+/// Tries the name as it is written, and then in lower case, which is how CQL stores a name that was created
+/// without quotes.
 async fn use_keyspace(session: &Session, keyspace: &str) -> Result<(), UseKeyspaceError> {
     let is_case_sensitive = true;
     let result = session.use_keyspace(keyspace, is_case_sensitive).await;
@@ -242,7 +246,8 @@ mod tests {
         let max_wait = Duration::from_secs(30);
         let later = Cql::connect_later(&config).unwrap();
 
-        // Calls one after the other, like stores that need a table.
+        // Only the first call may wait for the timeout. If each did, they would take 250 s, far more than
+        // `max_wait`.
         let all = async {
             for _ in 0..1_000 {
                 assert_eq!(later.health().await.unwrap_err().kind(), ErrorKind::Unavailable);
@@ -250,6 +255,7 @@ mod tests {
         };
 
         timeout(max_wait, all).await.unwrap();
+        // `connect`, which waits for a session, must give up in time too.
         let connected = timeout(max_wait, Cql::connect(&config)).await.unwrap();
         assert_eq!(connected.unwrap_err().kind(), ErrorKind::Unavailable);
     }

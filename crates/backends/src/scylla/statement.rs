@@ -14,8 +14,8 @@ use scylla::{
 use super::{BACKEND, Cql, cql_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
-/// Prepares a statement for a majority of all replicas, in all datacentres. A statement with a condition runs
-/// as a lightweight transaction.
+/// Prepares a statement with `QUORUM` consistency: a majority of the replicas, counted over all datacentres.
+/// A statement with a condition runs as a lightweight transaction.
 ///
 /// # Errors
 ///
@@ -175,6 +175,8 @@ fn applied_column(reply: QueryResult) -> Option<bool> {
     value.as_boolean()
 }
 
+/// `Unavailable` normally means that nothing was written. A transaction can also fail so in its last phase,
+/// when some replicas have applied it.
 fn ambiguous_if_unavailable(error: Error) -> Error {
     if error.kind() == ErrorKind::Unavailable {
         error.with_retry(Retry::Ambiguous)

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_can_be_pasted_and_tells_no_password() {
+    fn a_command_line_is_quoted_and_hides_passwords() {
         assert_eq!(
             command_line(&["patterns", "cache", "--rows", "1k"]),
             "patterns cache --rows 1k"

@@ -39,6 +39,7 @@ impl LatencyAxis {
             max = max.max(value);
         }
 
+        // Without a positive value, show an arbitrary range.
         let (min, max) = if max == 0 { (1, 10) } else { (min, max) };
         // The axis runs from one round number to another, and spans a factor of at least 4.
         let bottom_ns = round_latencies().rfind(|ns| *ns <= min as f64).unwrap_or(1.0);
@@ -120,6 +121,7 @@ pub(super) struct RateAxis {
 
 impl RateAxis {
     pub(super) fn up_to(max: f64, height: f64) -> Self {
+        // Without a usable maximum, the axis goes up to 1. The cap keeps the products below finite.
         let max = if max.is_finite() && max > 0.0 {
             max.min(1e300)
         } else {
@@ -127,6 +129,7 @@ impl RateAxis {
         };
 
         Self {
+            // Leave 5% of room above the highest rate, and aim at four steps.
             top: 1.05 * max,
             step: round_step(max / 4.0),
             height,
@@ -152,7 +155,8 @@ impl RateAxis {
     }
 }
 
-/// The next number of the series 1, 2, 5, 10, 20 .. that is not below `value`.
+/// The next number of the series 1, 2, 5, 10, 20 .. that is not below `value`. A tolerance of 0.1% keeps a
+/// rounding error from selecting the following one.
 fn round_step(value: f64) -> f64 {
     let decade = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0]
@@ -204,6 +208,7 @@ fn round_time_step(min: f64) -> f64 {
         10.0 * DAY,
     ];
 
+    // Up to 20 s, decimal steps look round. Longer ones follow the units of a clock.
     if min <= 20.0 {
         return round_step(min);
     }
@@ -228,6 +233,7 @@ fn time_unit(step: f64) -> (f64, &'static str) {
 
 /// Labels of a horizontal axis of nines that is `axis_nines` long: with 3, it ends at p99.9.
 pub(super) fn nines_ticks(axis_nines: f64) -> Vec<Tick> {
+    // The quantile `q` has `-log10(1 - q)` nines: 0.3 for the median.
     let nines_of_median = 2.0_f64.log10();
     let mut ticks = vec![Tick {
         position: nines_of_median / axis_nines,
@@ -276,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_latency_has_a_place() {
+    fn every_latency_is_placed_within_the_axis() {
         for values in [vec![], vec![0], vec![1], vec![0, u64::MAX], vec![u64::MAX]] {
             let axis = LatencyAxis::over(values.iter().copied(), 100.0);
             for value in values.into_iter().chain([0, 1, u64::MAX]) {

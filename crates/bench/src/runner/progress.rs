@@ -53,6 +53,7 @@ impl ProgressDisplay {
         }
     }
 
+    /// Shows the progress if a second has passed since the last time.
     pub(super) fn refresh(&mut self, sampler: &mut Sampler, classes: &[Class]) {
         const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -124,6 +125,7 @@ impl ProgressDisplay {
         // Converts operations to the unit of the workload, which may be a batch for each operation.
         let per_operation = completed as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
+        // `recent` covers the time since the previous snapshot.
         let recent = sampler.take_recent();
         let recent_seconds = self.clock.now().since(recent.start).as_secs_f64();
         let latency = &recent.latency;

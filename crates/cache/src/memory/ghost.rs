@@ -80,8 +80,8 @@ impl Ghost {
     }
 }
 
-/// Uses bits 8 to 39 of the hash, which select neither the shard nor the tag in its table. The result is
-/// never `UNUSED`.
+/// Uses bits 8 to 39 of the hash. The cache uses other bits to select a shard, and as the tag in the shard's
+/// hash table. The result is never `UNUSED`.
 fn fingerprint(hash: u64) -> u32 {
     ((hash >> 8) as u32).max(1)
 }

@@ -156,7 +156,8 @@ impl Table {
         let function_schema: String = column(OP, relation, table_field::FUNCTION_SCHEMA)?;
         let table_without_trigger: Option<&str> = column(OP, relation, table_field::WITHOUT_TRIGGER)?;
 
-        // A view has neither indexes nor triggers of its own.
+        // A view has neither indexes nor triggers of its own, so the checks for them below apply only to a
+        // table.
         let is_table: bool = column(OP, relation, table_field::IS_TABLE)?;
 
         let columns = read_columns(postgres, oid).await?;
@@ -247,10 +248,14 @@ impl Table {
     /// The update comes first, since an insert checks `NOT NULL` of the other columns even if it ends as an
     /// update.
     pub(super) fn upsert(&self, has_column: impl Fn(&str) -> bool) -> String {
+        // The statement has three parts: `given` is the JSON as a row, `updated` changes the existing row,
+        // and `inserted` adds one if there was none. `definitions` are the columns of `given` with their
+        // types.
         let mut definitions = Vec::new();
         let mut column_names = Vec::new();
 
-        // This keeps `SET` from being empty. The trigger then replaces the version.
+        // The assignments for the update, and for the `ON CONFLICT` clause of the insert. Both begin with one
+        // that changes nothing, which keeps `SET` from being empty. The trigger then replaces the version.
         let mut updates = vec![format!("{VERSION_COLUMN} = t.{VERSION_COLUMN}")];
         let mut conflict_updates = updates.clone();
 
@@ -319,6 +324,7 @@ impl Column {
         let category: &str = column(OP, row, column_field::TYPE_CATEGORY)?;
         let kind = match (type_name, category) {
             ("bytea", _) => ColumnKind::Bytes,
+            // The name of an array type begins with an underscore.
             ("_bytea", _) => ColumnKind::ArrayOfBytes,
             (_, STRING_CATEGORY) => ColumnKind::Text,
             _ => ColumnKind::Other,
@@ -341,6 +347,7 @@ impl Column {
             KeyType::from_type_name(type_name)
         };
 
+        // The version column counts as generated, since the trigger sets it.
         let is_generated = column::<bool>(OP, row, column_field::IS_GENERATED)?
             || column::<&str>(OP, row, column_field::NAME)? == VERSION_COLUMN;
         let set_by = match column::<&str>(OP, row, column_field::IDENTITY)? {

@@ -18,8 +18,8 @@ use crate::{Codec, Raw};
 pub struct RedisBuilder<C = Raw> {
     codec: C,
     prefix: Vec<u8>,
-    /// Whether the user has set the prefix. Caches that share the default one are checked more strictly for
-    /// reading each other's entries.
+    /// Whether the user has set the prefix. Caches with the default prefix are checked more strictly, so that
+    /// they do not read each other's entries.
     is_named: bool,
     /// Whether invalidations are published.
     publishes: bool,

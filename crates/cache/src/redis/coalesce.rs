@@ -42,6 +42,7 @@ impl SharedCall for SharedRead {
                 return keys.iter().map(|_| Err(error.clone_without_source())).collect();
             }
             Some(Err(error)) if is_permanent(&error) => self.uses_mget.store(false, Relaxed),
+            // Any other refusal, or a reply of an unexpected form, affects only this read.
             _ => {}
         }
 

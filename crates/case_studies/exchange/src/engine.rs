@@ -125,8 +125,9 @@ impl Exchange {
             action,
         } = *command;
 
-        // An unknown trader is refused. `Known` tells the caller that the command was not executed,
-        // and so does not belong in the journal.
+        // An unknown trader is refused. `Reply::Known` is the reply to every command that is answered without
+        // being executed, whether it is invalid or a repetition. Such a command does not belong in the
+        // journal.
         let Some(last) = self.last_responses.get(trader as usize) else {
             return Reply::Known(Response {
                 trader,
@@ -139,6 +140,7 @@ impl Exchange {
 
         // Only the command with the next number is executed. A repetition of the last one gets the same
         // response again, an older one gets none, and one that skips a number is refused.
+        // `Resume` asks for the last response, whatever its own number is.
         if action == Action::Resume || number == last.number {
             return Reply::Known(*last);
         }
@@ -164,7 +166,7 @@ impl Exchange {
                 quantity,
             } => self.replace(trader, symbol, order, price, quantity, on_match),
             Action::Cancel(order) => self.cancel(trader, symbol, order),
-            // It was handled above.
+            // Unreachable: `Resume` has returned above. The refusal is a placeholder.
             Action::Resume => Outcome::Refused(Refusal::Unknown),
         };
 
@@ -183,6 +185,8 @@ impl Exchange {
         Reply::New(response)
     }
 
+    /// Places an order if the trader can cover it. Settles its matches, and holds what its resting part
+    /// needs.
     fn place(
         &mut self,
         trader: u32,
@@ -200,6 +204,7 @@ impl Exchange {
         let Self { books, accounts, .. } = self;
         let book = &mut books[symbol as usize];
 
+        // A buy needs free cash, and a sell needs free shares.
         let required = match (side, kind) {
             // A market order has no price, so it needs what the shares in the book cost.
             (Side::Buy, Kind::Market) => {
@@ -229,6 +234,7 @@ impl Exchange {
         }
     }
 
+    /// Changes the price and the quantity of a resting order, which may then match.
     fn replace(
         &mut self,
         trader: u32,
@@ -249,7 +255,8 @@ impl Exchange {
         let already_traded = old.whole - old.left;
         let remaining = quantity.saturating_sub(already_traded);
 
-        // The new order may use what the old one holds. A refusal holds it again.
+        // Release what the old order holds, so that the new one can use it. If the replacement is refused, it
+        // is held again below.
         accounts.release(trader, symbol, side, old.price, old.left);
 
         let required = match side {
@@ -352,7 +359,8 @@ impl Exchange {
             *book = Book::read(self.setup.highest, self.setup.traders, input)?;
         }
 
-        // Later commands rely on what is checked here.
+        // Bytes that decode may still be inconsistent. Later commands assume that the balances hold what the
+        // resting orders need.
         self.audit().map_err(|_| DecodeError::Malformed)
     }
 
@@ -438,7 +446,7 @@ impl Setup {
             return Err(invalid_setup("the highest price must be from 1 to 2^24"));
         }
 
-        // One trader may come to own everything.
+        // One trader may come to own everything, so the totals must fit into one balance.
         let largest_total = self.cash.max(self.shares).checked_mul(self.traders.into());
         if largest_total.is_none() {
             return Err(invalid_setup(

@@ -304,6 +304,8 @@ impl Board {
             return Outcome::Refused(Conflict::Decimals(decimals));
         }
 
+        // A request id that is known changes nothing. A new one is remembered, which changes the settings
+        // part, since that stores the ids.
         if let Some(request) = report.request {
             match self.requests.has_same_content(&request) {
                 Some(true) => return Outcome::Reported(Reported::Repeated),

@@ -177,8 +177,8 @@ backends::contract! {
             now: Time,
         ) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Up to `max` rows of the table of a season, from the first one after the place `after`. It is
-        /// empty for a season or a board that does not exist. Cancel safe.
+        /// Up to `max` rows of the table of a season, starting after the position `after`. It is empty for a
+        /// season or a board that does not exist. Cancel safe.
         ///
         /// # Errors
         ///
@@ -191,8 +191,8 @@ backends::contract! {
             max: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
 
-        /// The row of a participant, between up to `neighbours` rows before and after it; nothing without
-        /// points. Cancel safe.
+        /// The row of a participant, with up to `neighbours` rows before it and as many after it. It is empty
+        /// if the participant has no points. Cancel safe.
         ///
         /// # Errors
         ///
@@ -222,6 +222,7 @@ backends::contract! {
             now: Time,
         ) -> impl Future<Output = Result<bool>> + Send {
             async move {
+                // This default is for a backend without options: it accepts only what `save` can store.
                 if !settings.is_basic(options) {
                     return Err(unsupported(self.capability(), "save_with_options"));
                 }

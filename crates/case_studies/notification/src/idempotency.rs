@@ -57,6 +57,7 @@ impl IdempotencyKeys {
         None
     }
 
+    /// `settings.keys_for` is how long a key is kept, and `settings.keys` how many are.
     fn is_oldest_expired(&self, now: Time, settings: &Settings) -> bool {
         let Some((claimed_at, _)) = self.by_age.front() else {
             return false;

@@ -156,6 +156,7 @@ impl Push {
 
         let plain_text = payload(message, &rendered);
         let Ok(body) = encrypt(&subscription, plain_text.as_bytes()) else {
+            // `Gone` says that this address will never work again.
             return Outcome::Gone {
                 why: "the keys of the subscription are not valid".into(),
             };
@@ -208,6 +209,7 @@ const fn urgency(priority: Priority) -> &'static str {
 /// Writes the JSON that the browser gets, and cuts the text to what push services accept: 4,096 bytes,
 /// encryption included.
 fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
+    /// Leaves room for the header and the authentication tag that the encryption adds.
     const MAX_BYTES: usize = 3_900;
     /// Leaves most of the space to the text.
     const MAX_TITLE_BYTES: usize = 200;
@@ -246,6 +248,7 @@ fn matches_origin(service: &str, origin: &str) -> bool {
     let subdomain = origin
         .strip_prefix(scheme)
         .and_then(|host| host.strip_suffix(domain));
+    // `subdomain` must be a name and its dot, so that `evilpush.apple.com` does not match `*.push.apple.com`.
     subdomain.is_some_and(|subdomain| subdomain.len() > 1 && subdomain.ends_with('.'))
 }
 
@@ -260,6 +263,8 @@ fn encrypt(to: &Subscription, text: &[u8]) -> Result<Vec<u8>, Unspecified> {
     let private_key = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
     let sender_key = private_key.compute_public_key()?;
 
+    // `ring` passes the shared secret only to a closure. The `?` below is for the key agreement, and the
+    // result of `seal` is returned.
     let seal_with = |shared_secret: &[u8]| {
         seal(
             shared_secret,
@@ -375,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn only_push_services_are_written_to() {
+    fn only_endpoints_of_listed_push_services_are_allowed() {
         let services: Vec<Box<str>> = Push::SERVICES.iter().map(|service| (*service).into()).collect();
         let check = |endpoint| allowed_origin(endpoint, &services).is_some();
         assert!(

@@ -210,7 +210,8 @@ impl RecipientStore for CqlRecipientStore {
             let mut page = page_of(from);
             let first_number = stored_number(from);
 
-            // Numbers are consecutive, so a page that is not full is the last one.
+            // Numbers are consecutive, so a page that is not full is the last one. `first_number` limits only
+            // the first page, since all numbers of later ones are higher.
             while records.len() < max {
                 // Fencing comes first, so that no earlier process can change the page after it was read.
                 self.fence("load", page).await?;
@@ -280,6 +281,7 @@ impl RecipientStore for CqlRecipientStore {
     }
 }
 
+/// `None` for a row that is no recipient: one without a name, or with a negative number.
 fn to_record(
     (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth): Row,
 ) -> Option<RecipientRecord> {

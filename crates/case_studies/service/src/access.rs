@@ -179,6 +179,7 @@ impl Access {
 
         let owner = match caller {
             Some(caller) if caller.may(role) => caller.name,
+            // A public request passes without a suitable token, and has an empty owner.
             _ if self.is_public_request(request.method(), role) => Arc::default(),
             Some(_) => {
                 let detail = format!("this needs a token with the role {}", role.as_str());
@@ -236,6 +237,7 @@ impl Access {
     /// 429 with the time to wait.
     #[inline]
     pub fn may_guess(&self, client: Option<IpAddr>) -> Result<(), Problem> {
+        // Without an address, there is no quota to check.
         let Some(client) = client else { return Ok(()) };
         let limit = self.guess_limiter.limit();
         // `Peek` asks whether one more guess would be allowed, without charging it.
@@ -253,7 +255,7 @@ impl Access {
     /// Charges a wrong guess, such as a request with an unknown token, to the quota of the address.
     pub fn guessed(&self, client: Option<IpAddr>) {
         if let Some(client) = client {
-            // The result matters only for the next request.
+            // The decision is ignored: if the quota is now used up, `may_guess` refuses the next request.
             let _ = self.guess_limiter.try_acquire(&client, 1);
         }
     }

@@ -26,6 +26,7 @@ pub fn quote(text: &str) -> impl fmt::Display {
 /// beginning says what is wrong, and its end often what to do.
 #[cfg(any(feature = "http", feature = "table"))]
 pub(crate) fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
+    // Such a message is neither too long, nor can it contain a word that is.
     if message.len() <= max_length.min(MAX_WORD_CHARS) {
         return message;
     }

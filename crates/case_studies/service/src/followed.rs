@@ -89,6 +89,7 @@ impl<S: ?Sized, C: ?Sized> Followed<S, C> {
     #[must_use]
     pub fn follow(&self) -> Follower<S, C> {
         let mut revisions = self.0.subscribe();
+        // A new receiver counts the current value as seen. This makes the first `next` return it.
         revisions.mark_changed();
         Follower {
             revisions,

@@ -95,7 +95,8 @@ impl Pattern {
         contains_ignoring_case(code.as_str(), &self.lowercase)
     }
 
-    /// Whether a code can contain the text.
+    /// Whether the text could be part of a code, judging by its characters and its length. If not, a search
+    /// can skip the codes.
     pub(super) fn fits_code(&self) -> bool {
         self.lowercase.is_empty() || Code::new(&self.lowercase).is_some()
     }
@@ -147,6 +148,7 @@ mod tests {
 
     #[test]
     fn a_text_is_found_in_any_part_and_any_case() {
+        // Searches one link: its URL, its title and its code.
         let is_in = |text: &str| {
             let pattern = Pattern::new(text);
             pattern.is_in("https://example.com/Sale/%C3%84pfel?a=1", "Äpfel, Birnen")

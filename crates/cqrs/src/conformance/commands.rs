@@ -63,6 +63,7 @@ async fn a_repeated_command_gets_its_first_answer(fixture: Fixture) {
     );
 }
 
+/// The store remembers every command of a stream, not only the latest.
 async fn a_command_is_known_after_others(fixture: Fixture) {
     let mut first_results = Vec::new();
     for n in 0..50 {
@@ -93,6 +94,7 @@ async fn a_command_is_known_after_others(fixture: Fixture) {
     );
 }
 
+/// The same id in another stream is another command.
 async fn a_command_belongs_to_its_stream(fixture: Fixture) {
     let command = Some(CommandId(7));
     expect_ok(
@@ -138,6 +140,7 @@ async fn one_repeated_command_keeps_the_whole_append_out(fixture: Fixture) {
             .await,
     );
 
+    // Command 2 is new, but shares an append with the repeated command 1. Neither is stored.
     let mut events = new_events(&["2"], Some(CommandId(2)));
     expect_ok(events.add(&[Text("3".to_owned())], Some(CommandId(1))));
     assert_eq!(
@@ -151,6 +154,7 @@ async fn one_repeated_command_keeps_the_whole_append_out(fixture: Fixture) {
     );
 }
 
+/// An append that fails with a conflict does not record its command, which can therefore be sent again.
 async fn what_was_refused_was_not_done(fixture: Fixture) {
     let events = new_events(&["1"], Some(CommandId(1)));
     assert_eq!(
@@ -177,6 +181,7 @@ async fn both_handles_know_a_command(fixture: Fixture) {
     );
 }
 
+/// An event on which `Aggregate::apply` panics is not stored, and does no harm to other commands.
 async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
     let aggregates = Aggregates::<BoundedText, _>::new(&fixture.store);
     let send = |text| {
@@ -186,6 +191,7 @@ async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
 
     // `apply` panics on the second command. The valid ones, which are sent at the same time, still succeed.
     let sent = [send("1"), send("too long"), send("2")];
+    // The task of the command that panics has no result, and gets version 0 here.
     let mut versions = Vec::new();
     for sent in sent {
         versions.push(
@@ -195,13 +201,14 @@ async fn events_that_a_state_cannot_take_are_not_stored(fixture: Fixture) {
     }
 
     versions.sort_unstable();
-    // 0 stands for the command that panicked.
+    // The valid commands have the versions 1 and 2, in either order.
     assert_eq!(versions, [0, 1, 2]);
+    // The stream still works, and the state has only the three valid characters.
     assert!(send("3").await.is_ok_and(|version| matches!(version, Ok(3))));
     assert_eq!(expect_ok(aggregates.current("a").await).state.0.len(), 3);
 
-    // Such an event is now stored directly. Each load of its stream then fails with an error that names the
-    // stream, and does not panic.
+    // Bypass the aggregate, and store such an event in stream `b`. Each load of that stream must then fail
+    // with an error that names it, and must not panic.
     fixture.append("b", 0, &["1", "too long"]).await;
     let other = Aggregates::<BoundedText, Arc<_>>::new(&fixture.other);
 

@@ -86,6 +86,7 @@ impl Tables {
     pub async fn follow<P: TableProjection>(store: &DiskStore, projection: P) -> Result<Self> {
         let register = store.register(&format!("tables/{}", P::NAME));
         let projection = Arc::new(projection);
+        // The job runs on the thread of the disk, so it needs copies of its own.
         let name = register.clone();
         let projection_to_create = Arc::clone(&projection);
 
@@ -111,7 +112,7 @@ impl Tables {
         };
 
         Ok(Self {
-            // The last argument is the delay before parked streams are retried once.
+            // Streams that were parked before this start are retried once, without a delay.
             follower: Follower::start(P::NAME, Arc::new(store.clone()), Arc::new(sink), Duration::ZERO),
         })
     }
@@ -189,7 +190,8 @@ fn apply_batch<P: TableProjection>(
     // A store on disk has only shard 0.
     let has_gap = first > progress.seen().at(0) + 1;
     if pass == Pass::New && has_gap {
-        // The events in between have to be applied first.
+        // The batch begins after the next unseen event. Nothing of it is applied, because the events in
+        // between have to come first.
         return Ok(BatchOutcome::Complete(progress));
     }
 
@@ -203,7 +205,7 @@ fn apply_batch<P: TableProjection>(
         match apply_event(projection, connection, &event)? {
             Ok(()) => progress.record_applied(pass, &event),
             Err(reason) => {
-                // 1 is the number of the attempt.
+                // Tables park a stream at the first failure, so the number of the attempt is always 1.
                 telemetry::parked(P::NAME, &event, 1, &reason);
                 if let Err(TooManyParked) = progress.park(pass, &event, &reason) {
                     is_parking_full = true;
@@ -213,6 +215,7 @@ fn apply_batch<P: TableProjection>(
         }
     }
 
+    // If the loop has ended early, the progress must not move past the events that it did not reach.
     if let Some(last) = batch.last()
         && !is_parking_full
     {

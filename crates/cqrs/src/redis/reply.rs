@@ -31,6 +31,7 @@ struct Event<'a> {
     number: u64,
     stream: &'a str,
     version: u64,
+    /// The name of the event's type, and the version of its schema.
     kind: (&'a str, u32),
     payload: &'a [u8],
     metadata: &'a [u8],
@@ -125,7 +126,7 @@ fn events(
         last_number = event.number;
     }
 
-    // If there are events, the reply must contain at least one.
+    // If `end` says that there are events after `after`, the reply must contain at least one.
     if after < end && last_ordinal == after {
         return None;
     }
@@ -239,20 +240,23 @@ mod tests {
         Value::Array(vec![bulk(&id), Value::Array(fields)])
     }
 
+    /// Parses a log that ends at the number `end`, read after number 2.
     fn read_log(end: i64, entries: Vec<Value>) -> Option<(u64, Batch)> {
         log(&Value::Int(end), &Value::Array(entries), 0, 2)
     }
 
+    /// Parses a stream that ends at the version `end`, read from its start.
     fn read_stream(end: i64, entries: Vec<Value>) -> Option<(u64, Batch)> {
         stream(&Value::Int(end), &Value::Array(entries), 0, 0)
     }
 
     #[test]
-    fn events_that_are_missing_are_no_answer() {
+    fn a_reply_with_missing_or_unordered_events_is_refused() {
         let (end, batch) = read_log(9, vec![entry(3, 1), entry(4, 7)]).unwrap();
         assert_eq!((end, batch.len(), batch.is_end()), (9, 2, false));
         assert!(read_stream(2, vec![entry(3, 1), entry(9, 2)]).unwrap().1.is_end());
 
+        // The first event is missing, a later one is missing, a number repeats, and all are missing.
         for entries in [
             vec![entry(4, 1)],
             vec![entry(3, 1), entry(5, 2)],
@@ -262,6 +266,7 @@ mod tests {
             assert!(read_log(9, entries.clone()).is_none(), "{entries:?}");
         }
 
+        // The versions are in order, but the numbers fall.
         assert!(read_stream(2, vec![entry(9, 1), entry(3, 2)]).is_none());
     }
 
@@ -281,7 +286,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_that_a_server_says_is_a_panic(reply in anything(), after in 0..3_u64) {
+        fn no_reply_makes_a_parser_panic(reply in anything(), after in 0..3_u64) {
+            // The results do not matter, only that no parser panics.
             let _ = (append(&reply, 0), command(&reply, 0), register(&reply), saved(&reply), shards(&reply));
             let _ = number_or_zero(&reply);
             if let Some([end, entries]) = pair(reply) {

@@ -1,12 +1,15 @@
 //! The CQL tables of an event store, and its prepared statements.
 //!
-//! All stores of a keyspace share three tables: the logs, an index by stream and command, and registers.
-//! The column `lot` holds a batch of appends, and `place` is the clustering key of the index. `scylla.rs`
-//! describes the rows.
+//! All stores of a keyspace share three tables, whose rows `scylla.rs` describes in full:
 //!
-//! A *register* is a named value with a revision. A *segment* is a partition of 4,096 events of a log or
-//! stream. In the index, `part` is such a segment or the id of a command, and `place` is then a version of
-//! the stream.
+//! - The log has the events of each shard, in batches. `number` is that of the first event of a batch, and
+//!   `lot` holds the batch itself. A *segment* is a partition of 4,096 events.
+//! - The index finds events by stream and command. `part` is a segment of the stream or the id of a command,
+//!   and the clustering key `place` is then a version of the stream.
+//! - A *register* is a named value with a revision. `writer` is a random id of the last write, by which a
+//!   writer whose request timed out learns whether it succeeded.
+//!
+//! The registers of a reserved store form the *catalogue*, which maps the name of each store to its number.
 
 use ::scylla::{
     client::session::Session,
@@ -60,7 +63,8 @@ pub(super) struct Statements {
     pub(super) entries: PreparedStatement,
     pub(super) last_entry: PreparedStatement,
     pub(super) add_entry: PreparedStatement,
-    /// Writes an entry of the index with an explicit timestamp.
+    /// Writes an entry of the index with an explicit timestamp. The highest timestamp wins, in whatever order
+    /// the writes arrive.
     pub(super) add_entry_with_timestamp: PreparedStatement,
     pub(super) drop_entries: PreparedStatement,
     pub(super) read_register: PreparedStatement,
@@ -102,12 +106,14 @@ impl Tables {
 
     /// Gives a new store a random number, unless another process has just created it.
     async fn add_to_catalogue(&self, name: &str, shards: u32) -> Result<()> {
+        // The hash reduces a unique id of 128 bits to the 64 bits of a store number.
         let number = xxh3_64(&CommandId::unique().0.to_le_bytes()).to_be_bytes();
         let entry = [&number[..], &shards.to_be_bytes()].concat();
 
         // Revision 0 creates the register. A conflict means that another process was faster, and its entry
         // counts.
         match registers::save(self, name, 0, entry).await {
+            // Even if the entry was written, `open` is safe to repeat: it would find the entry.
             Err(error) if error.kind() != ErrorKind::Conflict => Err(error.mark_idempotent()),
             _ => Ok(()),
         }
@@ -133,7 +139,8 @@ impl Statements {
 
         let prepare = async |statement: String| {
             let mut prepared = scylla_1::prepare(session, "open", &*statement).await?;
-            // A serial read of a register includes all completed transactions.
+            // Only `read_register` begins like this. Serial consistency makes it see all completed
+            // lightweight transactions.
             if statement.starts_with("SELECT revision") {
                 prepared.set_consistency(Consistency::Serial);
             }

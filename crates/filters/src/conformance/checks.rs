@@ -25,6 +25,8 @@ pub(super) fn cases() -> Vec<Case> {
     ]
 }
 
+/// Before the first rebuild, every answer is `Maybe`, and the state is empty. The count of unsettled keys is
+/// not compared.
 async fn nothing_is_known_at_first(fixture: Fixture) {
     fixture.assert_maybe(&absent_keys()).await;
     let state = fixture.state().await;
@@ -38,6 +40,7 @@ async fn nothing_is_known_at_first(fixture: Fixture) {
     );
 }
 
+/// Announcements do not create a filter: before the first rebuild, absent keys are still `Maybe`.
 async fn an_announced_key_is_found_without_a_filter(fixture: Fixture) {
     fixture.announce(&keys(1, 10)).await.settle();
     fixture.assert_maybe(&keys(1, 10)).await;
@@ -46,6 +49,7 @@ async fn an_announced_key_is_found_without_a_filter(fixture: Fixture) {
 
 async fn the_keys_of_a_scan_are_found(fixture: Fixture) {
     let rebuilt = fixture.rebuild(20_000, keys(1, 20_000)).await;
+    // `epoch` counts the rebuilds, and `carried` the unsettled keys that were added besides the scan.
     assert_eq!((rebuilt.epoch, rebuilt.scanned, rebuilt.carried), (1, 20_000, 0));
     fixture.assert_maybe(&keys(1, 20_000)).await;
 }
@@ -107,6 +111,7 @@ async fn answers_come_in_the_order_of_the_keys(fixture: Fixture) {
         .chunks(3)
         .filter(|triple| triple[1] == Answer::Absent)
         .count();
+    // A few absent keys may be false positives.
     assert!(denied > 950, "{denied}");
 }
 
@@ -120,9 +125,11 @@ async fn many_keys_are_announced_at_once(fixture: Fixture) {
     fixture.assert_absent(&absent_keys()).await;
 
     let state = fixture.state().await;
+    // `len` is not exact: it leaves out keys that seemed to be present when they were added.
     assert!((27_000..33_000).contains(&state.len), "{state:?}");
 }
 
+/// Empty lists of keys are accepted, before and after a rebuild from an empty scan.
 async fn no_keys_have_no_answers(fixture: Fixture) {
     assert_eq!(fixture.check(&[]).await, []);
     fixture.announce(&[]).await.settle();
@@ -148,6 +155,7 @@ async fn the_state_describes_the_filter(fixture: Fixture) {
     );
 }
 
+/// With five times the planned keys, the filter is overloaded, but still finds every key.
 async fn the_state_reports_an_overload(fixture: Fixture) {
     fixture.rebuild(1_000, keys(1, 1_000)).await;
     let before = fixture.state().await;

@@ -98,6 +98,7 @@ mod tests {
     #[test]
     fn a_sum_has_a_bit_for_each_column() {
         for seed in 0..1_000 {
+            // No bit may be set outside of the 13 columns.
             let sum = sum::<13>(mix(seed, 13));
             assert_eq!(
                 (sum[0].count_ones() + sum[1].count_ones()),

@@ -27,6 +27,7 @@ pub(super) fn holds<const BITS: usize>(
 /// from the first one, and `second_mask` from the second one.
 #[inline(always)]
 pub(super) fn dot<const BITS: usize>(columns: &[u32], first_mask: u32, second_mask: u32) -> SpreadSum {
+    // The SSE2 code loads four columns at a time, so narrow filters use the scalar code.
     #[cfg(target_arch = "x86_64")]
     if BITS >= 4 {
         #[expect(
@@ -63,7 +64,10 @@ fn scalar<const BITS: usize>(columns: &[u32], first_mask: u32, second_mask: u32)
         }
     };
 
+    // The interleaving leaves the columns in the order of bytes that `SpreadSum` prescribes: 0, 4, 1, 5, 2,
+    // 6, 3, 7.
     let two_columns = |column: usize| one_column(column) | one_column(column + 2) << 32;
+    // Each word starts as the mask of its existing columns, and is combined with their parities below.
     let mut parities = masks::<BITS>();
     for (index, parities) in parities.iter_mut().enumerate() {
         let four_columns = |column: usize| {
@@ -289,6 +293,8 @@ mod tests {
         *,
     };
 
+    /// Compares `dot` with `scalar` and with a plain count of ones, and the AVX2 `holds` with the other one.
+    /// `mix` serves as a generator of pseudo-random numbers.
     fn check<const BITS: usize>() {
         for seed in 0..200 {
             let columns: Vec<u32> = (0..2 * BITS)
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_gives_whether_ones_are_odd() {
+    fn all_implementations_compute_the_parity_of_each_column() {
         check::<1>();
         check::<3>();
         check::<4>();

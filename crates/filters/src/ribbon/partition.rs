@@ -91,6 +91,7 @@ impl Segments {
         let hashes = &self.mixed[begin..self.ends[index]];
         sorted.ends.clear();
         sorted.ends.resize(1 << self.segment_bits, 0);
+        // `mixed` needs no clearing, since every element is overwritten below.
         sorted.mixed.resize(hashes.len(), 0);
 
         let slot_mask = (1 << self.segment_bits) - 1;

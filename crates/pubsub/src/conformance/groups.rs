@@ -29,7 +29,8 @@ async fn join(fixture: &Fixture, pattern: &str, group: &str) -> Subscription {
         .await
 }
 
-/// Collects the numbers that the members receive, until there are `count` different ones.
+/// Collects the numbers that the members receive, until there are `count` different ones. It panics if one
+/// comes twice or they take too long, so a call is a check even if its result is not used.
 async fn collect_numbers(members: &mut [Subscription], count: usize) -> BTreeSet<u64> {
     let mut numbers = BTreeSet::new();
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);

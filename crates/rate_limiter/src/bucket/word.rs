@@ -12,8 +12,8 @@ use crate::Decision;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WordBucket {
     bucket: Bucket,
-    /// The units of a full bucket and of one period. A word that exceeds the current time by more is from
-    /// before the clock was set back.
+    /// How far a word may be ahead of the current time, in units: a full bucket plus one period. A word that
+    /// is further ahead is from before the clock was set back.
     max_lead: u64,
 }
 
@@ -62,6 +62,7 @@ impl WordBucket {
 
         // Time stops after centuries on the clock, so that nothing below overflows.
         let tick = bucket.micros_to_ticks(now).min(Self::LAST_TICK);
+        // The common case of one unit per tick skips the multiplication.
         let now_units = if bucket.units_per_tick.get() == 1 {
             tick
         } else {
@@ -92,8 +93,8 @@ impl WordRequest<'_> {
         (next <= self.empty_word).then_some(next)
     }
 
-    /// Whether the bucket is full later than one that is empty now: another thread has read the clock later
-    /// but came first, or the clock was set back.
+    /// Whether `word` says that the bucket is emptier than empty. Either another thread has read the clock
+    /// later but written the word first, or the clock was set back.
     #[inline]
     pub(crate) const fn is_ahead(&self, word: u64) -> bool {
         word > self.empty_word

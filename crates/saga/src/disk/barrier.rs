@@ -95,6 +95,7 @@ impl DiskBarrier {
         });
 
         // A first call and a repetition both decode the stored JSON, so they return the same response.
+        // The three `?` are for the disk, the step, and the JSON.
         let step_result = written.await?;
         Ok(serde_json::from_str(&step_result?)?)
     }

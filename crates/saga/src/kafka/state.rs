@@ -135,6 +135,7 @@ impl State {
     }
 
     /// Applies the record at `offset`. After a gap, buffers it until a snapshot is complete.
+    /// If a command of this process is applied, its response is added to `responses`.
     pub(super) fn consume(
         &mut self,
         offset: u64,
@@ -158,6 +159,7 @@ impl State {
         }
 
         self.next_offset = offset + 1;
+        // Unless a snapshot is awaited, the record is applied at once.
         let Some(catch_up) = &mut self.catch_up else {
             self.apply(offset, ticket, &command, record.len(), responses);
             return Ok(());
@@ -203,6 +205,7 @@ impl State {
         responses: &mut Responses,
     ) {
         self.topic_bytes += length as u64 + RECORD_OVERHEAD;
+        // The ticket says which process has written the command, and which number it gave it.
         let is_ours = ticket.writer == self.writer;
 
         let response = match *command {
@@ -263,6 +266,7 @@ impl CatchUp {
                     return Ok(Some((mark, snapshot)));
                 }
             }
+            // Commands about sagas are only buffered.
             _ => {}
         }
 

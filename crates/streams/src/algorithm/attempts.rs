@@ -66,6 +66,7 @@ pub(crate) enum Outcome {
     Postponed(Duration),
 }
 
+/// The first byte of the stored form.
 const VERSION: u8 = 1;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -102,6 +103,8 @@ impl Attempts {
     /// The attempts of a record of which only the number of deliveries is known. The latest delivery has no
     /// outcome, and all earlier ones count as failures.
     pub(crate) fn from_deliveries(count: u32) -> Self {
+        // A first delivery is never a last chance, since nothing is stored before it. Any later one may have
+        // been.
         let status = match count {
             0 => Status::New,
             1 => Status::Unanswered,
@@ -159,6 +162,7 @@ impl Attempts {
     pub(crate) fn ended(self, outcome: Outcome, now: Time, policy: &RetryPolicy) -> Self {
         let status = match outcome {
             Outcome::Postponed(delay) => {
+                // A postponement counts neither as an attempt nor as a failure.
                 return Self {
                     status: Status::Waiting,
                     due: now + delay,
@@ -208,6 +212,7 @@ impl Attempts {
     }
 
     /// Converts the due time from one clock to another, given what both show at this moment.
+    /// A due time that has passed becomes zero.
     pub(crate) fn on_other_clock(self, source_now: Time, target_now: Time) -> Self {
         let due = if self.due > source_now {
             target_now + self.due.since(source_now)
@@ -270,11 +275,14 @@ mod tests {
             (attempts.count, &pauses[..3], &pauses[14..]),
             (17, &[5, 10, 20][..], &[81_920, 86_400][..])
         );
+        // All 16 pauses together take 69 hours.
         assert_eq!(pauses.iter().sum::<u64>() / 3_600, 69);
     }
 
     #[test]
     fn a_crash_ends_a_record_only_in_an_attempt_that_was_known_to_be_its_last() {
+        // Every attempt crashes: it starts, and never ends. The first one is never a last chance, so even a
+        // limit of 1 gives two attempts.
         for (max_attempts, expected) in [(1, 2), (2, 2), (5, 5)] {
             let policy = policy(max_attempts);
             let mut attempts = Attempts::from_deliveries(1);
@@ -288,6 +296,8 @@ mod tests {
     #[test]
     fn a_crash_is_no_failure() {
         let policy = policy(2);
+        // A crash and then a failure are two attempts, but one failure. So the record gets the first pause,
+        // and only another failure reaches the limit of 2.
         let once = Attempts::from_deliveries(1).ended(Outcome::Failed, Time::ZERO, &policy);
         assert_eq!(
             (once.give_up_reason(&policy), once.due),
@@ -303,6 +313,8 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_read_and_never_due_earlier() {
+        // After two earlier failures, the pause is 20 s. The due time of 20 s and 1 ns is stored as 20,001
+        // ms.
         let attempts = Attempts::from_deliveries(3).ended(Outcome::Rejected, Time::from_nanos(1), &policy(9));
         let bytes = attempts.to_bytes();
 

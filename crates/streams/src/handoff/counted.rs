@@ -1,4 +1,5 @@
-//! The set of hints that a handoff has counted.
+//! The set of hints that a handoff has counted. A *hint* is a request that is stored in a stream until its
+//! target is available again.
 //!
 //! The stream may hold hints that are not counted: an append may succeed after its call has failed or was
 //! dropped. It may also deliver a hint twice. Neither may release what was reserved for another hint, so each
@@ -24,7 +25,7 @@ impl CountedHints {
         number
     }
 
-    /// Returns whether the hint was still counted.
+    /// Removes a hint, and returns whether it was still counted.
     pub(super) fn remove(&mut self, number: u64) -> bool {
         let Some(word) = self.words.get_mut(&(number / 64)) else {
             return false;

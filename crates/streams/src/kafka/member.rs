@@ -9,6 +9,9 @@
 //! that. A member that the brokers have removed from the group, because it was silent, drops its partitions
 //! at once.
 //!
+//! "The consumer" that holds entries is this crate's `Consumer`, which drives the member by `beat` (a
+//! heartbeat) and `exchange`. The field `consumer` is the client of librdkafka.
+//!
 //! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
 //! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
@@ -106,6 +109,7 @@ impl KafkaMember {
 
         // The stream's `health` reports the faults of all its members.
         let faults = Arc::<Faults>::default();
+        // Members that were dropped leave its list here.
         let mut all_faults = shared.faults.lock();
         all_faults.retain(|faults| faults.strong_count() > 0);
         all_faults.push(Arc::downgrade(&faults));
@@ -154,7 +158,8 @@ impl KafkaMember {
                 }
                 // librdkafka continues by itself.
                 Some(Err(KafkaError::MessageConsumption(code))) => self.faults.record(code, None),
-                // Records arrive in the queues of their partitions.
+                // Records do not come this way, but in the queues of their partitions. Other events need no
+                // action.
                 Some(_) => {}
                 // A single empty poll may mean that librdkafka was busy with other work.
                 None if !was_empty => was_empty = true,
@@ -225,6 +230,7 @@ impl KafkaMember {
             self.truncation = takeover.truncation;
         }
 
+        // An assignment shows that the group works again.
         if !self.assigned.is_empty() {
             self.faults.clear_group_error();
         }
@@ -277,6 +283,7 @@ impl KafkaMember {
 
     /// Returns up to `max` entries, the buffered ones first.
     fn fetch(&mut self, max: usize) -> Vec<Entry> {
+        // Noted before the read, so that `wait` misses no notification that comes during it.
         self.seen_notifications = self.notifier.count();
         if max == 0 {
             return Vec::new();
@@ -373,6 +380,7 @@ impl KafkaMember {
         }
 
         entries.extend(finish_batch(&mut self.batch, &mut ids_and_tries));
+        // If the queue had as many records as were asked for, it may have more.
         records.iter().len() == max
     }
 
@@ -430,6 +438,8 @@ impl KafkaMember {
                 .map_err(|error| kafka_error("ack", error))
         };
 
+        // `take_commit` has marked the progress as committed. That is undone, so that the next commit repeats
+        // it.
         if !matches!(result, Ok(CommitOutcome::Accepted)) {
             self.mark_all_dirty();
         }
@@ -536,8 +546,9 @@ impl Member for KafkaMember {
             }
 
             let committed = self.commit(CommitMode::Sync).await;
-            // If the process ended before the brokers know, the partitions would have no owner until the
-            // session has timed out.
+            // Wait until the brokers know that the member has left. If the process ended before, the
+            // partitions would have no owner until the session has timed out. Only the wait matters, not its
+            // result.
             let _ = timeout(LEAVE_TIMEOUT, self.end()).await;
 
             match committed? {

@@ -14,8 +14,10 @@ use backends::{
 use super::{Inner, MAX_CONSUMER_IDLE_MILLIS, error_code, reply};
 use crate::{Group, groups::in_use};
 
-/// The modes of `members.lua`: what it does with the hash of a group's members after it has counted them.
+// The modes of `members.lua`, which counts the live members of a group in the hash that lists them.
+/// Only counts.
 const KEEP_GROUP: &str = "";
+/// Also deletes the hash if no member is alive.
 const DELETE_IF_EMPTY: &str = "forget";
 
 impl Inner {
@@ -46,6 +48,7 @@ impl Inner {
             .send("groups", &self.lengths_and_groups_batch())
             .await?
             .into_iter();
+        // The unhandled records of each group, summed over the partitions.
         let mut waiting = BTreeMap::<String, i64>::new();
         while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
             // The Redis stream may not exist before there is a group.
@@ -54,6 +57,7 @@ impl Inner {
             };
 
             for name in reply::group_names(&groups) {
+                // If the server does not know the lag of the group, all entries count.
                 let count = reply::waiting(&groups, &name).unwrap_or(length);
                 *waiting.entry(name).or_default() += count;
             }
@@ -93,7 +97,8 @@ impl Inner {
 
         if existed {
             // Delete the records that only this group has kept. The remaining groups may have no members that
-            // would do so.
+            // would do so. The argument is the idle time after which the script also removes a consumer
+            // without pending entries.
             self.run_on_each_partition("remove_group", &self.scripts.trim, MAX_CONSUMER_IDLE_MILLIS)
                 .await?;
         }
@@ -113,6 +118,7 @@ impl Inner {
                 continue;
             };
 
+            // The `allkeys-*` policies evict any key. The others evict only keys with an expiry, or none.
             let text = if policy.starts_with(b"allkeys") {
                 let policy = String::from_utf8_lossy(policy);
                 format!("the server may evict records: set its maxmemory-policy to noeviction, not {policy}")

@@ -73,7 +73,7 @@ pub(super) const RESTRICTED: &[(&str, Option<&str>, &[&str])] = &[
     ("sslsni", Some("PGSSLSNI"), &["1"]),
 ];
 
-/// The keyword that `name` stands for.
+/// The keyword that `name` is, or is an alias of; `None` if it is unknown.
 pub(super) fn find(name: &str) -> Option<&'static str> {
     let name = match name {
         // As in the URLs of other servers.

@@ -69,6 +69,7 @@ fn spellings_of_libpq_mean_the_same() {
         assert_eq!(config(one), config(other), "{one}");
     }
 
+    // Defaults and special values. As in libpq, a timeout of 0 means none, and a count of 0 the default.
     assert_eq!(config("postgres://").nodes, [(encode(DEFAULT_HOST), 5432)]);
     assert_eq!(config("hostaddr=::1").to_string(), "postgres://[::1]:5432");
     assert_eq!(
@@ -112,12 +113,15 @@ fn variables_fill_in_what_the_text_leaves_out() {
         ),
         ("port=1 password=''", "postgres://bob@other:1?sslmode=require"),
     ] {
+        // `HOME` gives the default file of passwords.
         let same = config(&format!("{same}&passfile=/home/ann/.pgpass"));
         assert_eq!(with_env(text, &variables).unwrap(), same, "{text}");
     }
 
+    // The variables do not apply to other kinds of servers.
     assert_eq!(with_env("redis://h", &variables).unwrap(), config("redis://h"));
 
+    // `ssl=true` in the text wins over the variable.
     let required = with_env("postgres://h?ssl=true", &[("PGSSLMODE", "disable")]).unwrap();
     assert_eq!(required.postgres.ssl_mode, SslMode::VerifyFull);
 
@@ -217,6 +221,8 @@ fn quoted(text: &str) -> String {
 fn any_values_survive_every_form() {
     for seed in 0..500 {
         let mut random = SplitMix64(seed);
+        // A user, a password and a database, which are written as a URL, as its query, and as `key=value`
+        // pairs.
         let values: [String; 3] = std::array::from_fn(|_| random_text(&mut random, 6));
         let host = random.of(&["db.example", "10.0.0.1", "fe80::1%eth0", "/run/my sockets:1"]);
         let port = random.below(65_535) + 1;
@@ -281,5 +287,6 @@ fn any_text_is_refused_or_displayed_as_a_url_of_the_same_server() {
         accepted += 1;
     }
 
+    // Enough random texts must be valid, or the test would check nothing.
     assert!(accepted > 1_000, "{accepted}");
 }

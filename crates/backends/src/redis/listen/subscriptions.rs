@@ -27,8 +27,9 @@ pub(super) struct ChannelState {
     /// The number that the user has given the channel. It accompanies each message.
     pub(super) number: u64,
     pub(super) stage: Stage,
-    /// Number of redirects in a row.
+    /// How often in a row a cluster has redirected the subscription to another node.
     pub(super) redirects: usize,
+    /// The callers that wait until this channel is live.
     pub(super) waiters: Vec<Arc<ActivationWaiter>>,
 }
 

@@ -1,8 +1,8 @@
 //! The queue between a Redis pub/sub connection, which must be read continuously, and a reader that may be
 //! slow.
 //!
-//! When it is full, messages are dropped. The reader sees each gap as `Lost`, followed by `Linked` once
-//! messages are complete again.
+//! When it is full, messages are dropped. The reader sees each gap as `Lost`, followed by `Linked` once no
+//! more messages are missed. A channel is *linked* while its subscription on the server is active.
 
 use std::{
     collections::VecDeque,
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_again_only_when_what_waited_was_read() {
+    fn messages_are_dropped_after_an_overflow_until_the_inbox_is_empty() {
         let inbox = Inbox::new(2);
         inbox.set_linked();
         ["a", "b", "c", "d"]
@@ -356,7 +356,10 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_breaks_while_the_reader_is_slow_is_linked_when_it_is() {
+    fn linked_follows_an_overflow_only_after_reconnecting_and_catching_up() {
+        // Twice, the connection breaks during an overflow. `Linked` needs both a connection and a reader that
+        // has caught up. In the first case the connection returns last, and in the second the reader catches
+        // up last.
         let inbox = Inbox::new(1);
         inbox.set_linked();
         ["a", "b"].into_iter().for_each(|text| message(&inbox, text));
@@ -372,8 +375,9 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded() {
+    fn the_inbox_is_bounded_in_events_and_bytes() {
         let inbox = Inbox::new(3);
+        // Only three messages fit. The later links and losses must not pile up either.
         for _ in 0..1_000 {
             inbox.set_linked();
             message(&inbox, "a");
@@ -382,11 +386,13 @@ mod tests {
 
         assert_eq!(read(&inbox, 9_999), "+a-+a-+a-");
         inbox.set_linked();
+        // Now the limit of bytes: the second large message is dropped, although a third message would fit.
         let large = "x".repeat(MAX_BYTES / 2 + 1);
         ["", &large, &large]
             .into_iter()
             .for_each(|text| message(&inbox, text));
         assert_eq!(inbox.queue().message_count, 2);
+        // One large message, and the three marks `+`, `!` and `+`.
         assert_eq!(read(&inbox, 9_999).len(), large.len() + 3);
     }
 }

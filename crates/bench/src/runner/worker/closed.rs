@@ -46,6 +46,7 @@ impl<W: Workload> ClosedLoop<W> {
         /// Longer batches would make samples coarse, and the end of the run uneven.
         const MAX_BATCH_TIME: Duration = Duration::from_millis(1);
 
+        // Start with one operation, since it is not known yet how long they take.
         let mut batch_size = 1;
         loop {
             let claimed = self.phase.claim(batch_size);
@@ -76,6 +77,7 @@ impl<W: Workload> ClosedLoop<W> {
             tokio::task::yield_now().await;
         }
 
+        // Hand the remaining records to the shared recorder.
         let now = self.phase.clock.now();
         self.buffer.flush(&self.phase, self.id, now);
         self.worker

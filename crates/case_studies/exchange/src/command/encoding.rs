@@ -214,6 +214,8 @@ impl Wire for Trade {
 mod tests {
     use super::*;
 
+    /// Checks that `value` is read back as it was written, and that each shorter prefix of its bytes is
+    /// `Truncated`.
     fn assert_round_trip<T: Wire + PartialEq + std::fmt::Debug>(value: T) {
         let mut bytes = Vec::new();
         value.write(&mut bytes);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_comes_back_as_it_was_and_nothing_of_a_part() {
+    fn values_round_trip_and_truncated_bytes_are_refused() {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             assert_round_trip(number);
         }
@@ -304,7 +306,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_of_ours_is_refused() {
+    fn oversized_integers_and_unknown_tags_are_malformed() {
+        // Integers that are too large for their types.
         assert_eq!(u64::read(&mut &[0xff; 10][..]), Err(DecodeError::Malformed));
         assert_eq!(
             u32::read(&mut &[0xff, 0xff, 0xff, 0xff, 0x7f][..]),
@@ -314,6 +317,7 @@ mod tests {
             Command::read(&mut &[1, 1, 1, 13, 1, 1][..]),
             Err(DecodeError::Malformed)
         );
+        // 200, after the trader and the number, is the tag of no outcome.
         assert_eq!(Response::read(&mut &[1, 1, 200][..]), Err(DecodeError::Malformed));
     }
 }

@@ -49,7 +49,8 @@ impl OrderRequest {
         self.action == Action::Place
     }
 
-    /// The id to quote in an error. `None` if there is none, or it is more than twice as long as a valid one.
+    /// The id to quote in an error, even if it is invalid. `None` if there is none, or if it is too long to
+    /// send back: more than twice as long as a valid one.
     pub(super) fn into_id(self) -> Option<Box<str>> {
         self.id.filter(|id| id.len() <= 2 * MAX_ID_LEN)
     }
@@ -61,6 +62,7 @@ impl OrderRequest {
             return self.new_order(app);
         }
 
+        // What remains is to replace or to cancel an existing order, which the id names.
         let id = self.id.clone().ok_or_else(|| missing("id"))?;
         let has_immutable_member = self.symbol.is_some() || self.side.is_some() || self.kind.is_some();
         if has_immutable_member {

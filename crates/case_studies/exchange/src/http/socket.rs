@@ -109,6 +109,7 @@ impl Socket {
         let (mut sink, mut stream) = connection.split();
         let mut closing = self.app.closing.subscribe();
         let mut books = self.app.sequencer.books();
+        // An empty list of symbols asks for no books at all.
         let wants_books = self.symbols.as_ref().is_none_or(|symbols| !symbols.is_empty());
 
         let mut ping = interval(PING_INTERVAL);
@@ -124,7 +125,7 @@ impl Socket {
 
         loop {
             let may_read = has_sent_open_orders && self.in_flight < MAX_IN_FLIGHT;
-            // Each branch that does not end the round yields the messages to send.
+            // Each branch yields the messages to send, unless it continues or leaves the loop.
             let messages = tokio::select! {
                 received = stream.next(), if may_read => {
                     let Some(Ok(message)) = received else { return };
@@ -139,10 +140,12 @@ impl Socket {
                     if is_behind && self.subscribe().await.is_err() {
                         return;
                     }
+                    // No request is read before this, so the first items in the outbox are the open orders.
                     has_sent_open_orders = true;
                     self.order_messages(&items)
                 }
                 Some(update) = books.next(), if has_sent_open_orders && wants_books => {
+                    // Both kinds of update are lists of books, and are sent alike.
                     let (Update::State(books) | Update::Change(books)) = update;
                     self.books_message(&books).into_iter().collect()
                 }
@@ -300,6 +303,7 @@ impl Socket {
 
     /// What is still in the outbox when the service ends, and the frame that closes the connection.
     fn last_messages(&mut self) -> Vec<Message> {
+        // Take what is there without waiting. It no longer matters whether the outbox has dropped changes.
         let (items, _) = self.outbox.take().now_or_never().unwrap_or_default();
         let mut messages = self.order_messages(&items);
 

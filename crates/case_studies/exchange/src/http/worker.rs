@@ -154,7 +154,8 @@ impl Worker {
             }
 
             if let Some(reply) = batch.close {
-                // The caller may open the journal as soon as it has the reply.
+                // The caller may open the journal as soon as it has the reply, so it is closed first. The
+                // send fails only if the caller no longer waits.
                 drop(self.journal.take());
                 let _ = reply.send(());
                 break;
@@ -205,7 +206,8 @@ impl Worker {
                 }
             }
             Job::Subscribe { trader, outbox } => {
-                // From here on, the changes of this trader's orders are collected.
+                // The entry makes `execute` collect the changes of this trader's orders from here on. The
+                // outbox is added to it only after the commit, when it has got the open orders.
                 self.subscribers.entry(Arc::clone(&trader)).or_default();
                 self.notifications
                     .push(Notification::Subscribed { trader, outbox });
@@ -292,6 +294,7 @@ impl Worker {
         }
     }
 
+    /// Adds a trader at their first order. If that fails, as when the exchange is full, the order is refused.
     fn open_account(&mut self, name: &str) -> Result<u32, Rejection> {
         self.market
             .find_or_add_trader(name, &mut self.entries)
@@ -351,7 +354,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends clients what is on disk now.
+    /// Sends the notifications of the batch, whose entries are on disk now.
     fn notify(&mut self) {
         #[cfg(feature = "metrics")]
         count_outcomes(&self.notifications);

@@ -106,6 +106,7 @@ impl ClientOrders {
 
     /// Updates a resting order that an incoming one has matched.
     pub(super) fn on_match(&mut self, symbol: u32, event: MatchEvent) {
+        // `Own` is a match with an order of the same trader, which cancels the resting one without a trade.
         let (MatchEvent::Trade { order: resting, .. } | MatchEvent::Own { order: resting, .. }) = event;
         self.update(symbol, resting, |order| match event {
             MatchEvent::Trade { price, quantity, .. } => {
@@ -140,8 +141,8 @@ impl ClientOrders {
         }
     }
 
-    /// Updates a resting order. Does nothing for one that was placed by a plain command, without a trader's
-    /// id.
+    /// Updates a resting order. Does nothing for an order that is not listed here, because it was placed by a
+    /// plain engine command, without an id of its trader.
     fn update(&mut self, symbol: u32, resting: OrderId, update: impl FnOnce(&mut ClientOrder)) {
         let Some(OrderKey { trader, number }) = self.resting.get(&(symbol, resting)).copied() else {
             return;

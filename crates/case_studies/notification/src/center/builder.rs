@@ -123,6 +123,7 @@ impl Builder {
             .map(|providers| or_default_provider(providers, any_provider_sends));
 
         let configs = worker_configs(self.workers, &providers)?;
+        // `general` workers take all priorities, and `reserved` ones only critical messages.
         let worker_count = configs
             .iter()
             .map(|config| config.general.saturating_add(config.reserved))
@@ -160,6 +161,8 @@ fn worker_configs(
     providers: &[Box<[GuardedProvider]>; 3],
 ) -> Result<[WorkerConfig; 3]> {
     let configs = Channel::ALL.map(|channel| {
+        // Every channel has a provider by now, if only the default one. `staff` returns the workers that it
+        // requests.
         let first_provider = &providers[channel as usize][0].provider;
         configured[channel as usize].unwrap_or_else(|| first_provider.staff())
     });

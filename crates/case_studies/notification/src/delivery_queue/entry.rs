@@ -53,7 +53,8 @@ pub(crate) struct Delivery {
     pub(crate) round: u8,
     /// The outcome of an earlier attempt is unknown.
     pub(crate) may_have_arrived: bool,
-    /// In the state `Sent`, whether the provider only recorded it. 0.1.0 did not store that.
+    /// In the state `Sent`, whether the provider only recorded the message instead of sending it. `None` also
+    /// if release 0.1.0 has stored the entry, which did not keep this.
     pub(crate) was_recorded: Option<bool>,
     /// In the state `Waiting`, the time of the next attempt. In the state `Unneeded`, it holds the id of the
     /// digest into which the message was merged, if any.
@@ -90,13 +91,14 @@ impl Entry {
         let schedule = notification.at.as_ref();
         let plan = schedule.and_then(|schedule| schedule.plan);
         let starts_at = match (schedule, plan) {
-            // A recurrence that begins in the past keeps its rhythm.
+            // A recurrence that begins in the past keeps its start, since its later times follow from that.
+            // Any other start in the past means now.
             (Some(schedule), Some(Plan::Recurring(..))) if schedule.at > Time::ZERO => schedule.at,
             (Some(schedule), _) => schedule.at.max(now),
             (None, _) => now,
         };
 
-        // The channels of the route are held until the start. The others are not used.
+        // The channels of the route are `Held` until the start. The others stay `Unasked`: they are not used.
         let mut deliveries = [Delivery::new(State::Unasked); 3];
         for channel in notification.route.order() {
             deliveries[channel as usize].state = State::Held;
@@ -145,8 +147,8 @@ impl Entry {
         self.plan.as_deref().copied()
     }
 
-    /// Whether its start affects other entries. It then waits for a timer even if it is due, so that all
-    /// entries are loaded first after a restart.
+    /// Whether its start affects other entries, as that of a recurrence or of a digest item does. It then
+    /// waits for a timer even if it is due, so that all entries are loaded first after a restart.
     pub(super) fn starts_by_timer(&self) -> bool {
         matches!(self.plan.as_deref(), Some(Plan::Recurring(..) | Plan::Digest(_)))
     }

@@ -94,7 +94,8 @@ impl EventView {
     }
 }
 
-/// The start of the subject, of the text, or of the name of the template.
+/// The start of the first line that is not blank, in the subject or else in the text. Without such a line, it
+/// is the name of the template.
 fn title(content: &Content) -> Box<str> {
     const MAX_CHARS: usize = 100;
 

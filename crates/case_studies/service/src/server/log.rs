@@ -43,6 +43,7 @@ impl LogFormat {
             Self::Json => lines.json().boxed(),
         };
 
+        // This fails if the program has a subscriber already, which then stays.
         let _ = tracing_subscriber::registry()
             .with(lines.with_filter(levels))
             .try_init();

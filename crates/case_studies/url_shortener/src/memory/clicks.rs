@@ -40,6 +40,7 @@ impl ClickTable {
 
         for (click, count) in &batch.clicks {
             let mut click = click.clone();
+            // Referrers beyond the limit share one row, which bounds the rows of a link for each hour.
             if self.exceeds_referrer_limit(&click) {
                 click.referrer = Referrer::other();
             }

@@ -15,7 +15,7 @@ pub(super) struct NumberRange {
     reserved_at: u64,
 }
 
-/// A range that is used up.
+/// A range that is used up, so that the first link reserves a real one, of twice this `size`.
 impl Default for NumberRange {
     fn default() -> Self {
         Self {

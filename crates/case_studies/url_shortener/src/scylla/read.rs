@@ -106,6 +106,7 @@ impl Client {
 
     /// Adds their details to links.
     pub(super) async fn with_details(&self, links: Vec<StoredLink>) -> Result<Vec<DetailedLink>> {
+        // The code, the title, and whether the link passes a query on.
         type DetailsRow = (String, Option<String>, Option<bool>);
 
         let mut by_code = HashMap::new();
@@ -139,6 +140,7 @@ impl Client {
         // The numbers that are still to be read are below this one.
         let mut bound = i64::MAX;
         if let Some(after) = after {
+            // An unknown code has no position in the list, so nothing follows it.
             let Some(stored) = self.find(after).await? else {
                 return Ok(Vec::new());
             };
@@ -190,6 +192,8 @@ impl Client {
             }
         }
 
+        // Links were read by code, and are matched by number. An alias that has another link now has another
+        // number, so its old entry finds nothing.
         let in_order = entries.iter().filter_map(|(number, _)| by_number.remove(number));
         Ok(in_order
             .filter(|stored| !stored.link.is_removed && *stored.link.owner == *owner)

@@ -55,7 +55,7 @@ pub(crate) struct GroupState {
     drain_timeout: Duration,
     /// The topics that the group shares.
     pub(super) topics: HashSet<Box<str>>,
-    /// Whether topics were added to which the consumer has not subscribed yet.
+    /// Whether topics were added to which the consumer has not subscribed yet. It stays set if that fails.
     has_unsubscribed_topics: bool,
     /// Where a new group starts. Partitions that are not listed here start with their first record.
     pub(super) starts: Vec<PartitionOffset>,
@@ -174,6 +174,7 @@ impl Poller {
             // assignment is put back, and a later round tries again.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => {
                 self.consumer.context().put_back(Rebalance::Assigned(partitions));
+                // The pause keeps the thread from spinning while the broker is down.
                 return thread::park_timeout(COMMIT_INTERVAL);
             }
             // After any other error, the driver chooses the offsets.
@@ -196,7 +197,8 @@ impl Poller {
 
         if initial.count() > 0 {
             // Commits the starts of a new group. Members that join later then begin there, even if this one
-            // leaves before its first regular commit.
+            // leaves before its first regular commit. This is best effort: the member reads on after a
+            // failure.
             let _ = commit_offsets(&self.consumer, &initial, CommitMode::Sync);
         }
 
@@ -261,6 +263,7 @@ impl Poller {
             if is_of_deleted_topic(element, topic_id) {
                 // The topic was deleted and created again. The member reads the new one from its start, and
                 // subscribers get a gap for the messages of the old one.
+                // Setting the offset cannot fail, since the partition is in the list.
                 let _ = partitions.set_partition_offset(topic, partition, Offset::Offset(0));
                 self.report_expired(topic);
             } else if matches!(element.offset(), Offset::Offset(_)) {
@@ -435,6 +438,7 @@ fn commit_logs(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
             && offset >= 0
         {
             let mut element = list.add_partition(&log.topic, log.partition);
+            // This fails only for a negative offset.
             let _ = element.set_offset(Offset::Offset(offset));
             set_topic_id(&mut element, log.topic_id);
             epochs.push(log.leader_epoch.load(Ordering::Relaxed));

@@ -93,6 +93,8 @@ impl History {
             .sagas()
             .get(&saga)
             .map(|stored| stored.head().clone());
+        // The saga's current epoch, number of records and end of lease, which commands must name to be
+        // accepted.
         let (epoch, length, until) =
             head.map_or((1, 1, 1), |head| (head.epoch, head.length, head.lease.until));
         let epoch = near(&mut self.random, epoch);
@@ -104,6 +106,7 @@ impl History {
             until: self.random.below(9),
         };
 
+        // The record of the saga: one digit, repeated up to 59 times.
         let text = self
             .random
             .below(3)
@@ -194,6 +197,7 @@ impl History {
                     panic!("no mark")
                 };
 
+                // Parts of about 100 bytes, so that a snapshot has several.
                 let parts: Vec<_> = SnapshotParts::of(&stored, 100).collect();
                 let in_progress = SnapshotInProgress {
                     mark,
@@ -210,6 +214,7 @@ impl History {
     /// been deleted. After every record, the reader must have exactly the sagas at the offset that it
     /// reports.
     fn read_from(&self, begins: &[u64]) -> Progress {
+        // `WRITERS` is the id of no writer, so this process only reads.
         let mut reader = State::new(WRITERS);
         let mut next = begins[0];
         for (n, begin) in begins.iter().enumerate() {
@@ -286,7 +291,7 @@ fn a_reader_that_begins_after_a_deletion_has_the_same_state_as_others() {
 /// Processes of different releases that share a log must come to the same result. If this digest changes, the
 /// records need a new version.
 #[test]
-fn the_rule_is_the_one_of_the_first_release() {
+fn commands_give_the_same_sagas_as_in_the_first_release() {
     // FNV-1a.
     let mut digest = 0xcbf2_9ce4_8422_2325_u64;
     for seed in 0..20 {
@@ -307,7 +312,7 @@ fn the_rule_is_the_one_of_the_first_release() {
 }
 
 #[test]
-fn what_comes_again_or_lacks_a_part_is_refused() {
+fn a_reused_offset_and_an_incomplete_snapshot_are_refused() {
     let mut reader = State::new(9);
     let mut take = |offset, command: &Command<'_>| {
         reader.consume(
@@ -317,7 +322,8 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
         )
     };
 
-    // First an offset comes twice. Then a snapshot claims one saga, but has no part.
+    // Starting at offset 5 is a gap, so the reader needs the snapshot. First an offset comes twice. Then the
+    // snapshot claims one saga, but has no part.
     take(5, &Command::Mark).unwrap();
     assert_eq!(take(5, &Command::Mark), Err(Fault::OffsetReused));
     assert_eq!(
@@ -334,7 +340,7 @@ fn what_comes_again_or_lacks_a_part_is_refused() {
 
 /// Obsolete records never take much more space than the sagas.
 #[test]
-fn room_is_made_when_it_is_worth_it() {
+fn compaction_is_due_only_when_most_of_the_topic_is_obsolete() {
     let mut state = State::new(1);
     let mut offset = 0;
     let mut take = |state: &mut State, command: &Command<'_>| {
@@ -353,6 +359,7 @@ fn room_is_made_when_it_is_worth_it() {
     };
     let long = vec![0; 900_000];
 
+    // Each saga takes 900 kB. First 50 begin, then all end, and all but one are forgotten.
     let begin = |n: u64| Command::Begin {
         saga: n.into(),
         lease: lease.clone(),
@@ -394,11 +401,13 @@ fn room_is_made_when_it_is_worth_it() {
     );
 
     assert!(state.should_compact());
+    // A compaction that has begun, or has just been completed, makes another one needless.
     let mark = take(&mut state, &Command::Mark);
     assert!(!state.should_compact(), "another process makes room");
     take(&mut state, &Command::Complete { mark, saga_count: 1 });
     assert!(!state.should_compact());
 
+    // New sagas are live data, and marks that are never completed do not make them obsolete.
     for n in 50..70 {
         take(&mut state, &begin(n));
         take(&mut state, &Command::Mark);

@@ -63,6 +63,7 @@ impl Retries {
         }
     }
 
+    /// Adds an entry: to `paused` if it has a due time, and otherwise as due at once.
     pub(super) fn push(&mut self, item: QueuedEntry) {
         if item.attempts.due() > Time::ZERO {
             self.arrivals += 1;
@@ -130,6 +131,7 @@ impl Retries {
 
     /// Whether free handlers have to wait for a last chance that is being stored.
     pub(super) fn reserves_handlers(&self) -> bool {
+        // `start` puts a last chance at the front of its batch.
         let is_storing = self
             .starting
             .front()
@@ -144,6 +146,7 @@ impl Retries {
 
     /// The entries whose next attempt has to be stored now.
     pub(super) fn start(&mut self) -> &VecDeque<QueuedEntry> {
+        // A batch is at most one last chance, which comes first, and up to `batch_size` other entries.
         if self.can_start() {
             if !self.is_last_chance_in_progress
                 && let Some(item) = self.last_chances.pop_front()
@@ -174,7 +177,7 @@ impl Retries {
     pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
         self.has_free_handler = false;
-        // Each retry earns new entries one turn.
+        // For each retry that is delivered, one new entry may go before the next batch.
         self.new_entries_owed += 1;
         Some(item)
     }

@@ -153,7 +153,7 @@ impl RowReader<'_> {
 
     /// The name of the row, and the paths of its short URLs.
     fn names(&self, row: &Row<'_>) -> Result<Vec<Code>, LineError> {
-        /// More short URLs in one row are a misread file.
+        /// A row with more names suggests that the file was misread.
         const MAX_NAMES: usize = 100;
 
         let main_name = self.text(row, CODE).trim_matches('/');
@@ -161,7 +161,8 @@ impl RowReader<'_> {
             .all(SHORT_URL)
             .flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']))
             .map(path_of)
-            // A short URL may repeat the name below a directory, as `example.com/go/sale` does.
+            // Skip a short URL that only repeats the main name, even below a directory, as
+            // `example.com/go/sale` does for `sale`.
             .filter(|path| path.rsplit('/').next() != Some(main_name));
 
         let mut names = Vec::new();
@@ -183,7 +184,8 @@ impl RowReader<'_> {
 
     /// Refuses a link that the other service restricts: here, anyone could follow it at any time.
     fn check_restrictions(&self, row: &Row<'_>) -> Result<(), LineError> {
-        // The column has the password itself, or a flag.
+        // The column has either the password itself, or a flag that says whether there is one. So every value
+        // but "false" means a password.
         let has_password = row.value(PASSWORD).is_some() && !matches!(row.boolean(PASSWORD), Ok(Some(false)));
         let is_status_off = INACTIVE_STATUSES.contains(&&*row.get(STATUS).to_lowercase());
         let starts_later = row
@@ -214,6 +216,8 @@ impl RowReader<'_> {
         let text = self.text(row, TITLE);
         let title = normalize_title(text);
 
+        // `normalize_title` also collapses white space, so a long text was cut only if the result is at the
+        // limit.
         if title.chars().count() == MAX_TITLE_CHARS && text.chars().count() > MAX_TITLE_CHARS {
             warnings.push(format!("the title is cut to {MAX_TITLE_CHARS} characters"));
         }
@@ -235,7 +239,8 @@ impl RowReader<'_> {
         None
     }
 
-    /// The first cell of these columns that has a value.
+    /// The text of the cell with the role `column`. `NULL` counts as empty, except in an export of this
+    /// service.
     fn text<'r>(&self, row: &'r Row<'_>, column: &str) -> &'r str {
         if self.is_own_export {
             row.get(column)

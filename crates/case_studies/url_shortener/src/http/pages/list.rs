@@ -60,6 +60,7 @@ impl Service {
 
         match links.last() {
             None => html += "<p class=\"soft\">No more links.</p>\n",
+            // A full page may be followed by another one.
             Some(last) if links.len() == PAGE_SIZE => {
                 let mut pairs = vec![("q", text), ("after", last.link.code.as_str())];
                 pairs.extend(scope.parameter());
