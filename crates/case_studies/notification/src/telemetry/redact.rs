@@ -44,11 +44,10 @@ fn redact<'a>(
 
     let mut redacted = String::new();
 
-    // The first word with three digits is taken for the status, like `550`. It stays, even if the message has
-    // the same number.
+    // The first word that looks like a status stays, even if the message has the same number.
     let mut has_status = false;
     for word in words.take(MAX_WORDS) {
-        let is_status = !has_status && count_digits(word) == 3;
+        let is_status = !has_status && looks_like_status(word);
         has_status |= is_status;
 
         let word = if is_status || !is_private(word, &private) {
@@ -69,6 +68,11 @@ fn redact<'a>(
     }
 
     redacted
+}
+
+/// Whether a word is three digits with at most some punctuation, like `(550):` or `5.1.1`.
+fn looks_like_status(word: &str) -> bool {
+    count_digits(word) == 3 && !word.contains(|c: char| c.is_alphabetic() || c == '@')
 }
 
 /// Short words of a message reveal nothing, and a reason without its "not" would say the opposite.
@@ -123,6 +127,7 @@ mod tests {
                 "HTTP 400: +49 30 1234 or\r\n+4930999999\u{1b}[0m",
                 "HTTP 400: .. or .. [0m",
             ),
+            ("unknown user bob123@example.com", "unknown user .."),
             ("no answer within 30s", "no answer within 30s"),
         ] {
             assert_eq!(redact(addresses.into_iter(), content.into_iter(), text), expected);
