@@ -131,7 +131,9 @@ impl<B: Bus> Venue<B> {
                 Event::Message(message) => self.execute(&message, &mut batch),
                 // Gateways repeat the commands that get no response.
                 Event::Lagged(_) | Event::Gap(_) => {}
-                Event::Closed => return None,
+                Event::Closed if received == 0 => return None,
+                // The commands that were executed must still reach the journal. The next call returns `None`.
+                Event::Closed => break,
             }
 
             received += 1;

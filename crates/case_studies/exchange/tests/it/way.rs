@@ -203,6 +203,31 @@ async fn a_slow_reader_of_prices_gets_the_newest() {
 }
 
 #[tokio::test]
+async fn a_command_that_arrives_before_the_bus_closes_reaches_the_journal() {
+    let bus = Memory::new();
+    let exchange = Exchange::new(setup(2)).unwrap();
+    let mut venue = Venue::open(bus.clone(), "test", exchange).await.unwrap();
+    let everything = Pattern::parse(">").unwrap();
+    let mut published = bus.subscribe(&everything, Options::new()).await.unwrap();
+
+    let gateway = Gateway::open(bus.clone(), "test", "g", LONG).await.unwrap();
+    let mut trader = gateway.trader(0).unwrap();
+    let order = Order {
+        side: Side::Buy,
+        kind: Kind::Limit,
+        price: 1_000,
+        quantity: 1,
+    };
+    tokio::spawn(async move { trader.send(1, Action::Place(order)).await });
+    timeout(LONG, published.next()).await.unwrap();
+    bus.close().await.unwrap();
+
+    let batch = venue.receive().await.unwrap();
+    assert!(!batch.journal.is_empty());
+    assert!(venue.receive().await.is_none());
+}
+
+#[tokio::test]
 async fn traders_are_told_when_the_way_is_closed() {
     let bus = Memory::new();
     let gateway = Gateway::open(bus.clone(), "test", "g", TIMEOUT).await.unwrap();
