@@ -47,23 +47,30 @@ pub struct Change<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
     lowercase: String,
-    /// The percent-encoded text, as URLs contain it; `None` if the text is ASCII.
-    encoded: Option<String>,
+    /// The percent-encoded text, as URLs contain it; empty if the text is ASCII. `Ä` and `ä` have different
+    /// encodings, so this has the text in lower case, and as it was typed if that differs.
+    encodings: Vec<String>,
 }
 
 impl Pattern {
     pub(super) fn new(text: &str) -> Self {
         let lowercase = text.trim().to_lowercase();
-        let encoded = (!lowercase.is_ascii()).then(|| percent_encode(&lowercase));
-        Self { lowercase, encoded }
+
+        let mut encodings = Vec::new();
+        if !lowercase.is_ascii() {
+            encodings.push(percent_encode(&lowercase));
+            encodings.push(percent_encode(&text.trim().to_ascii_lowercase()));
+            encodings.dedup();
+        }
+
+        Self { lowercase, encodings }
     }
 
     /// The texts that a link may contain, in lower case.
     #[cfg(feature = "cache")]
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
-        [Some(&self.lowercase), self.encoded.as_ref()]
-            .into_iter()
-            .flatten()
+        std::iter::once(&self.lowercase)
+            .chain(&self.encodings)
             .map(String::as_str)
     }
 
@@ -76,8 +83,11 @@ impl Pattern {
     /// Whether the URL or the title of a link contains the text.
     #[inline]
     pub(super) fn is_in(&self, url: &str, title: &str) -> bool {
-        let as_in_url = self.encoded.as_deref().unwrap_or(&self.lowercase);
-        if contains_ignoring_case(url, as_in_url) {
+        let is_in_url = match self.encodings.as_slice() {
+            [] => contains_ignoring_case(url, &self.lowercase),
+            encodings => encodings.iter().any(|text| contains_ignoring_case(url, text)),
+        };
+        if is_in_url {
             return true;
         }
 
@@ -173,6 +183,12 @@ mod tests {
         for text in ["sales", "?a=11", "summer-244", "apfel", "öpfel"] {
             assert!(!is_in(text), "{text}");
         }
+    }
+
+    #[test]
+    fn a_capital_letter_is_found_in_a_percent_encoded_url() {
+        assert!(Pattern::new("Äpfel").is_in("https://example.com/%C3%84pfel", ""));
+        assert!(Pattern::new("Äpfel").is_in("https://example.com/%C3%A4pfel", ""));
     }
 
     #[test]
