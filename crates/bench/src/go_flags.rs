@@ -45,15 +45,15 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
     let mut arguments = arguments.into_iter();
     let mut line = Translated::default();
     let mut wants_cluster = false;
+    let mut separator = None;
     line.arguments.extend(arguments.next());
 
     while let Some(argument) = arguments.next() {
         // An argument that is not UTF-8 becomes "", which is no flag, so it is copied unchanged.
         let text = argument.to_str().unwrap_or_default();
         if text == "--" {
-            line.arguments.push(argument);
-            line.arguments.extend(arguments);
-            return line;
+            separator = Some(argument);
+            break;
         }
 
         // After the name of a subcommand, its flags apply.
@@ -101,6 +101,10 @@ pub(crate) fn translate(mut command: &Command, arguments: impl IntoIterator<Item
     }
     // This comes after the loop, because it needs `--requests`, which may stand anywhere in the line.
     line.derive_items(command);
+
+    // What follows `--` is copied unchanged, after the flags that were added above.
+    line.arguments.extend(separator);
+    line.arguments.extend(arguments);
     line
 }
 
@@ -327,6 +331,7 @@ mod tests {
             ),
             ("limiter -cluster -instances=20", "--backend=redis-cluster", 1),
             ("limiter --backend kafka -cluster", "--backend=kafka-cluster", 0),
+            ("limiter -cluster --", "--backend=redis-cluster --", 0),
             ("limiter -cluster=false", "", 0),
             ("limiter -cluster=False", "", 0),
             ("limiter -cluster=no", "--cluster=no", 0),
