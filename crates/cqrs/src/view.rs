@@ -90,8 +90,10 @@ impl<P: Projection> View<P> {
     #[must_use]
     pub fn follow(store: &(impl Feed + Clone + 'static), projection: P) -> Self {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
-        // The name of the type, without its path, identifies the view in errors and metrics.
-        let name = type_name::<P>().rsplit("::").next().unwrap_or("view");
+        // The name of the type, without its path and its parameters, identifies the view in errors and
+        // metrics.
+        let path = type_name::<P>().split('<').next().unwrap_or_default();
+        let name = path.rsplit("::").next().unwrap_or("view");
 
         let inner = Arc::new(Inner {
             name: name.into(),
