@@ -101,8 +101,8 @@ impl Options {
     }
 
     /// How long an entry may be handled before it counts as failed; 30 s by default. A handler that needs
-    /// longer [extends](crate::Consumer::extend) it. Of the entries that were taken together, the time of one
-    /// starts when the previous one is finished, so the limit does not depend on how many are taken at once.
+    /// longer [extends](crate::Consumer::extend) it. In a batch, the timeout of an entry starts when the
+    /// previous entry is finished, so it does not depend on the size of the batch.
     pub fn ack_timeout(mut self, time: Duration) -> Self {
         self.rules.ack_timeout = time.max(Duration::from_millis(1));
         self
@@ -129,7 +129,7 @@ impl Options {
     }
 
     /// How long a consumer that closes waits for entries that are being handled; 5 s by default. A consumer
-    /// that gives up a partition waits for this long after each entry that is finished.
+    /// that gives up a partition has the same timeout, which restarts whenever an entry is finished.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DURATION),

@@ -1,11 +1,12 @@
 //! One layer of a Ribbon filter: the solution of a system of linear equations, one for each key.
 //!
 //! The unknowns are the *slots*, numbers of a few bits each. The hash of a key gives its equation: a start,
-//! and a choice among the 32 slots from there on. The exclusive or of the chosen slots must equal the *sum*
-//! of the equation. Each bit position of the slots is a *column*.
+//! a choice among the 32 slots from there on, and a *sum*. The exclusive or of the chosen slots must equal
+//! that sum. Each bit position of the slots is a *column*.
 //!
-//! Equations that contradict others are *bumped* to the next layer. That is recorded for each *group* of 64
-//! slots. A *mixed* hash is the hash of a key after it was scrambled for this layer.
+//! Equations that contradict others are *bumped* to the next layer. Each *group* of 64 slots records that as
+//! a threshold: all keys that start below it are bumped. A *mixed* hash is the hash of a key after it was
+//! scrambled for this layer.
 //!
 //! A key may be present if its equation holds. The system is solved in *segments*, ranges of consecutive
 //! groups.
@@ -30,7 +31,7 @@ pub(super) struct Layer {
     /// Word `block * bits + c` has column `c` of the 32 slots of `block`. One extra block follows the last in
     /// which an equation can start.
     columns: Box<[u32]>,
-    /// For each group: keys that start at a lower offset in the group are in the next layer.
+    /// The threshold of each group. Keys that start below this offset in the group are in the next layer.
     bump_limits: Box<[u8]>,
 }
 
@@ -103,7 +104,8 @@ impl Layer {
             let first_block = groups.start * BLOCKS_PER_GROUP;
             let end_block = groups.end * BLOCKS_PER_GROUP;
 
-            // After the last segment, there is one block in which no equation starts.
+            // After the last segment, there is one block in which no equation starts. It is solved with that
+            // segment, and zeros stand for the block beyond it.
             let is_last = segment + 1 == segments.len();
             let next_block = if is_last {
                 [0; BITS]
@@ -137,7 +139,7 @@ impl Layer {
 
     /// Checks the equation of a key. Avoids branches that depend on the columns, so that the CPU can already
     /// work on the next key. `holds` is [`parity::holds`](super::parity::holds) or another function that does
-    /// the same.
+    /// the same. It gets the columns, the two masks, and `mixed`, from which it derives the expected sum.
     #[inline(always)]
     pub(super) fn find<const BITS: usize>(
         &self,

@@ -50,8 +50,10 @@ fn scalar<const BITS: usize>(columns: &[u32], first_mask: u32, second_mask: u32)
     /// halves of each field are combined by exclusive or. The results for `low` go to the lower halves, and
     /// those for `high` to the upper halves.
     const fn fold_and_interleave(low: u64, high: u64, half: u32, lower_halves: u64) -> u64 {
-        let swapped = ((low >> half) ^ high) & lower_halves;
-        low ^ high ^ swapped ^ (swapped << half)
+        // In `low ^ high`, the lower half has the unwanted lower half of `high` and lacks the upper half of
+        // `low`. The upper half has the opposite fault. The same correction mends both.
+        let correction = ((low >> half) ^ high) & lower_halves;
+        low ^ high ^ correction ^ (correction << half)
     }
 
     let (first, second) = columns.split_at(BITS);
@@ -64,12 +66,12 @@ fn scalar<const BITS: usize>(columns: &[u32], first_mask: u32, second_mask: u32)
         }
     };
 
-    // The interleaving leaves the columns in the order of bytes that `SpreadSum` prescribes: 0, 4, 1, 5, 2,
-    // 6, 3, 7.
+    // From the lowest field up, the three steps give the columns 0, 2; then 0, 1, 2, 3; then 0, 4, 1, 5, 2,
+    // 6, 3, 7. That is the order of bytes that `SpreadSum` prescribes.
     let two_columns = |column: usize| one_column(column) | one_column(column + 2) << 32;
     // Each word starts as the mask of its existing columns, and is combined with their parities below.
     let mut parities = masks::<BITS>();
-    for (index, parities) in parities.iter_mut().enumerate() {
+    for (index, word) in parities.iter_mut().enumerate() {
         let four_columns = |column: usize| {
             fold_and_interleave(
                 two_columns(column),
@@ -84,11 +86,11 @@ fn scalar<const BITS: usize>(columns: &[u32], first_mask: u32, second_mask: u32)
             8,
             0x00FF_00FF_00FF_00FF,
         );
-        // Fold each byte into its lowest bit, which the mask in `parities` keeps.
+        // Fold each byte into its lowest bit, which the mask in `word` keeps.
         eight_columns ^= eight_columns >> 4;
         eight_columns ^= eight_columns >> 2;
         eight_columns ^= eight_columns >> 1;
-        *parities &= eight_columns;
+        *word &= eight_columns;
     }
 
     parities
