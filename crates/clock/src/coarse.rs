@@ -39,6 +39,10 @@ impl CoarseClock {
     ///
     /// If `interval` is zero, or the operating system cannot start a thread.
     pub fn start(interval: Duration) -> io::Result<Self> {
+        Self::follow(PreciseClock::new(), interval)
+    }
+
+    fn follow(source: impl Clock + 'static, interval: Duration) -> io::Result<Self> {
         if interval.is_zero() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -46,8 +50,7 @@ impl CoarseClock {
             ));
         }
 
-        let precise = PreciseClock::new();
-        let nanos = Arc::new(AtomicU64::new(precise.now().as_nanos()));
+        let nanos = Arc::new(AtomicU64::new(source.now().as_nanos()));
         let (stop, stopped) = sync_channel::<()>(0);
         let shared = Arc::clone(&nanos);
 
@@ -57,7 +60,7 @@ impl CoarseClock {
                 // Nothing is ever sent. Each timeout is one tick, and the loop ends when all senders are
                 // dropped.
                 while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                    shared.store(precise.now().as_nanos(), Ordering::Relaxed);
+                    shared.store(source.now().as_nanos(), Ordering::Relaxed);
                 }
             })?;
 
@@ -75,9 +78,10 @@ impl Clock for CoarseClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ManualClock;
 
     #[test]
-    fn follows_the_precise_clock_and_never_leads_it() {
+    fn follows_the_precise_clock() {
         let coarse = CoarseClock::start(Duration::from_micros(200)).unwrap();
         let precise = PreciseClock::new();
 
@@ -89,8 +93,28 @@ mod tests {
             );
             thread::yield_now();
         }
+    }
 
-        assert!(coarse.now() <= precise.now());
+    #[test]
+    fn shows_only_past_readings_of_its_source() {
+        let source = ManualClock::new();
+        let coarse = CoarseClock::follow(source.clone(), Duration::from_micros(200)).unwrap();
+        let precise = PreciseClock::new();
+        let start = precise.now();
+
+        for _ in 0..10 {
+            let previous = source.now();
+            source.advance(Duration::from_secs(1));
+            while coarse.now() == previous {
+                assert!(
+                    precise.now().since(start) < Duration::from_secs(10),
+                    "the clock stands still"
+                );
+                thread::yield_now();
+            }
+
+            assert_eq!(coarse.now(), source.now());
+        }
     }
 
     #[test]

@@ -20,6 +20,9 @@ use crate::{Clock, Time, WallClock};
 /// usual times. Later adjustments of the system time do not affect it. All `PreciseClock`s of a process have
 /// the same time. The first use in a process calibrates the counter, which takes up to 200 ms.
 ///
+/// The CPU may read the counter before earlier instructions have finished. So a reading can be about a
+/// microsecond below one that another thread has just passed to this one.
+///
 /// After a suspend or a migration to another host, the counter may restart. The clock then continues from the
 /// time of day.
 ///
