@@ -190,6 +190,11 @@ impl FaultProxy {
         // and clears `is_listening`.
         drop(TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT));
         self.shared.wait_until(|state| !state.is_listening);
+
+        // A child process that another thread is starting has a copy of the listener until its `exec`.
+        while TcpStream::connect_timeout(&self.addr(), CONNECT_TIMEOUT).is_ok() {
+            thread::yield_now();
+        }
     }
 
     /// Accepts new connections and never responds: the server does not see them. Bytes on current connections
