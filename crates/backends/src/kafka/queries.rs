@@ -282,15 +282,18 @@ fn request(
     }
 }
 
+/// A function of the driver that frees a value.
+// SAFETY: only `DriverBox::drop` calls it, once, with the value that it owns.
+type Destructor<T> = unsafe extern "C" fn(*mut T);
+
 /// Owns a value that the driver has allocated, and frees it when dropped.
 struct DriverBox<T> {
     ptr: *mut T,
-    /// The function of the driver that frees such a value.
-    destroy: unsafe extern "C" fn(*mut T),
+    destroy: Destructor<T>,
 }
 
 impl<T> DriverBox<T> {
-    fn new(ptr: *mut T, destroy: unsafe extern "C" fn(*mut T)) -> Self {
+    fn new(ptr: *mut T, destroy: Destructor<T>) -> Self {
         Self { ptr, destroy }
     }
 }
