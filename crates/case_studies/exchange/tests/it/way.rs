@@ -207,9 +207,6 @@ async fn a_command_that_arrives_before_the_bus_closes_reaches_the_journal() {
     let bus = Memory::new();
     let exchange = Exchange::new(setup(2)).unwrap();
     let mut venue = Venue::open(bus.clone(), "test", exchange).await.unwrap();
-    let everything = Pattern::parse(">").unwrap();
-    let mut published = bus.subscribe(&everything, Options::new()).await.unwrap();
-
     let gateway = Gateway::open(bus.clone(), "test", "g", LONG).await.unwrap();
     let mut trader = gateway.trader(0).unwrap();
     let order = Order {
@@ -219,6 +216,12 @@ async fn a_command_that_arrives_before_the_bus_closes_reaches_the_journal() {
         quantity: 1,
     };
     tokio::spawn(async move { trader.send(1, Action::Place(order)).await });
+
+    // The trader first asks for its last number, and sends the order after the response.
+    let resume = venue.receive().await.unwrap();
+    venue.publish(resume).await.unwrap();
+    let everything = Pattern::parse(">").unwrap();
+    let mut published = bus.subscribe(&everything, Options::new()).await.unwrap();
     timeout(LONG, published.next()).await.unwrap();
     bus.close().await.unwrap();
 
