@@ -16,8 +16,8 @@ const MAX_BATCH_SIZE: usize = 10_000;
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct ServerArgs {
-    /// URL of the server; for scylla with an existing keyspace [default: the one that scripts/backends
-    /// starts]
+    /// URL of the server; for scylla with a keyspace, which is created if it is missing [default: the one
+    /// that scripts/backends starts]
     #[arg(long)]
     url: Option<String>,
     /// Decisions in one round trip to Redis [default: enough to saturate it; 1 with --concurrency or --rate]

@@ -85,7 +85,7 @@ async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
     };
 
     let store: Arc<dyn DynStore> = match args.backend {
-        Backend::Scylla => scylla(config).await?,
+        Backend::Scylla => scylla(&args.server.url(args.backend), config).await?,
         Backend::Postgres => postgres(config, &name).await?,
         _ => {
             // `Redis` and `RedisCluster`.
@@ -124,7 +124,8 @@ async fn postgres(_: &Config, _: &str) -> anyhow::Result<Arc<dyn DynStore>> {
 }
 
 #[cfg(feature = "scylla")]
-async fn scylla(config: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
+async fn scylla(url: &str, config: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
+    binkit::keyspace::prepare("--url", url, config).await?;
     let cql = backends::Cql::connect(config).await?;
     Ok(Arc::new(
         rate_limiter::CqlStore::create(cql, "rate_limits").await?,
@@ -132,6 +133,6 @@ async fn scylla(config: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
 }
 
 #[cfg(not(feature = "scylla"))]
-async fn scylla(_: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
+async fn scylla(_: &str, _: &Config) -> anyhow::Result<Arc<dyn DynStore>> {
     std::future::ready(Err(anyhow::anyhow!("scylla is not built in"))).await
 }

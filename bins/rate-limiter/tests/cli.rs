@@ -26,12 +26,17 @@ fn main() -> ExitCode {
     ];
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
+    let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created];
     let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions];
     suite
         .and(on_redis.on(Backend::Redis, Test::setup()))
         .and(on_postgres.on(
             Backend::Postgres,
             Test::setup_if(cfg!(feature = "postgres"), "postgres"),
+        ))
+        .and(on_cql.on(
+            Backend::Scylla,
+            Test::setup_if(cfg!(feature = "scylla"), "scylla"),
         ))
         .main()
 }
@@ -118,6 +123,19 @@ fn limits_in_postgres_are_checked_too(url: &str) {
             "{report:#}"
         );
     }
+}
+
+fn a_missing_keyspace_is_created(url: &str) {
+    let keyspace = testkit::unique("limits");
+    let (code, report, said) = BINARY.report(&format!(
+        "--backend scylla --url {url}/{keyspace} --requests 20 --keys 20 --concurrency 2"
+    ));
+
+    assert_eq!(code, 0, "{said}{report:#}");
+    assert!(
+        said.contains(&format!("created the keyspace {keyspace}")),
+        "{said}"
+    );
 }
 
 fn a_run_reports_and_checks_every_admission() {

@@ -8,8 +8,6 @@ mod baselines;
 mod clicks;
 mod create_workload;
 mod driving;
-#[cfg(feature = "scylla")]
-mod keyspace;
 mod ledger;
 mod resolve_workload;
 mod search_workload;

@@ -87,7 +87,7 @@ pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
             Err(Usage(format!("{flag}: {text}")).into())
         }
         #[cfg(feature = "scylla")]
-        Scheme::Scylla => crate::keyspace::prepare(flag, url, &config).await,
+        Scheme::Scylla => binkit::keyspace::prepare(flag, url, &config).await,
         // This `await` keeps the function async without the feature `scylla`.
         _ => std::future::ready(Ok(())).await,
     }
