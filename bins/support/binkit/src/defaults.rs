@@ -36,8 +36,8 @@ fn unbatched_load(command: &str, backend: Backend) -> Load {
     match (command, backend) {
         ("hinted-handoff", _) => unbatched(64),
         (_, Memory) => PER_CPU,
-        ("rate-limiter", Redis | RedisCluster) => unbatched(1_024),
-        ("rate-limiter", Postgres | Scylla | ScyllaCluster) => unbatched(64),
+        ("rate-limiter", Redis | RedisCluster | Postgres) => unbatched(1_024),
+        ("rate-limiter", Scylla | ScyllaCluster) => unbatched(64),
         ("pubsub", Kafka | KafkaCluster) => unbatched(1_024),
         ("cache" | "cache-filter", Redis | RedisCluster) => unbatched(1_024),
         ("cqrs", _) => unbatched(1_024),
@@ -52,6 +52,7 @@ fn batched_load(command: &str, backend: Backend) -> Option<Load> {
         ("rate-limiter", Redis | RedisCluster) => (32, 100),
         ("pubsub", Redis | RedisCluster) => (20, 250),
         ("pubsub", Kafka | KafkaCluster) => (8, 1_000),
+        ("realtime-dashboard", Kafka | KafkaCluster) => (256, 512),
         ("realtime-dashboard", _) => (8, 512),
         _ => return None,
     };
