@@ -48,14 +48,19 @@ impl KeyHash {
         self.0
     }
 
-    /// Chooses one of `shards`, which is a power of two, by the upper half of the hash. With some seeds, the
-    /// lowest bits of successive numbers are so uneven that shards overflow.
+    /// Chooses one of `shards`, which is a power of two.
+    ///
+    /// The hash of an integer is a single multiplication. With about one seed in 500, it spreads successive
+    /// numbers so unevenly that shards overflow. So the hash is mixed once more.
     #[inline]
     pub(super) const fn shard(self, shards: usize) -> usize {
-        (self.0 >> 32) as usize & (shards - 1)
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
+        let mixed = folded_multiply(self.0, GOLDEN_RATIO);
+        (mixed >> 32) as usize & (shards - 1)
     }
 
-    /// The slot at which the search begins, from other bits than those that choose the shard.
+    /// The slot at which the search begins.
     #[inline]
     const fn first_index(self) -> usize {
         (self.0 >> 52) as usize
@@ -384,4 +389,30 @@ impl<'a> Ring<'a> {
         slot.hash.store(TOMBSTONE, Ordering::Release);
         word
     }
+}
+
+/// Multiplies to 128 bits, and combines both halves by exclusive or.
+#[inline]
+const fn folded_multiply(left: u64, right: u64) -> u64 {
+    let product = left as u128 * right as u128;
+    product as u64 ^ (product >> 64) as u64
+}
+
+#[test]
+fn successive_integers_fill_the_shards_evenly_with_an_unlucky_seed() {
+    const SEEDS: [u64; 2] = [0x5ee2_4e21_6bee_10b5, 0xe144_2fc7_8786_d6b7];
+    const SHARDS: usize = 64;
+    const KEYS: usize = 100_000;
+
+    let mut keys_by_shard = [0; SHARDS];
+    for key in 0..KEYS as u64 {
+        let hash = KeyHash::of(folded_multiply(key ^ SEEDS[0], SEEDS[1]));
+        keys_by_shard[hash.shard(SHARDS)] += 1;
+    }
+
+    let max_keys = KEYS / SHARDS * 6 / 5;
+    assert!(
+        keys_by_shard.iter().all(|&keys| keys <= max_keys),
+        "{keys_by_shard:?}"
+    );
 }
