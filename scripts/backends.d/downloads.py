@@ -5,6 +5,7 @@ Packages are installed directly into their final directory, because programs of 
 """
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import platform
@@ -15,18 +16,34 @@ import subprocess
 import sys
 import tempfile
 import threading
+from contextlib import contextmanager
 from pathlib import Path
 
-from processes import BackendError, run_tool
+from processes import BackendError, Interrupted, interrupted, run_tool
 
 HERE = Path(__file__).resolve().parent
 # The local Maven repository is not safe for concurrent writers, and one download at a time is fast enough.
 _one_at_a_time = threading.RLock()
 
 
+@contextmanager
+def _locked(dist):
+    """Keeps other processes from filling the directory `dist`."""
+    dist.parent.mkdir(parents=True, exist_ok=True)
+    with open(dist.parent / f"{dist.name}.lock", "w") as lock:
+        while True:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if interrupted.wait(0.1):
+                    raise Interrupted from None
+        yield
+
+
 def _fetched(dist, pins, fetch, say):
     """Returns the directory `dist`. Calls `fetch(folder)` to fill it, unless it is complete and the text `pins` has not changed."""
-    with _one_at_a_time:
+    with _one_at_a_time, _locked(dist):
         have = dist / "pins"
         if have.is_file() and have.read_text() == pins:
             return dist

@@ -124,10 +124,11 @@ class Redis(Kind):
 
     def command(self, node):
         # WAITAOF needs the append-only file. Snapshots are off, because their forks would disturb measurements.
+        # Without a collation, Redis exits if the environment names a locale that is not installed.
         folder = self.data / node.name
         folder.mkdir(parents=True, exist_ok=True)
         ip, port = node.listens[0]
-        return [*self.server, "--bind", ip, "--port", port, "--dir", folder, "--appendonly", "yes", "--save", ""]
+        return [*self.server, "--bind", ip, "--port", port, "--dir", folder, "--appendonly", "yes", "--save", "", "--locale-collate", "C"]
 
     def answers(self, node):
         with clients.Redis(node.listens[0]) as redis:
@@ -260,10 +261,11 @@ class Kafka(Java):
     def prepare(self):
         for node in self.nodes:
             role, _, number = node.name.partition("-")
-            render(f"kafka/{role}.properties", self._config(node), id=number, port=node.listens[0][1], data=self.data / node.name / "log")
+            # The path is relative, because Kafka reads this file as Latin-1, and splits the value at commas.
+            render(f"kafka/{role}.properties", self._config(node), id=number, port=node.listens[0][1], data=f"{node.name}/log")
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda node: run_tool("kafka storage format", self._java(
-                "kafka.tools.StorageTool", "format", "-t", self.cluster_id, "-c", self._config(node))), self.nodes))
+                "kafka.tools.StorageTool", "format", "-t", self.cluster_id, "-c", self._config(node)), self.data), self.nodes))
 
     def command(self, node):
         heap = "512m" if node in self.brokers else "192m"

@@ -23,16 +23,19 @@ class Interrupted(Exception):
 interrupted = threading.Event()
 
 
-def run_tool(what, argv):
+def run_tool(what, argv, cwd=None):
     """Runs a tool to completion. Raises a failure as one line. On an interrupt, stops the tool and its children."""
     with tempfile.TemporaryFile("w+", errors="replace") as out:
-        process = subprocess.Popen([str(a) for a in argv], stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
+        process = subprocess.Popen([str(a) for a in argv], cwd=cwd, stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT,
                                    start_new_session=True)
-        while process.poll() is None:
-            if interrupted.wait(0.02):
+        try:
+            while process.poll() is None:
+                if interrupted.wait(0.02):
+                    raise Interrupted
+        finally:
+            if process.poll() is None:
                 os.killpg(process.pid, signal.SIGTERM)
                 process.wait()
-                raise Interrupted
         if process.returncode != 0:
             out.seek(0)
             lines = [line.strip() for line in out if line.strip()] or [f"exit {process.returncode}"]
