@@ -2,6 +2,7 @@
 
 Downloads what is missing, or installs it by the package manager if it runs as root. What cannot be had is skipped, and named in the last
 lines. With CI=true nothing is skipped. A server runs only while its tests do; one that runs already is used, and left running.
+A second run waits for the first.
 
 With further arguments, starts the servers, leaves them running, and runs cargo test --workspace --all-features with these arguments. A
 package replaces --workspace. Example: scripts/test -p saga
@@ -9,7 +10,10 @@ package replaces --workspace. Example: scripts/test -p saga
 from __future__ import annotations
 
 import argparse
+import io
+import locale
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -18,9 +22,9 @@ from concurrent.futures import ThreadPoolExecutor
 import plan
 import programs
 from prerequisites import BROWSER, Setup
-from programs import CARGO, CPUS, ROOT, Outcome
+from programs import CARGO, CPUS, ROOT, Outcome, cancel_on_error
 from scheduler import Scheduler
-from servers import Servers, backends, fetch
+from servers import Servers, backends, fetch, reserve
 
 BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
 TWIN_SERVERS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster"]
@@ -70,7 +74,7 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
     selection = setup.cargo_selection()
     browser = ["chromium"] if is_extended and setup.provide(BROWSER) else []
 
-    with ThreadPoolExecutor(1) as background:
+    with ThreadPoolExecutor(1) as background, cancel_on_error():
         downloads = background.submit(fetch, kinds)
         built = [] if cargo_arguments else programs.build(selection)
     servers = Servers(kinds, downloads.result(), setup)
@@ -83,16 +87,30 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
         return run_cargo(selection, cargo_arguments, servers)
 
     jobs = plan.jobs(built, basic=not options.rest, extended=is_extended)
-    background_jobs = [] if options.rest else [plan.doctests(selection)]
+    doctests = None if options.rest else plan.doctests(selection)
 
     scheduler = Scheduler(servers, max(options.programs, 1))
     try:
-        scheduler.run(jobs, background_jobs)
+        scheduler.run(jobs, doctests)
     finally:
         servers.stop_all_but(set())
 
     print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
     return int(any(outcome.failed for _, outcome in scheduler.outcomes))
+
+
+def exit_on_signals() -> None:
+    """Lets signals unwind the stack, which stops programs and servers. Signals that the parent process ignores stay ignored."""
+    def end(number: int, _frame: object) -> None:
+        # `timeout` and a closing terminal send their signal twice.
+        if not received:
+            received.append(number)
+            sys.exit(128 + number)
+
+    received: list[int] = []
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, end)
 
 
 def main() -> int:
@@ -101,11 +119,21 @@ def main() -> int:
         # Incremental compilation slows down a build of everything.
         os.environ.setdefault("CARGO_INCREMENTAL", "0")
 
+    try:
+        locale.setlocale(locale.LC_COLLATE, "")
+    except locale.Error:
+        # The Redis servers that tests start would exit.
+        os.environ["LC_ALL"] = "C.UTF-8"
+
+    # The output of a test may have characters that the locale lacks.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="replace", line_buffering=True)
+
+    exit_on_signals()
+    reserve(exclusive=options.down or not cargo_arguments)
     setup = Setup()
     try:
         return run(options, cargo_arguments, setup)
-    except KeyboardInterrupt:
-        return 130
     finally:
         if options.down:
             backends("down")
@@ -114,4 +142,10 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)
+    except BrokenPipeError:
+        # A regular exit would try to flush the output again.
+        os._exit(128 + signal.SIGPIPE)

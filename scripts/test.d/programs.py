@@ -8,6 +8,8 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,9 +23,13 @@ TIMEOUT_S = 1200
 DOCTESTS_TIMEOUT_S = 3600
 # How long output is still read after a program has ended.
 LAST_OUTPUT_S = 5
+POLL_S = 0.05
 
 FINISHED = re.compile(r"test (.*?)(?: - should panic)? +\.\.\. (?:ok|FAILED|ignored)")
 SUMMARY = re.compile(r"^test result: .*?(\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
+
+# Set when the run ends early. Programs are then killed, and no further download starts.
+cancelled = threading.Event()
 
 
 class Program(NamedTuple):
@@ -42,6 +48,16 @@ class Outcome(NamedTuple):
     durations: dict[str, float]
 
 
+@contextmanager
+def cancel_on_error() -> Iterator[None]:
+    """Belongs inside a pool of threads, which waits for its tasks before it passes an exception on."""
+    try:
+        yield
+    except BaseException:
+        cancelled.set()
+        raise
+
+
 def build(selection: list[str]) -> list[Program]:
     """Compiles the test programs. Cargo prints its progress and its errors."""
     command = [CARGO, "test", *selection, "--no-run", "--message-format=json-render-diagnostics"]
@@ -50,8 +66,8 @@ def build(selection: list[str]) -> list[Program]:
         sys.exit(cargo.returncode)
 
     programs = []
-    for line in cargo.stdout.splitlines():
-        message = json.loads(line)
+    # Procedural macros and wrappers of the compiler may print other lines.
+    for message in (json.loads(line) for line in cargo.stdout.splitlines() if line.startswith("{")):
         if message["reason"] == "compiler-artifact" and message["profile"]["test"] and message["executable"]:
             directory = Path(message["manifest_path"]).resolve().parent
             # A library and its binary have directories of the same name.
@@ -109,10 +125,10 @@ def execute(command: list[str], directory: Path, timeout_s: int) -> tuple[int, l
 
     reader = threading.Thread(target=read, daemon=True)
     reader.start()
-    try:
-        process.wait(timeout_s)
-    except subprocess.TimeoutExpired:
-        process.kill()
+    while process.poll() is None:
+        if cancelled.wait(POLL_S) or time.monotonic() - start > timeout_s:
+            process.kill()
+            break
     status = process.wait()
     seconds = time.monotonic() - start
 

@@ -8,7 +8,7 @@ from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoo
 from pathlib import Path
 
 from plan import FAMILIES, Job
-from programs import Outcome
+from programs import Outcome, cancel_on_error
 from servers import Servers
 
 # Another program starts once this share of the CPUs has been idle for `SAMPLE_S`.
@@ -23,28 +23,26 @@ class Scheduler:
         self.running: dict[Future[Outcome], Job] = {}
         self.outcomes: list[tuple[str, Outcome]] = []
 
-    def run(self, jobs: list[Job], background_jobs: list[Job]) -> None:
-        """Background jobs need no server and run at a low priority, so no other job waits for them."""
-        with ThreadPoolExecutor(1) as background:
-            futures = [background.submit(job.run) for job in background_jobs]
-            self.run_in_order(jobs)
+    def run(self, jobs: list[Job], background_job: Job | None) -> None:
+        """The background job needs no server and runs at a low priority, so no other job waits for it."""
+        with ThreadPoolExecutor(self.max_programs + 1) as pool, cancel_on_error():
+            background = pool.submit(background_job.run) if background_job else None
+            self.run_in_order(jobs, pool)
+            if background_job and background:
+                self.report(background_job.name, background.result())
 
-        for job, future in zip(background_jobs, futures):
-            self.report(job.name, future.result())
+    def run_in_order(self, jobs: list[Job], pool: ThreadPoolExecutor) -> None:
+        for index, job in enumerate(jobs):
+            self.wait_for_turn(job)
 
-    def run_in_order(self, jobs: list[Job]) -> None:
-        with ThreadPoolExecutor(self.max_programs) as pool:
-            for index, job in enumerate(jobs):
-                self.wait_for_turn(job)
+            unfinished = [*self.running.values(), *jobs[index:]]
+            self.servers.stop_all_but({kind for other in unfinished for kind in FAMILIES[other.family]})
+            self.servers.start(FAMILIES[job.family])
 
-                unfinished = [*self.running.values(), *jobs[index:]]
-                self.servers.stop_all_but({kind for other in unfinished for kind in FAMILIES[other.family]})
-                self.servers.start(FAMILIES[job.family])
-
-                self.running[pool.submit(job.run)] = job
-                if job.is_alone:
-                    self.collect(ALL_COMPLETED)
-            self.collect(ALL_COMPLETED)
+            self.running[pool.submit(job.run)] = job
+            if job.is_alone:
+                self.collect(ALL_COMPLETED)
+        self.collect(ALL_COMPLETED)
 
     def wait_for_turn(self, job: Job) -> None:
         while self.running:

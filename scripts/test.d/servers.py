@@ -1,12 +1,13 @@
 """Starts each kind of server when the first test needs it, and stops it after the last."""
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
 
 from prerequisites import Setup, succeeds
-from programs import ROOT
+from programs import ROOT, cancelled
 
 
 def backends(*arguments: str, quiet: bool = False) -> subprocess.CompletedProcess[str]:
@@ -15,9 +16,22 @@ def backends(*arguments: str, quiet: bool = False) -> subprocess.CompletedProces
                           stdout=subprocess.DEVNULL if quiet else None, stderr=subprocess.PIPE, text=True, check=False)
 
 
+def reserve(exclusive: bool) -> None:
+    """Locks the servers until this process ends. A run that stops servers needs them for itself."""
+    home = ROOT / (os.environ.get("BACKENDS_HOME") or ".backends")
+    home.mkdir(parents=True, exist_ok=True)
+    lock = os.open(home / "test.lock", os.O_RDWR | os.O_CREAT, 0o666)
+    mode = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
+    try:
+        fcntl.flock(lock, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        print("waiting for another scripts/test", file=sys.stderr)
+        fcntl.flock(lock, mode)
+
+
 def fetch(kinds: list[str]) -> dict[str, str]:
     """Downloads the programs of these kinds of server. Returns the error of each kind that cannot run natively."""
-    results = {kind: backends("fetch", kind, quiet=True) for kind in kinds}
+    results = {kind: backends("fetch", kind, quiet=True) for kind in kinds if not cancelled.is_set()}
     return {kind: result.stderr.strip().removeprefix("backends: ") for kind, result in results.items() if result.returncode}
 
 
