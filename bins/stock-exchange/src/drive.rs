@@ -31,6 +31,7 @@ use crate::{
     journal::Journal,
     prices::{FinalQuotes, Pace, ReadCounts, Values, follow},
     serving, socket_load,
+    warm_up::warm_up,
     workload::{RunState, TradeWorkload, executed_commands},
 };
 
@@ -126,10 +127,11 @@ fn run_on_bus<B: Bus + Clone + 'static>(
 
     // The venue is the exchange's end of the bus, and the gateway is the traders' end.
     let open = async {
-        let venue = Venue::open(bus.clone(), EXCHANGE_NAME, exchange).await?;
+        let mut venue = Venue::open(bus.clone(), EXCHANGE_NAME, exchange).await?;
         let subscribers = spawn_subscribers(bus, symbols, &final_quotes).await?;
         binkit::spawn(Arc::clone(&values).drift(run.seed));
         let gateway = Gateway::open(bus.clone(), EXCHANGE_NAME, "traders", RETRY_TIMEOUT).await?;
+        warm_up(bus, &mut venue, &gateway).await;
         Ok::<_, backends::Error>((venue, subscribers, gateway))
     };
 
@@ -183,12 +185,12 @@ async fn spawn_subscribers(
     bus: &impl Bus,
     symbols: usize,
     final_quotes: &Arc<FinalQuotes>,
-) -> backends::Result<Vec<JoinHandle<ReadCounts>>> {
+) -> backends::Result<Vec<(Pace, JoinHandle<ReadCounts>)>> {
     let mut subscribers = Vec::new();
     for pace in [Pace::Fast, Pace::Slow] {
         let prices = Prices::follow(bus, EXCHANGE_NAME).await?;
         let subscriber = follow(prices, symbols, pace, Arc::clone(final_quotes));
-        subscribers.push(binkit::spawn(subscriber));
+        subscribers.push((pace, binkit::spawn(subscriber)));
     }
 
     Ok(subscribers)
@@ -223,12 +225,11 @@ fn add_facts(state: &RunState, report: &mut Report) {
         report.add_fact("lives of the engine", counts.starts);
     }
 
-    let names = [
-        "prices read by a fast subscriber",
-        "prices read by a slow subscriber",
-    ];
-
-    for (name, counts) in names.into_iter().zip(state.read_counts.lock().iter()) {
+    for (pace, counts) in state.read_counts.lock().iter() {
+        let name = match pace {
+            Pace::Fast => "prices read by a fast subscriber",
+            Pace::Slow => "prices read by a slow subscriber",
+        };
         let value = format!(
             "{}; {} were replaced by newer ones",
             grouped(counts.read),

@@ -15,6 +15,7 @@ mod serving;
 mod socket_client;
 mod socket_load;
 mod symbols;
+mod warm_up;
 mod workload;
 
 pub use args::Args;

@@ -21,7 +21,7 @@ use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use crate::{
     exchange_task::{Counts, FinalExchange},
-    prices::{ReadCounts, Values},
+    prices::{Pace, ReadCounts, Values},
 };
 
 /// All traders.
@@ -47,9 +47,9 @@ pub(crate) struct RunState {
     pub(crate) prices_delivered: watch::Sender<bool>,
     pub(crate) exchange_task: Mutex<Option<JoinHandle<FinalExchange>>>,
     /// The tasks that subscribe to the prices.
-    pub(crate) subscribers: Mutex<Vec<JoinHandle<ReadCounts>>>,
-    /// What those tasks have returned.
-    pub(crate) read_counts: Mutex<Vec<ReadCounts>>,
+    pub(crate) subscribers: Mutex<Vec<(Pace, JoinHandle<ReadCounts>)>>,
+    /// What those tasks have returned. One that did not end in time has no entry.
+    pub(crate) read_counts: Mutex<Vec<(Pace, ReadCounts)>>,
 }
 
 /// One trader.
@@ -186,10 +186,10 @@ impl RunState {
         let subscribers = std::mem::take(&mut *self.subscribers.lock());
 
         let mut up_to_date = 0;
-        for subscriber in subscribers {
+        for (pace, subscriber) in subscribers {
             if let Ok(Ok(counts)) = timeout(FINAL_QUOTES_TIMEOUT, subscriber).await {
                 up_to_date += 1;
-                self.read_counts.lock().push(counts);
+                self.read_counts.lock().push((pace, counts));
             }
         }
 
