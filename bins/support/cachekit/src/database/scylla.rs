@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::Context;
 use backends::{Config, Cql};
-use bench::{Ceiling, Usage, format::grouped};
+use bench::{Ceiling, format::grouped};
 use bytes::Bytes;
 use cache::{
     Source,
@@ -52,8 +52,8 @@ impl CqlTable {
     ///
     /// # Errors
     ///
-    /// Returns a [`Usage`] if the URL has no valid keyspace, and an error if the server does not respond or
-    /// refuses.
+    /// Returns a [`Usage`](bench::Usage) if the URL has no valid keyspace, and an error if the server does
+    /// not respond or refuses.
     pub async fn open(
         db: Db,
         url: Option<&str>,
@@ -70,15 +70,7 @@ impl CqlTable {
         let default_url = format!("{}/{keyspace}", server.url());
         let url = url.unwrap_or(&default_url);
         let config = servers::config("--db-url", url)?;
-
-        let (server_url, Some(keyspace)) = keyspace::split(url) else {
-            let text = format!("--db-url: the url names no keyspace, like {default_url}");
-            return Err(Usage(text).into());
-        };
-
-        // This connection only creates the keyspace. `source` and `ceiling` open their own, from `config`.
-        let (connection, _) = keyspace::create(&server_url, keyspace).await?;
-        connection.close().await;
+        keyspace::prepare("--db-url", url, &config).await?;
 
         // The name includes the number and the length of rows, so that other tables are not reused.
         Ok(Self {
