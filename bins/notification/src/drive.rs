@@ -77,7 +77,7 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
 
     let server = remote.as_ref().map(|remote| &remote.server);
     // The ceiling is the throughput of the server alone, which the report shows for comparison.
-    let ceiling = server.and_then(|server| server.measure_ceiling(config.concurrency, load.batch));
+    let ceiling = server.and_then(|server| server.measure_ceiling(&config, load.batch, &runtime));
 
     let complete_report = |report: &mut Report| {
         // The workload sets `end` when it verifies the run.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
 use bench::{Ceiling, Fact, Usage};
-use binkit::servers;
+use binkit::{Runtime, servers};
 use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
 /// The server on which a load test has its queue, and the name of that queue.
@@ -44,13 +44,46 @@ impl RemoteQueue {
         })
     }
 
-    /// Measures the throughput of the bare server, with as many requests in flight as `workers` callers have
-    /// with `batch` notifications each. Only Redis is measured.
-    pub(crate) fn measure_ceiling(&self, workers: usize, batch: usize) -> Option<Ceiling> {
-        match &self.server {
-            Storage::Redis(_) => servers::redis_ceiling(&self.config, workers, batch),
-            _ => None,
+    /// Measures the throughput of the bare server, for the callers of `run` with `batch` notifications each.
+    /// Returns `None` if that fails, since a run can do without.
+    pub(crate) fn measure_ceiling(
+        &self,
+        run: &bench::Config,
+        batch: usize,
+        runtime: &Runtime,
+    ) -> Option<Ceiling> {
+        #[cfg(feature = "kafka")]
+        if self.config.scheme() == Scheme::Kafka {
+            return runtime.block_on(self.measure_producer(run.concurrency, batch));
         }
+
+        binkit::bare_requests(&self.config, run, batch, runtime).ok()?
+    }
+
+    /// Measures a bare producer that sends a record for each notification, and then removes its topic.
+    #[cfg(feature = "kafka")]
+    async fn measure_producer(&self, workers: usize, batch: usize) -> Option<Ceiling> {
+        use binkit::kafka::{Brokers, Traffic};
+
+        /// About the length of a stored notification without content.
+        const NOTIFICATION_BYTES: usize = 80;
+
+        let traffic = Traffic {
+            workers,
+            messages_per_op: batch,
+            payload_bytes: NOTIFICATION_BYTES,
+        };
+
+        let brokers = Brokers::with_config(self.config.clone(), "notification")
+            .await
+            .ok()?;
+        let ceiling = brokers.ceiling(traffic).await;
+        if let Err(error) = brokers.remove_topics().await {
+            bench::print_error(&format!(
+                "the topic of the bare producer was not removed: {error:#}"
+            ));
+        }
+        ceiling.ok()
     }
 
     /// The memory that the server uses, if it reports that.

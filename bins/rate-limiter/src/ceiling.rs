@@ -1,12 +1,10 @@
-//! The *ceilings* of a run: throughputs of simpler operations, which the limiter cannot exceed. These are the
-//! minimum work of a decision in memory, and bare requests to a database.
-//!
-//! Each such operation implements [`Part`], and `binkit::alone` measures it in a loop.
+//! The *ceiling* of a run in memory: the throughput of the minimum work of a decision, which the limiter
+//! cannot exceed. `binkit::alone` measures it in a loop.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bench::{Ceiling, Config, Keys, Rng};
-use binkit::{Backend, Part, Runtime};
+use bench::{Keys, Rng};
+use binkit::Part;
 use clock::{Clock, PreciseClock};
 
 /// The minimum work of a decision in memory: it reads the clock, and does a compare-and-swap on the number
@@ -45,74 +43,5 @@ impl Part for BareCounters {
         // fail.
         let _ = counter.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |old| Some(old.max(now)));
         true
-    }
-}
-
-/// Measures a `SELECT` that does no work, on PostgreSQL or CQL; `None` for other backends.
-#[cfg_attr(
-    not(any(feature = "postgres", feature = "scylla")),
-    expect(
-        unused_variables,
-        clippy::match_single_binding,
-        reason = "no database is built in"
-    )
-)]
-pub(crate) fn bare_selects(
-    backend: Backend,
-    server: &backends::Config,
-    config: &Config,
-    runtime: &Runtime,
-) -> anyhow::Result<Option<Ceiling>> {
-    match backend {
-        #[cfg(feature = "postgres")]
-        Backend::Postgres => {
-            let postgres = runtime.block_on(backends::Postgres::connect(server))?;
-            binkit::alone(
-                config,
-                "bare SELECT on the same server",
-                PostgresSelects(postgres),
-            )
-            .map(Some)
-        }
-        #[cfg(feature = "scylla")]
-        Backend::Scylla => {
-            let cql = runtime.block_on(backends::Cql::connect(server))?;
-            binkit::alone(config, "bare SELECT on the same server", CqlSelects(cql)).map(Some)
-        }
-        _ => Ok(None),
-    }
-}
-
-#[cfg(feature = "postgres")]
-struct PostgresSelects(backends::Postgres);
-
-#[cfg(feature = "postgres")]
-impl Part for PostgresSelects {
-    type Input = ();
-
-    fn input(&self, _: &mut Rng) {}
-
-    async fn op(&self, (): &()) -> bool {
-        self.0.query("bare", "SELECT 1", &[]).await.is_ok()
-    }
-}
-
-#[cfg(feature = "scylla")]
-struct CqlSelects(backends::Cql);
-
-#[cfg(feature = "scylla")]
-impl Part for CqlSelects {
-    type Input = ();
-
-    fn input(&self, _: &mut Rng) {}
-
-    async fn op(&self, (): &()) -> bool {
-        let Ok(session) = self.0.session() else {
-            return false;
-        };
-        session
-            .query_unpaged("SELECT key FROM system.local WHERE key = 'local'", ())
-            .await
-            .is_ok()
     }
 }

@@ -10,7 +10,7 @@ use binkit::{Backend, Runtime, servers};
 use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
-    Args, ceiling,
+    Args,
     server_workload::{ServerWorkload, Strategy},
 };
 
@@ -66,14 +66,7 @@ fn measure_ceiling(
         return Ok(None);
     }
 
-    match args.backend {
-        Backend::Redis | Backend::RedisCluster => Ok(servers::redis_ceiling(
-            server,
-            config.concurrency,
-            args.server.batch_size(),
-        )),
-        backend => ceiling::bare_selects(backend, server, config, runtime),
-    }
+    binkit::bare_requests(server, config, args.server.batch_size(), runtime)
 }
 
 /// Connects to the server, and returns the strategy that the flags select.

@@ -122,7 +122,15 @@ fn limits_in_postgres_are_checked_too(url: &str) {
             invariants.iter().all(|invariant| invariant["held"] == true),
             "{report:#}"
         );
+
+        // Most decisions under a lease do not reach the server.
+        assert_eq!(has_server_ceiling(&report), more.is_empty(), "{report:#}");
     }
+}
+
+fn has_server_ceiling(report: &Value) -> bool {
+    let ceiling = &report["ceilings"][0];
+    ceiling["id"] == "server" && ceiling["per_s"].as_f64() > Some(0.0)
 }
 
 fn a_missing_keyspace_is_created(url: &str) {
@@ -130,12 +138,28 @@ fn a_missing_keyspace_is_created(url: &str) {
     let (code, report, said) = BINARY.report(&format!(
         "--backend scylla --url {url}/{keyspace} --requests 20 --keys 20 --concurrency 2"
     ));
+    #[cfg(feature = "scylla")]
+    drop_keyspace(url, &keyspace);
 
     assert_eq!(code, 0, "{said}{report:#}");
+    assert!(has_server_ceiling(&report), "{report:#}");
     assert!(
         said.contains(&format!("created the keyspace {keyspace}")),
         "{said}"
     );
+}
+
+#[cfg(feature = "scylla")]
+fn drop_keyspace(url: &str, keyspace: &str) {
+    // Schema changes are slow on a busy server.
+    let timeout = std::time::Duration::from_secs(60);
+    let config = backends::Config::parse(url).unwrap().request_timeout(timeout);
+    let statement = format!("DROP KEYSPACE IF EXISTS {keyspace}");
+
+    binkit::Runtime::with_threads(1).unwrap().block_on(async {
+        let cql = backends::Cql::connect(&config).await.unwrap();
+        cql.session().unwrap().query_unpaged(statement, ()).await.unwrap();
+    });
 }
 
 fn a_run_reports_and_checks_every_admission() {
@@ -219,7 +243,7 @@ fn batches_on_redis_are_counted_as_decisions(url: &str) {
     );
     assert_eq!(report["summary"]["operations"], 1_000 / batch);
 
-    assert_eq!(report["ceilings"][0]["id"], "server");
+    assert!(has_server_ceiling(&report), "{report:#}");
     assert!(report.measure("server_memory").unwrap() > 100_000.0);
 }
 

@@ -20,7 +20,6 @@ use crate::{
     ledger::{Ledger, URL_LEN},
     resolve_workload::ResolveWorkload,
     search_workload::SearchWorkload,
-    server_ceiling,
     store_access::{StoreAccess, now},
 };
 
@@ -149,10 +148,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         (None, None) => StoreAccess::memory(args.run.seed),
     };
 
-    let server_ceiling = match &args.url {
-        Some(url) => server_ceiling::measure(url, &args.run.config(None), &runtime)?,
-        None => None,
-    };
+    let server_ceiling = measure_server(args, &runtime)?;
 
     // The ledger records the code of each link, for the checks and for the phase that follows links. A run
     // that is limited by time creates an unknown number of links.
@@ -175,6 +171,17 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             failure => Ok(failure),
         },
     }
+}
+
+/// Measures bare requests to the server of `--url`, one at a time for each worker. Returns `None` unless the
+/// flag names one server or cluster.
+fn measure_server(args: &Args, runtime: &Runtime) -> anyhow::Result<Option<Ceiling>> {
+    let Some(Ok(server)) = args.url.as_deref().map(|url| servers::config("--url", url)) else {
+        return Ok(None);
+    };
+
+    let batch = 1;
+    binkit::bare_requests(&server, &args.run.config(None), batch, runtime)
 }
 
 /// Creates `--requests` links at full speed and without a report, so that they can be followed.

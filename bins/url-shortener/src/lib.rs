@@ -11,7 +11,6 @@ mod driving;
 mod ledger;
 mod resolve_workload;
 mod search_workload;
-mod server_ceiling;
 mod serving;
 mod storage;
 mod store_access;

@@ -23,11 +23,17 @@ fn main() -> ExitCode {
         an_interrupted_run_gives_the_partial_report,
     ];
 
-    let on_redis = tests![|test, url| test(url);
-        a_run_on_redis_shows_the_ceiling_of_the_server,
-    ];
+    let on_servers = tests![|test, url| test(url);
+        a_run_shows_the_ceiling_of_its_server,
+    ]
+    .on(Backend::Redis, Test::setup())
+    .on(Backend::Kafka, Test::setup_if(cfg!(feature = "kafka"), "kafka"))
+    .on(
+        Backend::Postgres,
+        Test::setup_if(cfg!(feature = "postgres"), "postgres"),
+    );
 
-    let mut trials = Trials::from(suite.and(on_redis.on(Backend::Redis, Test::setup())));
+    let mut trials = Trials::from(suite.and(on_servers));
     trials.add("kills", kills::trials());
     trials.main()
 }
@@ -108,7 +114,7 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
     }
 }
 
-fn a_run_on_redis_shows_the_ceiling_of_the_server(url: &str) {
+fn a_run_shows_the_ceiling_of_its_server(url: &str) {
     let (code, report, stderr) = BINARY.report(&format!("bench --requests 1k --url {url}"));
     assert_eq!(code, 0, "{stderr} {report:#}");
 

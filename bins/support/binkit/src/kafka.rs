@@ -15,6 +15,8 @@ use crate::servers;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the bare producer runs.
 const MEASURING_TIME: Duration = Duration::from_secs(1);
+/// The number of messages that the queue of a producer holds by default.
+const MAX_QUEUED: usize = 100_000;
 
 /// Connects to the brokers of `--url`, with topics that belong to this run only. Remove them with
 /// [`KafkaBus::remove_topics`].
@@ -53,7 +55,16 @@ impl Brokers {
     ///
     /// Returns an error if the URL is malformed, or if no broker responds.
     pub async fn connect(url: &str, name: &str) -> anyhow::Result<Self> {
-        let config = servers::config("--url", url)?.request_timeout(REQUEST_TIMEOUT);
+        Self::with_config(servers::config("--url", url)?, name).await
+    }
+
+    /// Like [`connect`](Self::connect), for a URL that is parsed already.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no broker responds.
+    pub async fn with_config(config: Config, name: &str) -> anyhow::Result<Self> {
+        let config = config.request_timeout(REQUEST_TIMEOUT);
         let prefix = format!("{}.", servers::run_name(name).replace(':', "-"));
         let bus = connect_bus(&config, &prefix).await?;
         Ok(Self { bus, config, prefix })
@@ -126,7 +137,7 @@ async fn send_round(
     payload: &[u8],
     count: usize,
 ) -> anyhow::Result<()> {
-    let mut deliveries = Vec::with_capacity(count);
+    let mut deliveries = Vec::with_capacity(count.min(MAX_QUEUED));
     for _ in 0..count {
         let record = FutureRecord::<(), [u8]>::to(topic).payload(payload);
         deliveries.push(producer.send_result(record).map_err(|(error, _)| error)?);

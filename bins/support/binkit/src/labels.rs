@@ -278,6 +278,7 @@ const NOTIFICATION: &[Label] = &[
     Label::new("critical_wait", "wait of CRITICAL"),
     Label::new("wait", "wait of all"),
     Label::new("reminder_delay", "late").shown_as("delay of reminders"),
+    Label::new("server", "bare SELECT on the same server").shown_as("bare SELECT, one for each batch"),
 ];
 
 #[rustfmt::skip]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`alone`] | measures a *ceiling*: the throughput of one part of an operation, which the whole cannot exceed |
 //! | [`Backend`] | where a run stores its state |
+//! | [`bare_requests`] | measures the ceiling of a Redis, PostgreSQL or CQL server |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
@@ -15,6 +16,7 @@
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
 
 mod backend;
+mod bare_requests;
 mod ceiling;
 mod count;
 pub mod defaults;
@@ -30,6 +32,7 @@ mod runtime;
 pub mod servers;
 
 pub use backend::Backend;
+pub use bare_requests::bare_requests;
 pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use run::{drive, keys, measure};
