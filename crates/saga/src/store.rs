@@ -21,7 +21,8 @@ backends::contract! {
     /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
     ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
     /// - A call that is repeated because its response was lost changes nothing, and returns the same
-    ///   response.
+    ///   response. The exception is an append without a record that has ended the saga: its repetition is
+    ///   rejected, and the engine then loads the saga.
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.

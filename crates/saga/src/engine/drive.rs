@@ -345,8 +345,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         // The last record usually sets the final phase. After a cancel request, the log keeps the saga
         // running instead, since it might have to turn back. An append without a record then ends it.
         if self.phase != final_phase {
-            let now = self.engine.now();
-            self.owned.append(self.engine, None, final_phase, now).await?;
+            self.owned.set_final_phase(self.engine, final_phase).await?;
         }
 
         let plan = &self.call.context.plan;

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::Inner;
-use crate::{Append, Head, Phase, SagaId, SagaLog, telemetry};
+use crate::{Append, Head, Phase, SagaId, SagaLog, Stored, telemetry};
 
 /// Attempts at a write while the log fails: about 10 s in total.
 const MAX_ATTEMPTS: u32 = 16;
@@ -123,6 +123,25 @@ impl OwnedSaga {
 
             // Time has passed in the pause, so the next attempt decides anew whether to renew the lease.
             at = engine.now();
+        }
+    }
+
+    /// Ends or parks the saga by an append without a record.
+    pub(super) async fn set_final_phase<T, S, L: SagaLog>(
+        &self,
+        engine: &Inner<T, S, L>,
+        phase: Phase,
+    ) -> Result<()> {
+        let conflict = match self.append(engine, None, phase, engine.now()).await {
+            Err(error) if error.kind() == ErrorKind::Conflict => error,
+            result => return result.map(drop),
+        };
+
+        // An ended saga refuses every append without a record, also the repetition of one whose response was
+        // lost. If the epoch is still that of this owner, nobody else can have ended the saga.
+        match with_retries(|| engine.log.load(&self.saga)).await? {
+            Some(Stored { head, .. }) if head.epoch == self.epoch && head.phase == phase => Ok(()),
+            _ => Err(conflict),
         }
     }
 

@@ -86,6 +86,24 @@ async fn a_cancel_undoes_at_every_step() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_saga_has_its_outcome_if_the_last_response_of_the_log_is_lost() {
+    let gate = Gate::new();
+    let log = Leaves::new(Memory::new(), u64::MAX).lose_response_to_end();
+    let engine = Engine::new(three(), Arc::clone(&gate), log).unwrap();
+
+    let cancel = async {
+        gate.arrival().await;
+        assert!(engine.cancel("x").await.unwrap());
+        gate.go.add_permits(1);
+    };
+
+    let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
+    let cause = Cause::Cancelled;
+    assert_eq!(ended.unwrap(), SagaOutcome::Undone { value: 0, cause });
+    assert_eq!(*gate.calls.lock(), ["a", "undo a"]);
+}
+
 #[tokio::test]
 async fn a_cancel_is_not_forgotten_by_a_crash() {
     let gate = Gate::new();

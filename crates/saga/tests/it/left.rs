@@ -8,8 +8,8 @@ use std::{
 
 use clock::Clock;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Recovered, Result,
-    Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
+    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Phase, Recovered,
+    Result, Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
 };
 
 /// The log of a process that ends after it has written this many records of a saga. Its first list times out.
@@ -19,6 +19,7 @@ pub(crate) struct Leaves<L> {
     max_records: AtomicU64,
     is_next_list_failing: AtomicBool,
     is_next_load_failing: AtomicBool,
+    is_next_end_unanswered: AtomicBool,
 }
 
 impl<L> Leaves<L> {
@@ -28,6 +29,7 @@ impl<L> Leaves<L> {
             max_records: AtomicU64::new(records),
             is_next_list_failing: AtomicBool::new(true),
             is_next_load_failing: AtomicBool::new(false),
+            is_next_end_unanswered: AtomicBool::new(false),
         }
     }
 
@@ -35,6 +37,13 @@ impl<L> Leaves<L> {
     #[allow(dead_code, reason = "the tests on servers include this file too")]
     pub(crate) fn fail_first_load(self) -> Self {
         self.is_next_load_failing.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// Loses the response to the first append that ends a saga without a record.
+    #[allow(dead_code, reason = "the tests on servers include this file too")]
+    pub(crate) fn lose_response_to_end(self) -> Self {
+        self.is_next_end_unanswered.store(true, Ordering::Relaxed);
         self
     }
 
@@ -64,7 +73,12 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
             ));
         }
 
-        self.log.append(saga, append).await
+        let is_cancelled = self.log.append(saga, append).await?;
+        let is_end = append.record.is_none() && append.phase == Phase::Ended;
+        if is_end && self.is_next_end_unanswered.swap(false, Ordering::Relaxed) {
+            return Err(timed_out("append"));
+        }
+        Ok(is_cancelled)
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
