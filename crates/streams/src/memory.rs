@@ -26,7 +26,7 @@ use crate::{
     groups::{self, CAPACITY, in_use, removed},
     notifier::Notifier,
     record::NO_KEY_HASH,
-    store::closed,
+    store::{closed, fail_all},
     telemetry,
 };
 
@@ -37,7 +37,8 @@ const PARTITIONS: u32 = 16;
 ///
 /// It has 16 partitions and capacity for 1,048,576 records that some group has not handled, unless created by
 /// [`with_capacity`](Self::with_capacity). Further records are refused as
-/// [`Overloaded`](backends::ErrorKind::Overloaded).
+/// [`Overloaded`](backends::ErrorKind::Overloaded). Once a call has a record refused, its later records are
+/// refused too.
 ///
 /// ```
 /// let orders = streams::Memory::new("orders");
@@ -291,8 +292,19 @@ impl Stream for Memory {
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
-        let append = |record| self.0.check_open("append").and_then(|()| self.0.append(record));
-        let appended: Vec<_> = records.into_iter().map(append).collect();
+        let count = records.len();
+        let mut appended = Vec::with_capacity(count);
+        for record in records {
+            match self.0.check_open("append").and_then(|()| self.0.append(record)) {
+                Ok(id) => appended.push(Ok(id)),
+                // Consumers may make room meanwhile, and a later record would then overtake this one.
+                Err(error) => {
+                    appended.extend(fail_all(&error, count - appended.len()));
+                    break;
+                }
+            }
+        }
+
         self.0.notifier.notify();
         telemetry::appended(BACKEND, &self.0.name, appended.iter().flatten().count());
         appended

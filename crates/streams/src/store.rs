@@ -37,6 +37,9 @@ backends::contract! {
         /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the record may have been
         /// appended. If you append it again, use an [`Inbox`](crate::Inbox) where it is handled.
         ///
+        /// A server may store a record although an earlier one of the call has failed. If the failed record
+        /// is appended again, it follows the stored one, even if both have the same key.
+        ///
         /// # Cancel safety
         ///
         /// A dropped call may have appended any number of the records.
@@ -164,7 +167,6 @@ pub(crate) fn closed(backend: &'static str, op: &'static str) -> Error {
 }
 
 /// The result of an append whose `count` records have all failed with `error`.
-#[cfg(any(feature = "disk", feature = "redis", feature = "postgres"))]
 pub(crate) fn fail_all(error: &Error, count: usize) -> Vec<Result<EntryId>> {
     (0..count).map(|_| Err(error.clone_without_source())).collect()
 }

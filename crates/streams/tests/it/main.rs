@@ -67,6 +67,53 @@ async fn a_group_that_is_not_used_any_more_is_named_before_appends_are_refused()
     );
 }
 
+#[tokio::test]
+async fn a_record_does_not_overtake_one_that_was_refused() {
+    use std::{
+        pin::pin,
+        task::{Context, Poll, Waker},
+    };
+
+    use streams::{Consumer, ErrorKind, Memory, Options, Record, Stream};
+
+    /// A payload that makes room in the stream when its record is refused, as another thread could.
+    struct MakesRoom(Memory);
+
+    impl AsRef<[u8]> for MakesRoom {
+        fn as_ref(&self) -> &[u8] {
+            b"paid"
+        }
+    }
+
+    impl Drop for MakesRoom {
+        fn drop(&mut self) {
+            let removed = pin!(self.0.remove_group("idle")).poll(&mut Context::from_waker(Waker::noop()));
+            assert!(matches!(removed, Poll::Ready(Ok(true))), "{removed:?}");
+        }
+    }
+
+    // The stream is full of a record that only the group `idle` has not handled.
+    let orders = Memory::with_capacity("orders", 1, 1);
+    let idle = Consumer::join(&orders, "idle", Options::new()).await.unwrap();
+    idle.close().await.unwrap();
+    orders.append_one(Record::new("placed")).await.unwrap();
+
+    let billing = Consumer::join(&orders, "billing", Options::new()).await.unwrap();
+    billing.ack_all(&billing.take(1).await.unwrap());
+    billing.close().await.unwrap();
+
+    let paid = Record::new(bytes::Bytes::from_owner(MakesRoom(orders.clone()))).with_key("order-7");
+    let shipped = Record::new("shipped").with_key("order-7");
+    let appended = orders.append(vec![paid, shipped.clone()]).await;
+
+    let kinds: Vec<_> = appended
+        .into_iter()
+        .map(|id| id.map_err(|error| error.kind()))
+        .collect();
+    assert_eq!(kinds, [Err(ErrorKind::Overloaded); 2]);
+    assert!(orders.append_one(shipped).await.is_ok(), "there is room now");
+}
+
 /// Services call these from tasks and handlers, also with a backend that is chosen at run time.
 #[test]
 fn futures_can_be_sent_to_other_threads() {
