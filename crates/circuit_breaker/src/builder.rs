@@ -140,8 +140,8 @@ impl Builder {
         }
     }
 
-    /// Computes rates over the calls within this time, with a resolution of a tenth. Reads the clock once per
-    /// call.
+    /// Computes rates over the calls within this time, with a resolution of a tenth. The time is rounded up
+    /// to a multiple of 10 µs. Reads the clock once per call.
     pub fn over_time(self, window: Duration) -> Self {
         Self {
             window_size: WindowSize::time(window),

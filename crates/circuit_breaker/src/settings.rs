@@ -57,9 +57,10 @@ pub(crate) fn micros(duration: Duration) -> u64 {
 }
 
 impl WindowSize {
-    /// A window of time, rounded up to whole buckets.
+    /// A window of time, rounded up to whole buckets. They are empty for a zero `window`, which the builder
+    /// refuses.
     pub(crate) fn time(window: Duration) -> Self {
-        Self::Time(micros(window).div_ceil(BUCKETS).max(1))
+        Self::Time(micros(window).div_ceil(BUCKETS))
     }
 
     pub(crate) fn empty_window(self) -> Window {

@@ -135,6 +135,23 @@ fn extreme_settings_neither_panic_nor_mean_zero() {
 }
 
 #[test]
+fn the_shortest_window_of_time_is_ten_microseconds() {
+    for window in [Duration::from_nanos(1), Duration::from_micros(10)] {
+        let builder = CircuitBreaker::builder().failure_percent(100).min_calls(2);
+        let (breaker, clock) = build(builder.over_time(window));
+
+        end(&breaker, 1, Outcome::Failure);
+        clock.advance(Duration::from_micros(10));
+        end(&breaker, 1, Outcome::Failure);
+        assert_eq!(breaker.state(), State::Closed, "the first has left the window");
+
+        clock.advance(Duration::from_micros(9));
+        end(&breaker, 1, Outcome::Failure);
+        assert_eq!(breaker.state(), State::Open);
+    }
+}
+
+#[test]
 fn what_makes_no_sense_is_refused_with_a_reason() {
     let new = CircuitBreaker::builder;
     for (builder, why) in [
