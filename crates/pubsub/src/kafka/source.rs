@@ -85,7 +85,7 @@ pub(super) struct AckLog {
     pub(super) topic: Box<str>,
     pub(super) partition: i32,
     /// The id of the topic, or [`UNKNOWN_TOPIC_ID`].
-    pub(super) topic_id: u128,
+    pub(super) topic_id: Mutex<u128>,
     /// The delivered messages, and which of them a subscriber holds or has acknowledged.
     pub(super) offsets: Mutex<Offsets>,
     /// The leader epoch of the last record.
@@ -177,9 +177,18 @@ impl Partition {
         self.is_resumed = true;
     }
 
-    /// Returns whether the next record to read has an offset above 0.
-    pub(super) fn is_past_start(&self) -> bool {
-        self.reader.next_offset() > 0
+    /// Moves on to the re-created topic with this id. Returns whether the driver has to go back to offset 0.
+    pub(super) fn follow_recreated(&mut self, topic_id: u128) -> bool {
+        // It need not if it has restarted the partition itself, or is at offset 0. The offset of a new group
+        // is unknown until a record arrives, and may be the end of the deleted topic.
+        let must_restart = self.grace_listings == 0 && self.reader.next_offset() != 0;
+        if must_restart {
+            self.restart(0, topic_id);
+        } else if let Some(log) = &self.ack_log {
+            // Later commits are offsets of the new topic.
+            *log.topic_id.lock() = topic_id;
+        }
+        must_restart
     }
 
     /// Returns whether the record at this offset is held back for a new subscription.
@@ -227,7 +236,7 @@ impl AckLog {
             name: start.partition_name().into(),
             topic: start.topic.clone(),
             partition: start.partition,
-            topic_id,
+            topic_id: Mutex::new(topic_id),
             offsets: Mutex::new(Offsets::new(start.offset)),
             leader_epoch: AtomicI32::new(NO_EPOCH),
         }
@@ -239,7 +248,7 @@ impl AckLog {
             name: Arc::clone(&self.name),
             topic: self.topic.clone(),
             partition: self.partition,
-            topic_id,
+            topic_id: Mutex::new(topic_id),
             offsets: Mutex::new(Offsets::restarted(offset)),
             leader_epoch: AtomicI32::new(NO_EPOCH),
         }
@@ -273,4 +282,49 @@ fn parse_with_stem(text: &[u8], stem: &Topic) -> Option<Topic> {
     let stem_len = stem.tokens().count();
     let has_stem = topic.tokens().take(stem_len).eq(stem.tokens());
     has_stem.then_some(topic)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD_ID: u128 = 1;
+    const NEW_ID: u128 = 2;
+
+    fn partition_at(offset: i64) -> Partition {
+        let start = PartitionOffset {
+            topic: "t".into(),
+            partition: 0,
+            offset,
+        };
+        let mut partition = Partition::new(&start, 0);
+        partition.ack_log = Some(Arc::new(AckLog::new(&start, OLD_ID)));
+        partition
+    }
+
+    /// The offset and the topic id that a group would commit.
+    fn commit_of(partition: &Partition) -> Option<(i64, u128)> {
+        let log = partition.ack_log.as_ref()?;
+        Some((log.offsets.lock().commit_offset(), *log.topic_id.lock()))
+    }
+
+    #[test]
+    fn a_recreated_topic_is_read_from_its_beginning() {
+        // A new group is at -1 until its first record arrives.
+        for (offset, must_restart) in [(10, true), (-1, true), (0, false)] {
+            let mut partition = partition_at(offset);
+            assert_eq!(partition.follow_recreated(NEW_ID), must_restart, "{offset}");
+            assert_eq!(commit_of(&partition), Some((0, NEW_ID)), "{offset}");
+        }
+    }
+
+    #[test]
+    fn a_partition_that_the_driver_has_restarted_commits_for_the_new_topic() {
+        let mut partition = partition_at(10);
+        partition.restart(3, UNKNOWN_TOPIC_ID);
+        partition.grace_listings = 1;
+
+        assert!(!partition.follow_recreated(NEW_ID));
+        assert_eq!(commit_of(&partition), Some((3, NEW_ID)));
+    }
 }

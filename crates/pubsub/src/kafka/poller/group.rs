@@ -440,7 +440,7 @@ fn commit_logs(consumer: &Consumer, logs: &[Arc<AckLog>], mode: CommitMode) {
             let mut element = list.add_partition(&log.topic, log.partition);
             // This fails only for a negative offset.
             let _ = element.set_offset(Offset::Offset(offset));
-            set_topic_id(&mut element, log.topic_id);
+            set_topic_id(&mut element, *log.topic_id.lock());
             epochs.push(log.leader_epoch.load(Ordering::Relaxed));
         }
     }

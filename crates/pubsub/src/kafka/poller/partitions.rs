@@ -287,11 +287,7 @@ impl Poller {
 
         let mut restarted = TopicPartitionList::new();
         for (&id, partition) in &mut source.partitions {
-            // Skip a partition that the driver has restarted itself, and one that is still at offset 0. The
-            // offset counts, not whether a record has arrived: a group may have resumed at an offset of the
-            // deleted topic.
-            if partition.grace_listings == 0 && partition.is_past_start() {
-                partition.restart(0, topic_id);
+            if partition.follow_recreated(topic_id) {
                 // This call fails only for an invalid offset, which 0 is not.
                 let _ = restarted.add_partition_offset(topic, id, Offset::Offset(0));
             }
