@@ -13,14 +13,15 @@ use crate::RedisStore;
 use crate::{DynStore, Limit, Memory};
 
 /// Opens the store `name` where `backend` says: in memory, on Redis, ScyllaDB, Cassandra or PostgreSQL.
-/// Stores of different names do not share quotas.
+/// Stores of different names do not share quotas, with one exception in CQL, below.
 ///
 /// A directory holds no limits. If `backend` names nothing else, they are in the memory of this process: each
 /// process then grants the whole quota, and a restart resets it.
 ///
 /// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the
 /// table, in which `_` and two hexadecimal digits replace every character that a table cannot have:
-/// `shop-api` becomes `shop_2dapi`. A name that a server refuses is replaced by its
+/// `shop-api` becomes `shop_2dapi`. A store that is itself named `shop_2dapi` has the same table, so do not
+/// use both names in one keyspace. A name that a server refuses is replaced by its
 /// [substitute](Name::or_substitute).
 ///
 /// ```
@@ -110,9 +111,10 @@ mod tests {
     }
 
     #[test]
-    fn every_name_has_a_table_of_its_own() {
+    fn names_keep_their_tables() {
         assert_eq!(table("shop_api"), "shop_api");
         assert_eq!(table("shop-api"), "shop_2dapi");
+        assert_eq!(table("shop_2dapi"), "shop_2dapi");
         assert_eq!(table("shop-api_2"), "shop_2dapi_5f2");
         assert_ne!(table("Shop"), table("shop"));
 

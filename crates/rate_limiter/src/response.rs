@@ -4,8 +4,8 @@ use backends::http::{IntoResponse, Response, StatusCode, with_retry_after};
 
 use crate::Refusal;
 
-/// A denial is 429 with `Retry-After`, and a cost that never fits 429 without it. A failure is the response
-/// of its [`Error`](crate::Error).
+/// A denial is 429 with `Retry-After`, and a cost that never fits 429 without it; the tower layer sends 413
+/// for such a cost. A failure is the response of its [`Error`](crate::Error).
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         match self {

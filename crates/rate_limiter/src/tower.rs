@@ -75,7 +75,8 @@
 //!   With several limits, each figure is the minimum of all. A store does not report which part it comes
 //!   from, so the name is that of the part which explains the figures best.
 //! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
-//!   with or without `Retry-After`.
+//!   with or without `Retry-After`. A [`Refusal`](crate::Refusal) that a handler returns is 429 for such a
+//!   cost.
 //! - [`SendFields`] can restrict the fields to refused requests.
 //! - The parameter `pk` is not sent, because a key may be a secret.
 //! - In shadow mode every request is allowed, with `r=0` if it would have been denied;
