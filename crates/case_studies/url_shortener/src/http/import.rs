@@ -224,6 +224,7 @@ impl Service {
 
                 for stored in &page {
                     // Any numbering would do: this only checks that the code has the form of a generated one.
+                    // A store does not tell such a code from an alias of that form.
                     let looks_generated = Numbering::Sequential.number(&stored.code).is_some();
                     if looks_generated {
                         plan.mark_unnamed_as_existing(stored);
