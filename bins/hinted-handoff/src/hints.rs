@@ -9,7 +9,7 @@ use streams::{DiskStream, DynStream, RedisStream};
 use crate::Args;
 
 /// The hints of a target are replayed by one consumer, in one order.
-pub(crate) const PARTITIONS: u16 = 1;
+const PARTITIONS: u16 = 1;
 
 /// The streams of the hints, one for each target.
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl HintStreams {
             }
             #[cfg(feature = "kafka")]
             Backend::Kafka | Backend::KafkaCluster => {
-                for stream in crate::kafka::open(config, &names).await? {
+                for stream in crate::kafka::open(config, &names, PARTITIONS).await? {
                     hints.remote.push(RemoteStream::Kafka(stream.clone()));
                     hints.streams.push(Arc::new(stream));
                 }

@@ -5,13 +5,15 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Kafka};
 use streams::KafkaStream;
 
-use crate::hints::PARTITIONS;
-
 /// Brokers may be slow while other processes use the machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Opens a stream for each name.
-pub(crate) async fn open(config: Config, names: &[String]) -> anyhow::Result<Vec<KafkaStream>> {
+/// Opens a stream with `partitions` partitions for each name.
+pub(crate) async fn open(
+    config: Config,
+    names: &[String],
+    partitions: u16,
+) -> anyhow::Result<Vec<KafkaStream>> {
     let config = config.request_timeout(REQUEST_TIMEOUT);
     let kafka = Arc::new(Kafka::connect(&config).await?);
 
@@ -21,7 +23,7 @@ pub(crate) async fn open(config: Config, names: &[String]) -> anyhow::Result<Vec
         let topic = name.replace(':', "-");
         streams.push(
             KafkaStream::builder()
-                .partitions(PARTITIONS)
+                .partitions(partitions)
                 .open(Arc::clone(&kafka), &topic)
                 .await?,
         );

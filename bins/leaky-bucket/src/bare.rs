@@ -10,7 +10,7 @@ use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 use streams::{Consumer, Memory, Options, Record, Stream};
 
-use crate::{Args, drive::PARTITIONS, payload, publishers::APPEND_BATCH};
+use crate::{Args, measure::PARTITIONS, payload, publishers::APPEND_BATCH};
 
 pub(crate) const ROUNDS: usize = 7;
 /// Entries per call of `take`.

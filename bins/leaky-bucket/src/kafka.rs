@@ -19,7 +19,7 @@ use crate::{
     Args,
     bare::{self, Contender, Stopwatch, TimingStart},
     ceiling,
-    drive::{PARTITIONS, measure},
+    measure::{PARTITIONS, measure},
 };
 
 /// Brokers may be slow while other processes use the machine.

@@ -11,6 +11,7 @@ mod drive;
 mod facts;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod measure;
 mod payload;
 #[cfg(feature = "postgres")]
 mod postgres;

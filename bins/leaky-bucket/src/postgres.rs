@@ -7,7 +7,7 @@ use streams::{PostgresStream, shaper::LocalPermits};
 
 use crate::{
     Args, ceiling,
-    drive::{PARTITIONS, measure},
+    measure::{PARTITIONS, measure},
 };
 
 pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {

@@ -14,7 +14,7 @@ use crate::{
     Args,
     bare::{self, Contender, Stopwatch, TimingStart},
     ceiling,
-    drive::{PARTITIONS, measure},
+    measure::{PARTITIONS, measure},
 };
 
 /// The consumer group of the bare loop.

@@ -7,6 +7,7 @@ use binkit::Backend;
 use clap::Parser;
 
 mod args;
+mod catalog;
 mod ceilings;
 mod check;
 mod coordinator;

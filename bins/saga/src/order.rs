@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     args::{FaultArgs, ShopArgs},
+    catalog::price,
     shop::Ledger,
 };
 
@@ -64,11 +65,6 @@ impl Scenario {
 
         Self::Nothing
     }
-}
-
-/// The price of an item in cents: an arbitrary function of its number.
-pub(crate) const fn price(item: u64) -> u64 {
-    199 + item * 37 % 5_000
 }
 
 impl Order {

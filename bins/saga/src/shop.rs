@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use saga::{Barrier, Key, StepError, StepResult};
 
 use self::disk::OnDisk;
-use crate::{args::ShopArgs, order::price};
+use crate::{args::ShopArgs, catalog::price};
 
 pub(crate) mod disk;
 

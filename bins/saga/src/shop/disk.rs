@@ -13,7 +13,7 @@ use backends::{
 use saga::{Key, StepError, StepResult, rusqlite_0_39::DiskBarrier};
 
 use super::{INITIAL_BALANCE, Totals};
-use crate::{args::ShopArgs, order::price};
+use crate::{args::ShopArgs, catalog::price};
 
 const MIGRATIONS: &[&str] = &["
     CREATE TABLE shop_sold (item INTEGER PRIMARY KEY, pieces INTEGER NOT NULL) STRICT;

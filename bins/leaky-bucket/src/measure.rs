@@ -1,0 +1,177 @@
+//! A run of the benchmark: publishers append bursts of entries to a stream, and shapers release them at a
+//! constant rate.
+//!
+//! A *shaper* is a consumer of the stream that passes one entry to a callback for each *permit* that it gets;
+//! the entry then *departs*. All shapers share one source of permits, so the rate holds for their sum. The
+//! key of an entry is its publisher, and a consumer serves the keys that it has fetched in turn.
+//!
+//! The first publisher also sends a *flood*, far more entries than the others, to check that it starves none
+//! of them.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bench::{Ceiling, ExitStatus};
+use binkit::{Backend, Runtime};
+use streams::{Consumer, Delivery, Options, Shaper, Stream, shaper::Permits};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    Args,
+    cpu_waits::CpuWaits,
+    departure_stats::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS},
+    facts,
+    publishers::Publishers,
+    warm_up,
+};
+
+/// The number of unhandled entries that the stream in memory holds.
+pub(crate) const MEMORY_CAPACITY: usize = 1 << 20;
+/// The number of partitions of the stream, on each backend.
+pub(crate) const PARTITIONS: u32 = 16;
+/// The least number of entries that a consumer fetches ahead. Only publishers with a fetched entry can get
+/// a turn.
+const MIN_PREFETCH: usize = 8_192;
+/// How long a shaper may take to stop. Entries that are left after an interrupted run are not needed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceiling` is a
+/// throughput of the server for the report to compare the run with.
+pub(crate) fn measure<S: Stream + Clone + 'static>(
+    args: &Args,
+    runtime: &Runtime,
+    stream: S,
+    permits: impl Permits,
+    ceiling: Option<Ceiling>,
+) -> anyhow::Result<ExitStatus> {
+    let consumers = runtime.block_on(join_consumers(args, &stream))?;
+    let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
+    // Shapers spawn their tasks on the current runtime.
+    let mut shapers = runtime.block_on(async { start_shapers(args, consumers, permits, &stats) })?;
+
+    let mut killer = None;
+    if args.kill_consumer {
+        let victim = shapers.swap_remove(0);
+        killer = Some(kill_halfway(args, runtime, victim, Arc::clone(&stats)));
+    }
+
+    let publishers = Publishers {
+        stream,
+        stats: Arc::clone(&stats),
+        args: args.clone(),
+    };
+
+    let run_args = args.run_args();
+    let config = run_args.config(None);
+    let status = binkit::drive("leaky-bucket", &run_args, &config, publishers, |report| {
+        args.describe(report);
+        report.ceilings.extend(ceiling);
+        facts::add(args, &stats, report);
+    });
+
+    if let Some(killer) = killer {
+        // The task still waits if the run has ended before half of the entries had departed.
+        killer.abort();
+    }
+    runtime.block_on(async {
+        for shaper in shapers {
+            // The report is written by now, so a shaper that fails to stop does not change the result.
+            let _ = timeout(STOP_TIMEOUT, shaper.stop()).await;
+        }
+    });
+
+    status
+}
+
+/// Joins `--consumers` to one group. On a server, this waits until they have shared out the partitions.
+async fn join_consumers(args: &Args, stream: &impl Stream) -> streams::Result<Vec<Consumer>> {
+    let mut consumers = Vec::new();
+    for _ in 0..args.consumers {
+        consumers.push(Consumer::join(stream, "bucket", consumer_options(args)).await?);
+    }
+
+    if args.backend != Backend::Memory {
+        warm_up::wait_for_balance(stream, &consumers, PARTITIONS).await?;
+    }
+    Ok(consumers)
+}
+
+fn consumer_options(args: &Args) -> Options {
+    let departures_in_100_ms = args.rate() as usize / 10;
+    let options = Options::new()
+        .prefetch(MIN_PREFETCH.max(departures_in_100_ms))
+        // The buffer is large, since a flood that fills it would block the other publishers.
+        .max_buffered(4 * MEMORY_CAPACITY)
+        .max_in_flight_per_key(max_in_flight_per_key(args));
+
+    if args.kill_consumer {
+        // The others take over the entries of the killed consumer when its lease has expired.
+        options.lease(Duration::from_secs(1))
+    } else {
+        options
+    }
+}
+
+/// Starts a shaper for each consumer. All of them share `permits`, and record their departures in `stats`.
+fn start_shapers(
+    args: &Args,
+    consumers: Vec<Consumer>,
+    permits: impl Permits,
+    stats: &Arc<DepartureStats>,
+) -> streams::Result<Vec<Shaper>> {
+    let permits = Arc::new(permits);
+
+    let mut shapers = Vec::new();
+    for consumer in consumers {
+        let stats = Arc::clone(stats);
+        let mut cpu_waits = CpuWaits::default();
+        let sink = move |entry: &Delivery, now| {
+            stats.record_departure(entry, now, &mut cpu_waits);
+            // `true` tells the shaper to acknowledge the entry.
+            true
+        };
+
+        shapers.push(Shaper::start(
+            consumer,
+            Arc::clone(&permits),
+            args.interval(),
+            sink,
+        )?);
+    }
+
+    Ok(shapers)
+}
+
+/// Spawns a task that ends `victim` as in a crash, when half of all entries have departed.
+fn kill_halfway(
+    args: &Args,
+    runtime: &Runtime,
+    victim: Shaper,
+    stats: Arc<DepartureStats>,
+) -> JoinHandle<()> {
+    let entries = args.publishers * args.burst + args.flood();
+
+    runtime.spawn(async move {
+        while stats.departed.load(Ordering::Acquire) < entries / 2 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        stats.record_kill();
+        victim.abandon();
+    })
+}
+
+/// How many entries of one publisher a consumer may hand out before the first is acknowledged, while no other
+/// publisher waits. If fairness is checked, it is 1, so that the flood gets no lead over later publishers.
+/// Otherwise it is large, so that a few publishers can use the whole rate.
+fn max_in_flight_per_key(args: &Args) -> usize {
+    if args.publishers < MIN_PUBLISHERS_FOR_FAIRNESS {
+        MIN_PREFETCH
+    } else {
+        1
+    }
+}
