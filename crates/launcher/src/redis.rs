@@ -11,6 +11,9 @@ use std::{
 
 use crate::{Port, Reply, Server, reply::send_command};
 
+/// Redis 7 exits at its start if `LANG` or `LC_ALL` names a locale that is not installed. `C` always exists.
+const ENVIRONMENT: &[(&str, &str)] = &[("LC_ALL", "C")];
+
 // Indices in the reply to `ROLE`. That of a master is [role, offset, replicas], and that of a replica is
 // [role, host, port, state, offset].
 const ROLE_MASTER_OFFSET: usize = 1;
@@ -211,7 +214,7 @@ impl RedisBuilder {
         };
 
         Ok(RedisServer {
-            server: Server::start(self.program, arguments, ping)?,
+            server: Server::start_with_environment(self.program, arguments, ENVIRONMENT, ping)?,
             bus,
         })
     }

@@ -53,11 +53,15 @@ kill -9 0
 pub struct Server {
     program: PathBuf,
     arguments: Vec<String>,
+    environment: Environment,
     ready: ReadinessCheck,
     port: Port,
     scratch: Scratch,
     running: Option<Running>,
 }
+
+/// The names and values of variables that the server gets on top of those of this process.
+type Environment = &'static [(&'static str, &'static str)];
 
 /// Returns `Ok` when the server at the address replies to a real request.
 type ReadinessCheck = fn(SocketAddr) -> io::Result<()>;
@@ -87,6 +91,16 @@ impl Server {
         arguments: impl FnOnce(u16, &Path) -> Vec<String>,
         ready: fn(SocketAddr) -> io::Result<()>,
     ) -> io::Result<Self> {
+        Self::start_with_environment(program, arguments, &[], ready)
+    }
+
+    /// Like [`start`](Self::start), and sets the variables of `environment`, also at each restart.
+    pub(crate) fn start_with_environment(
+        program: impl Into<PathBuf>,
+        arguments: impl FnOnce(u16, &Path) -> Vec<String>,
+        environment: Environment,
+        ready: ReadinessCheck,
+    ) -> io::Result<Self> {
         let port = Port::lock()?;
         let scratch = Scratch::new()?;
         let data = scratch.path().join("data");
@@ -96,6 +110,7 @@ impl Server {
         let mut server = Self {
             program: program.into(),
             arguments,
+            environment,
             ready,
             port,
             scratch,
@@ -184,6 +199,7 @@ impl Server {
             .args(["-c", SUPERVISOR, "supervisor"])
             .args([&self.log(), self.scratch.path(), &self.program])
             .args(&self.arguments)
+            .envs(self.environment.iter().copied())
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
