@@ -221,11 +221,12 @@ impl Backend {
     }
 
     /// Closes every storage, for all clones. Pending writes to a directory and to Kafka are completed first.
-    /// Afterwards, `health` and the function `open` of every pattern return `Closed`. Closing twice is not an
-    /// error.
+    /// Afterwards, `health` and the function `open` of every pattern return
+    /// [`Closed`](crate::ErrorKind::Closed). Closing twice is not an error.
     ///
     /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in
-    /// memory, until it is closed or dropped. In a directory, its calls return `Closed`.
+    /// memory, until it is closed or dropped. In a directory, its calls return
+    /// [`Closed`](crate::ErrorKind::Closed).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -276,7 +277,8 @@ impl Backend {
     }
 
     /// Returns the value of this type and name, or makes and keeps it. Patterns keep their data in memory
-    /// here, so that two calls of `open` get the same. A value whose `health` is `Closed` is replaced.
+    /// here, so that two calls of `open` get the same. A value whose `health` is
+    /// [`Closed`](crate::ErrorKind::Closed) is replaced.
     ///
     /// # Errors
     ///

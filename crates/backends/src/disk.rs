@@ -144,7 +144,8 @@ impl Disk {
         self.run_read("health", job).await.map(drop)
     }
 
-    /// Completes earlier requests, and refuses later ones as `Closed`, for all clones.
+    /// Completes earlier requests, and refuses later ones as [`Closed`](crate::ErrorKind::Closed), for all
+    /// clones.
     ///
     /// Cancel safe: a dropped call does not stop this.
     pub async fn close(&self) {

@@ -146,7 +146,7 @@ impl Kafka {
     }
 
     /// Closes the connection. Waits for up to the request timeout until all records are stored, and fails
-    /// the remaining ones. Later calls return `Closed`.
+    /// the remaining ones. Later calls return [`Closed`](crate::ErrorKind::Closed).
     ///
     /// If the call is dropped, the connection closes nevertheless, without reporting the outcome.
     ///

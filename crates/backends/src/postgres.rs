@@ -111,8 +111,8 @@ impl Postgres {
             .map_err(Error::mark_idempotent)
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in progress still get their replies. The
-    /// last handle closes the connections.
+    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Requests in progress
+    /// still get their replies. The last handle closes the connections.
     ///
     /// Cancel safe.
     #[expect(

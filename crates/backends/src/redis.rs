@@ -260,8 +260,8 @@ impl Redis {
         Ok(())
     }
 
-    /// Closes this handle: later calls return `Closed`. Requests in flight still get their replies within the
-    /// request timeout, and the last one closes the connections.
+    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Requests in flight still
+    /// get their replies within the request timeout, and the last one closes the connections.
     ///
     /// Cancel safe.
     #[expect(

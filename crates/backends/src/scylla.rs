@@ -112,8 +112,8 @@ impl Cql {
             .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
     }
 
-    /// Closes this handle: later calls return `Closed`. Statements in flight still get their replies within
-    /// the request timeout, and the last one closes the connections.
+    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Statements in flight
+    /// still get their replies within the request timeout, and the last one closes the connections.
     ///
     /// Cancel safe.
     #[expect(

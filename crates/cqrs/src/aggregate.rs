@@ -112,9 +112,9 @@ pub struct Current<A> {
 pub enum CommandError<E> {
     /// The aggregate refused the command.
     Refused(E),
-    /// The store failed, or other writers were first in every attempt (`Conflict`). After an
-    /// [`Ambiguous`](crate::Retry::Ambiguous) error, the command may have been done: send it again with its
-    /// id.
+    /// The store failed, or other writers were first in every attempt
+    /// ([`Conflict`](backends::ErrorKind::Conflict)). After an [`Ambiguous`](crate::Retry::Ambiguous) error,
+    /// the command may have been done: send it again with its id.
     Failed(Error),
 }
 
@@ -154,8 +154,8 @@ impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     }
 }
 
-/// A refusal becomes an error of the kind `Invalid`, which is not retried. The error of a store stays as it
-/// is.
+/// A refusal becomes an error of the kind [`Invalid`](backends::ErrorKind::Invalid), which is not retried.
+/// The error of a store stays as it is.
 impl<E: fmt::Display> From<CommandError<E>> for Error {
     fn from(error: CommandError<E>) -> Self {
         match error {

@@ -111,9 +111,9 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     /// Returns a handle on the same aggregates that stores `metadata` with each event of its commands,
     /// instead of any that this handle stores. It is cheap enough to be made for each request.
     ///
-    /// A repeated command keeps the metadata of its first execution. Commands fail with `Invalid` if the
-    /// metadata has more than [`Metadata::MAX_BYTES`], and with `Unsupported` if the store cannot keep
-    /// metadata.
+    /// A repeated command keeps the metadata of its first execution. Commands fail with
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata has more than [`Metadata::MAX_BYTES`], and with
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store cannot keep metadata.
     ///
     /// ```
     /// use cqrs::{Aggregate, Aggregates, Metadata};

@@ -130,8 +130,8 @@ impl fmt::Display for EventError {
 
 impl error::Error for EventError {}
 
-/// `Corrupt`, which is not retried: in a [`Reaction`](crate::Reaction), `?` parks the stream of an event that
-/// cannot be read.
+/// [`Corrupt`](crate::ErrorKind::Corrupt), which is not retried: in a [`Reaction`](crate::Reaction), `?`
+/// parks the stream of an event that cannot be read.
 impl From<EventError> for Error {
     fn from(error: EventError) -> Self {
         Self::new(ErrorKind::Corrupt, "event", "read", error.0)

@@ -186,8 +186,8 @@ impl Feed for KafkaFeed {
             .metadata()
     }
 
-    /// Returns `Corrupt` if the brokers have deleted events after `after`, or if the topic contains anything
-    /// but events.
+    /// Returns [`Corrupt`](crate::ErrorKind::Corrupt) if the brokers have deleted events after `after`, or if
+    /// the topic contains anything but events.
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let inner = &*self.0;
         inner.ensure_open("read")?;

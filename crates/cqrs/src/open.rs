@@ -103,7 +103,8 @@ async fn has_store(disk: &backends::Disk, name: &str) -> bool {
 }
 
 /// Forwards to the *registers* of the store: small named values in which reactors keep their progress, and
-/// aggregates their snapshots. Fails with `Unsupported` if the store has none.
+/// aggregates their snapshots. Fails with [`Unsupported`](crate::ErrorKind::Unsupported) if the store has
+/// none.
 impl CheckpointStore for Arc<dyn DynStore> {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         registers(self, "load")?.load(name).await

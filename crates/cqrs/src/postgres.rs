@@ -179,8 +179,9 @@ impl PostgresStore {
     ///
     /// The call locks the shard of the stream until the transaction ends, so append just before the commit. A
     /// transaction that appends to several streams calls [`lock_in`](Self::lock_in) first. Under
-    /// `REPEATABLE READ` and `SERIALIZABLE`, the call returns a `Conflict` if the shard has got events since
-    /// the snapshot. Other drivers call the function `event_append1` in the database.
+    /// `REPEATABLE READ` and `SERIALIZABLE`, the call returns a [`Conflict`](crate::ErrorKind::Conflict) if
+    /// the shard has got events since the snapshot. Other drivers call the function `event_append1` in the
+    /// database.
     ///
     /// # Errors
     ///
@@ -215,8 +216,8 @@ impl PostgresStore {
     /// one stream.
     ///
     /// Without it, two transactions may lock two shards in opposite orders, even if they share no stream.
-    /// PostgreSQL ends one of them with a `Conflict` after `deadlock_timeout`. Other drivers call the
-    /// function `event_lock2` in the database.
+    /// PostgreSQL ends one of them with a [`Conflict`](crate::ErrorKind::Conflict) after `deadlock_timeout`.
+    /// Other drivers call the function `event_lock2` in the database.
     ///
     /// ```no_run
     /// # use cqrs::{NewEvents, PostgresStore, StreamId};

@@ -52,8 +52,8 @@ backends::contract! {
         /// If the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes this handle and its clones: later calls return `Closed`, and so do calls that wait. Closing
-        /// it again is not an error. Cancel safe.
+        /// Closes this handle and its clones: later calls return [`Closed`](crate::ErrorKind::Closed), and so
+        /// do calls that wait. Closing it again is not an error. Cancel safe.
         ///
         /// # Errors
         ///

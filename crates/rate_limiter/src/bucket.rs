@@ -93,7 +93,7 @@ pub(crate) struct BucketView<'a> {
     bucket: &'a Bucket,
     /// The time of the request, in microseconds.
     now: u64,
-    /// The same time in ticks.
+    /// The time of the request, in ticks.
     tick: u64,
     /// Ticks until tokens flow in again. Greater than 0 if a concurrent call with a later reading of the
     /// clock emptied the bucket first.

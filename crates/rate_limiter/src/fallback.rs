@@ -493,7 +493,7 @@ fn scale_limit(limit: &Limit, fraction: f64) -> Result<Limit, QuotaError> {
     }
 }
 
-/// The same fraction of the burst of `limit` that a key has used of its local `share`, rounded up.
+/// The burst of `limit`, times the fraction of its local `share` that a key has used, rounded up.
 fn tokens_to_hold_back(limit: &Limit, share: &Limit, local_left: u64) -> u64 {
     let local_used = burst(share).saturating_sub(local_left);
     (u128::from(burst(limit)) * u128::from(local_used)).div_ceil(burst(share).into()) as u64

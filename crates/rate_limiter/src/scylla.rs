@@ -5,7 +5,7 @@
 //! [leases](crate::lease), most decisions are made in memory.
 //!
 //! Decisions of one store on one key take turns, because competing rounds of Paxos abort each other until
-//! they time out. A decision that has waited for 10 s returns `Overloaded`.
+//! they time out. A decision that has waited for 10 s returns [`Overloaded`](crate::ErrorKind::Overloaded).
 //!
 //! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the
 //! nodes differ by d, at most the tokens that flow in within d are granted too early, once.

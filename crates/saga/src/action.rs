@@ -14,8 +14,8 @@ pub type StepResult = Result<(), StepError>;
 /// Why a step is not done.
 ///
 /// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`:
-/// one of the kind `Invalid`, or a command that an aggregate refused. It converts any other error to
-/// `Unknown`, after which the step itself is undone, too.
+/// one of the kind [`Invalid`](backends::ErrorKind::Invalid), or a command that an aggregate refused. It
+/// converts any other error to `Unknown`, after which the step itself is undone, too.
 ///
 /// `?` also takes an `anyhow::Error` and a `Box<dyn Error>`. The outermost [`Error`](crate::Error) or refused
 /// command in it decides, behind any context. A `Box<dyn Error + Send + Sync>` needs

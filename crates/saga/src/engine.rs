@@ -243,8 +243,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         self.0.running.count()
     }
 
-    /// Rejects new sagas with `Closed`, and waits for those in progress, at most for the time set by
-    /// [`drain`](EngineBuilder::drain). The log stays open.
+    /// Rejects new sagas with [`Closed`](crate::ErrorKind::Closed), and waits for those in progress, at most
+    /// for the time set by [`drain`](EngineBuilder::drain). The log stays open.
     ///
     /// Cancel safe.
     ///

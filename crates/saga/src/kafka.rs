@@ -216,7 +216,7 @@ impl SagaLog for KafkaLog {
         Capability::new(BACKEND).durable().shared()
     }
 
-    /// Returns `Invalid` for a record of more than 1,100,000 bytes.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) for a record of more than 1,100,000 bytes.
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
         check_length("begin", record)?;
 
@@ -229,7 +229,7 @@ impl SagaLog for KafkaLog {
         self.send_for_flag("begin", command).await
     }
 
-    /// Returns `Invalid` for a record of more than 1,100,000 bytes.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) for a record of more than 1,100,000 bytes.
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
         check_length("append", append.record.unwrap_or_default())?;
         let command = Command::Append {

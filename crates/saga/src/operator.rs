@@ -99,7 +99,7 @@ impl<L: SagaLog> Operator<L> {
     /// Marks `step` or its compensation as done by hand, and lets the saga continue from there. The log keeps
     /// `why`.
     ///
-    /// Not cancel safe: a repeated call returns `Invalid`.
+    /// Not cancel safe: a repeated call returns [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// # Errors
     ///
@@ -121,8 +121,8 @@ impl<L: SagaLog> Operator<L> {
     /// Declares that the pivot `step`, at which the saga is parked, had no effect, and undoes the steps
     /// before it. The log keeps `why`.
     ///
-    /// Not cancel safe, but safe to repeat: the call returns `Invalid` once the decision is stored. An
-    /// interrupted call may have [retried](Self::retry) the saga instead.
+    /// Not cancel safe, but safe to repeat: the call returns [`Invalid`](crate::ErrorKind::Invalid) once the
+    /// decision is stored. An interrupted call may have [retried](Self::retry) the saga instead.
     ///
     /// # Errors
     ///

@@ -46,7 +46,7 @@ pub(crate) struct StepDefinition<T, S> {
     pub(crate) timeout: Option<Duration>,
     /// The number of attempts at the action, and the pauses between them.
     pub(crate) backoff: Backoff,
-    /// The same for the compensation.
+    /// The number of attempts at the compensation, and the pauses between them.
     pub(crate) undo_backoff: Backoff,
     /// For a step of a parallel branch: moves its part of the value back from the copy that it worked on.
     /// `None` if the step may change the whole value.

@@ -130,7 +130,8 @@ backends::contract! {
         /// If the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the log: later calls return `Closed`. Closing it again is not an error. Cancel safe.
+        /// Closes the log: later calls return [`Closed`](crate::ErrorKind::Closed). Closing it again is not
+        /// an error. Cancel safe.
         ///
         /// # Errors
         ///

@@ -61,8 +61,8 @@ pub(crate) struct Driver {
     /// Calls of `Consumer::flush` are numbered from 1. A flush also waits until the entries that were given
     /// up before it have been written to the dead letters, or that write has failed.
     flushes_at_letter_write: u64,
-    /// The same value for the latest write that has ended. Flushes up to this number wait for no dead
-    /// letters.
+    /// The value of `flushes_at_letter_write` for the latest write that has ended. Flushes up to this number
+    /// wait for no dead letters.
     flushes_with_letters_written: u64,
     /// The next request. Acknowledgements stay in it until they are stored.
     request: FetchRequest,

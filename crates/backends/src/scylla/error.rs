@@ -10,8 +10,8 @@ use crate::{Error, ErrorKind as Kind, Retry};
 /// Converts a driver error of `op`: `Safe` if a node refused the statement or it was never sent, `Ambiguous`
 /// if it may have been applied. Errors of prepared statements and of the schema can be passed as well.
 ///
-/// Too few replicas are `Unavailable` and `Safe`. A lightweight transaction, however, may have been applied
-/// before the replicas were counted; mark its error by [`Error::with_retry`].
+/// Too few replicas are [`Unavailable`](crate::ErrorKind::Unavailable) and `Safe`. A lightweight transaction,
+/// however, may have been applied before the replicas were counted; mark its error by [`Error::with_retry`].
 pub fn cql_error(op: &'static str, error: impl Into<ExecutionError>) -> Error {
     let error = error.into();
     let (kind, retry, text) = classify(&error);

@@ -8,6 +8,17 @@
 //! [`RecipientStore`]: crate::backend::RecipientStore
 //! [`open`]: crate::open()
 #![doc = include_str!("../README.md")]
+//!
+//! ## How a request travels
+//!
+//! 1. [`Center::send`] checks a [`Notification`], and puts it into the [`Queue`]. It becomes one message for
+//!    each of its channels.
+//! 2. When a message is due, a worker of its channel takes it from the queue, in a batch.
+//! 3. The worker checks the recipient's opt-outs and quiet hours in [`Recipients`]. It passes the message to
+//!    a [`Provider`] whose [`Guard`]s admit it.
+//! 4. The provider returns an [`Outcome`], and the worker reports a [`Verdict`] to the queue. After a
+//!    temporary failure, the message waits there for the pause that [`Backoff`] sets.
+
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 use backends::{Error, ErrorKind};

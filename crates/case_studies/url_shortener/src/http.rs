@@ -110,7 +110,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
+    /// [`Config`](backends::ErrorKind::Config) if `base_url` is not a URL of `http` or `https`, or has more
+    /// than a host and a path.
     pub fn new(shortener: Shortener, base_url: &str) -> Result<Self> {
         Ok(Self::with_access(
             shortener,
@@ -137,7 +138,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` if `base_url` is not a URL of `http` or `https`, or has more than a host and a path.
+    /// [`Config`](backends::ErrorKind::Config) if `base_url` is not a URL of `http` or `https`, or has more
+    /// than a host and a path.
     pub fn host(base_url: &str) -> Result<String> {
         Ok(PublicUrl::parse(base_url)?.host().to_owned())
     }
@@ -154,7 +156,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` for a quota that the rate limiter cannot represent.
+    /// [`Config`](backends::ErrorKind::Config) for a quota that the rate limiter cannot represent.
     pub fn creates(self, quota: Quota) -> Result<Self> {
         Ok(Self {
             create_limiter: RateLimiter::in_memory(Limit::token_bucket(quota)?),
@@ -166,7 +168,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` for a quota that the rate limiter cannot represent.
+    /// [`Config`](backends::ErrorKind::Config) for a quota that the rate limiter cannot represent.
     pub fn guesses(self, quota: Quota) -> Result<Self> {
         Ok(Self {
             access: self.access.guesses(quota)?,
@@ -179,7 +181,7 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Config` for an invalid block.
+    /// [`Config`](backends::ErrorKind::Config) for an invalid block.
     pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         Ok(Self {
             access: self.access.proxies(proxies)?,

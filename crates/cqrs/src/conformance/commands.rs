@@ -94,7 +94,7 @@ async fn a_command_is_known_after_others(fixture: Fixture) {
     );
 }
 
-/// The same id in another stream is another command.
+/// Commands with equal ids in different streams are different commands.
 async fn a_command_belongs_to_its_stream(fixture: Fixture) {
     let command = Some(CommandId(7));
     expect_ok(

@@ -61,7 +61,8 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`; a refusal if the step was undone before. Errors of the disk are `Unknown`.
+    /// The errors of `effect`; a refusal if the step was undone before. Errors of the disk are
+    /// [`Unknown`](StepError::Unknown).
     pub async fn act<R: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
@@ -107,7 +108,7 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`. Errors of the disk are `Unknown`.
+    /// The errors of `effect`. Errors of the disk are [`Unknown`](StepError::Unknown).
     pub async fn undo<R: DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,

@@ -57,8 +57,8 @@ struct Waiter<'a> {
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Runs a saga to its end, or waits for the saga of this id that is in progress, in whichever process it
-    /// runs, where [`execute`](Self::execute) returns `Conflict`. So a client may repeat a request at any
-    /// time, and gets the outcome of the first one.
+    /// runs, where [`execute`](Self::execute) returns [`Conflict`](crate::ErrorKind::Conflict). So a client
+    /// may repeat a request at any time, and gets the outcome of the first one.
     ///
     /// Put a timeout around the call. A saga whose process has ended continues when another one
     /// [recovers](Self::watch) it.

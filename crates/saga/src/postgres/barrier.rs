@@ -100,7 +100,7 @@ impl PostgresBarrier {
     /// # Errors
     ///
     /// The errors of `effect`; a refusal if the step was undone before. Errors of the connection are
-    /// `Unknown`.
+    /// [`Unknown`](StepError::Unknown).
     ///
     /// # Cancel safety
     ///
@@ -142,7 +142,7 @@ impl PostgresBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`. Errors of the connection are `Unknown`.
+    /// The errors of `effect`. Errors of the connection are [`Unknown`](StepError::Unknown).
     ///
     /// # Cancel safety
     ///

@@ -32,7 +32,7 @@ pub(super) struct Verifier {
     webpki: Option<Arc<dyn ServerCertVerifier>>,
     /// The content of `sslrootcert`.
     trusted: Vec<CertificateDer<'static>>,
-    /// The same certificates, as authorities.
+    /// The certificates of `trusted`, as authorities.
     trusted_roots: RootCertStore,
     /// Whether the rules of libpq require the name of the host in the certificate: with `verify-full`.
     checks_name: bool,

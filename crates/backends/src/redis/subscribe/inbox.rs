@@ -34,7 +34,7 @@ pub enum SubscriptionEvent {
         payload: Vec<u8>,
     },
     /// From now on, messages may be missing: the connection was lost or could not be established, or the
-    /// reader is too slow, which is an `Overloaded` error.
+    /// reader is too slow, which is an [`Overloaded`](crate::ErrorKind::Overloaded) error.
     Lost(Error),
 }
 
