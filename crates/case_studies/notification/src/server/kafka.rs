@@ -580,7 +580,14 @@ impl QueueStorage for KafkaStorage {
     }
 
     fn remove(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async { self.topic("remove").remove().await })
+        Box::pin(async {
+            // Brokers write the marker of a commit after they have confirmed it. If the topic is deleted at
+            // that moment, all transactions of the broker can stall for 30 s. A new producer is ready only
+            // once the marker is written.
+            drop_later(self.new_fencing_producer("remove").await?);
+
+            self.topic("remove").remove().await
+        })
     }
 }
 
