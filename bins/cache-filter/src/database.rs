@@ -78,6 +78,7 @@ impl CountedRows {
     }
 }
 
+// The futures of the driver have several kilobytes. Unless they are boxed, each call in memory copies them.
 impl Source<u64, Bytes> for CountedRows {
     /// Tells the cache how up to date the results of `load` are.
     fn reads(&self) -> Reads {
@@ -97,7 +98,7 @@ impl Source<u64, Bytes> for CountedRows {
         match &self.rows {
             Rows::Memory(table) => Ok(table.load(*key).await),
             #[cfg(feature = "scylla")]
-            Rows::Cql(cql) => cql.rows.load(key).await,
+            Rows::Cql(cql) => Box::pin(cql.rows.load(key)).await,
         }
     }
 
@@ -109,7 +110,7 @@ impl Source<u64, Bytes> for CountedRows {
         match &self.rows {
             Rows::Memory(table) => table.store(*key).await.map_err(SourceError::from),
             #[cfg(feature = "scylla")]
-            Rows::Cql(cql) => cql.rows.store(key, value).await,
+            Rows::Cql(cql) => Box::pin(cql.rows.store(key, value)).await,
         }
     }
 }

@@ -35,6 +35,7 @@ impl Rows {
     }
 }
 
+// The futures of the drivers have several kilobytes. Unless they are boxed, each call in memory copies them.
 impl Source<u64, Value> for Rows {
     fn reads(&self) -> Reads {
         match self {
@@ -50,9 +51,9 @@ impl Source<u64, Value> for Rows {
         match self {
             Self::Memory(table) => Ok(table.load(*key).await),
             #[cfg(feature = "scylla")]
-            Self::Cql(rows) => rows.load(*key).await,
+            Self::Cql(rows) => Box::pin(rows.load(*key)).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => rows.load(*key).await,
+            Self::Postgres(rows) => Box::pin(rows.load(*key)).await,
         }
     }
 
@@ -62,9 +63,9 @@ impl Source<u64, Value> for Rows {
         let (version, floor) = match self {
             Self::Memory(table) => table.store(*key).await?,
             #[cfg(feature = "scylla")]
-            Self::Cql(rows) => rows.store(*key, value).await?,
+            Self::Cql(rows) => Box::pin(rows.store(*key, value)).await?,
             #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => rows.store(*key, value).await?,
+            Self::Postgres(rows) => Box::pin(rows.store(*key, value)).await?,
         };
 
         if let Some(value) = value {
