@@ -4,7 +4,7 @@
 //! overhead of the runner, runs the workload, builds the report, checks the thresholds, and writes the
 //! report.
 
-use std::{ffi::OsString, io::IsTerminal, time::Duration};
+use std::{ffi::OsString, time::Duration};
 
 use clap::{ArgMatches, Args, Command, Parser};
 use clock::{ManualClock, PreciseClock};
@@ -12,7 +12,7 @@ use clock::{ManualClock, PreciseClock};
 use crate::{
     Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
     Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
-    format::{describe_ambiguity, parse_count, parse_duration, seconds},
+    format::{describe_ambiguity, parse_count, parse_duration, seconds, without_credentials},
     go_flags, help, interrupt,
     process::Machine,
     run,
@@ -139,10 +139,8 @@ impl RunArgs {
 
         let progress = if self.quiet {
             Progress::Quiet
-        } else if std::io::stderr().is_terminal() {
-            Progress::Terminal
         } else {
-            Progress::Lines
+            Progress::for_stderr()
         };
 
         Config {
@@ -322,7 +320,12 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
         return ExitStatus::Ok;
     }
 
-    // Keep the reason, without the usage and the pointer to the help.
+    crate::print_error(&format!("{}; see --help", reason_in_one_line(error)));
+    ExitStatus::Usage
+}
+
+/// The reason of an error, without the usage and the pointer to the help.
+fn reason_in_one_line(error: &clap::Error) -> String {
     let text = error.to_string();
     let end = ["\n\nUsage:", "\n\nFor more"]
         .iter()
@@ -330,15 +333,11 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
         .min();
     let reason = &text[..end.unwrap_or(text.len())];
 
-    // Join the lines of clap, including its tip, into one.
-    let line = reason
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
-        .replacen(" tip: ", "; ", 1);
+    // A misplaced URL is quoted with its password, and the message may end up in a report.
+    let words: Vec<_> = reason.split_whitespace().map(without_credentials).collect();
 
-    crate::print_error(&format!("{line}; see --help"));
-    ExitStatus::Usage
+    // Join the lines of clap, including its tip, into one.
+    words.join(" ").replacen(" tip: ", "; ", 1)
 }
 
 fn positive_count(text: &str) -> Result<u64, String> {
@@ -391,4 +390,13 @@ fn parse_rate(text: &str) -> Result<f64, String> {
 fn parse_share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| format!("{text:?} is not a share from 0 to 1"))
+}
+
+#[test]
+fn an_error_does_not_quote_the_password_of_a_misplaced_url() {
+    let result = Command::new("run").try_get_matches_from(["run", "redis://ann:secret@host"]);
+    assert_eq!(
+        reason_in_one_line(&result.unwrap_err()),
+        "error: unexpected argument 'redis://host' found"
+    );
 }

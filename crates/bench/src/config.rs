@@ -1,6 +1,10 @@
 //! How to run a workload: what paces its operations, how long it runs, and with how many workers.
 
-use std::time::Duration;
+use std::{
+    env,
+    io::{self, IsTerminal},
+    time::Duration,
+};
 
 use clock::{ManualClock, PreciseClock};
 
@@ -111,4 +115,18 @@ pub enum Progress {
     Lines,
     /// Nothing.
     Quiet,
+}
+
+impl Progress {
+    /// The style that suits standard error: [`Terminal`](Self::Terminal) if it is a terminal that can move
+    /// its cursor, and otherwise [`Lines`](Self::Lines).
+    #[must_use]
+    pub fn for_stderr() -> Self {
+        let is_dumb = env::var_os("TERM").is_some_and(|name| name == "dumb");
+        if io::stderr().is_terminal() && !is_dumb {
+            Self::Terminal
+        } else {
+            Self::Lines
+        }
+    }
 }

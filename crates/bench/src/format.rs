@@ -11,6 +11,7 @@ pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duratio
 mod shell;
 
 pub use shell::command_line;
+pub(crate) use shell::without_credentials;
 
 /// Parses a share such as `5%` or `0.05`.
 ///

@@ -248,7 +248,8 @@ fn find_pattern(typed: &str) -> Result<&'static Pattern, Usage> {
         .ok_or_else(|| {
             let names: Vec<_> = PATTERNS.iter().map(|pattern| pattern.name).collect();
             Usage(format!(
-                "no pattern {typed:?}; write all alone, or any of {}",
+                "no pattern {:?}; write all alone, or any of {}",
+                command_line(&[typed]),
                 names.join(", ")
             ))
         })

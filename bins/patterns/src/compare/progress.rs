@@ -2,15 +2,16 @@
 //! for each run.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, Write},
     time::Duration,
 };
 
 use clock::{Clock, PreciseClock, Time};
 
 const BAR_WIDTH: usize = 16;
-/// A line that wraps could not be erased, so it is cut to fit the narrowest usual terminal.
-const MAX_LINE_WIDTH: usize = 79;
+/// A line that wraps could not be erased, so the terminal is told to cut it off.
+const WRAP_OFF: &str = "\x1b[?7l";
+const WRAP_ON: &str = "\x1b[?7h";
 const ERASE_LINE: &str = "\r\x1b[2K";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl Progress {
     pub(super) fn new(total_runs: usize, is_quiet: bool) -> Self {
         let style = if is_quiet {
             Style::Silent
-        } else if io::stderr().is_terminal() {
+        } else if bench::Progress::for_stderr() == bench::Progress::Terminal {
             Style::Bar
         } else {
             Style::Lines
@@ -90,10 +91,9 @@ impl Progress {
             self.time_left(),
             self.label
         );
-        let line: String = line.chars().take(MAX_LINE_WIDTH).collect();
 
         if line != self.drawn {
-            write(&format!("{ERASE_LINE}{line}"));
+            write(&format!("{ERASE_LINE}{WRAP_OFF}{line}{WRAP_ON}"));
             self.drawn = line;
         }
     }

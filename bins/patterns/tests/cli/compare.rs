@@ -147,6 +147,7 @@ fn a_broken_invariant_shows_no_figure_and_sets_the_exit_code() {
 
 fn wrong_flags_are_refused_with_what_is_right() {
     PATTERNS.refuses("compare limiter", 2, "rate-limiter, leaky-bucket");
+    PATTERNS.refuses("compare cache redis://ann:secret@host", 2, "\"redis://host\"");
     PATTERNS.refuses("compare cache --only lru", 2, "lease-lru");
     PATTERNS.refuses("compare cache --backend memory,redsi", 2, "redis-cluster");
     PATTERNS.refuses("compare cache --requests 0", 2, "at least 1");

@@ -16,7 +16,8 @@ pub fn command_line(words: &[impl AsRef<str>]) -> String {
     shown.join(" ")
 }
 
-fn without_credentials(word: &str) -> String {
+/// Removes the login of a URL, and hides the value of `password=`.
+pub(crate) fn without_credentials(word: &str) -> String {
     let Some((scheme, after_scheme)) = word.split_once("://") else {
         return without_password(word);
     };

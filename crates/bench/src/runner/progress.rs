@@ -17,6 +17,10 @@ use crate::{
     sampler::Sampler,
 };
 
+/// A line that wraps would make the block higher than what is erased, so the terminal is told to cut it off.
+const WRAP_OFF: &str = "\x1b[?7l";
+const WRAP_ON: &str = "\x1b[?7h";
+
 /// How long the run is: until the duration is over if it has one, and otherwise this many operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunLength {
@@ -91,7 +95,7 @@ impl ProgressDisplay {
         }
 
         self.drawn_lines = block.lines().count();
-        out.write_all(block.as_bytes())?;
+        out.write_all(format!("{WRAP_OFF}{block}{WRAP_ON}").as_bytes())?;
         out.flush()
     }
 }
