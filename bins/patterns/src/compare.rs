@@ -11,7 +11,7 @@
 //! | the medians of the reports, which `--json` writes | [`results`] |
 //! | showing them | [`columns`], [`findings`], [`text`], [`page`] |
 
-use std::{fs, os::unix::fs::FileTypeExt, path::Path};
+use std::{fs, path::Path};
 
 use anyhow::{Context, bail};
 use bench::ExitStatus;
@@ -56,7 +56,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 
     // Find out now, and not after the runs, if a file cannot be written.
     for path in [&args.json, &args.report].into_iter().flatten() {
-        check_writable(path).with_context(|| path.display().to_string())?;
+        bench::check_writable(path).with_context(|| path.display().to_string())?;
     }
 
     let runner = Runner::new()?;
@@ -103,33 +103,6 @@ fn save(results: &Results, args: &Args, is_selected: fn(&Path) -> bool) -> anyho
     Ok(())
 }
 
-/// Creates the file and its directory if they are missing. An existing file keeps its content.
-fn check_writable(path: &Path) -> std::io::Result<()> {
-    // Opening and closing a named pipe would tell its reader that the content has ended.
-    if fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
-        return Ok(());
-    }
-
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-
-    fs::File::options().create(true).append(true).open(path)?;
-    Ok(())
-}
-
 fn write(path: &Path, content: &str) -> anyhow::Result<()> {
     fs::write(path, content).with_context(|| path.display().to_string())
-}
-
-#[test]
-fn a_named_pipe_is_not_opened_before_the_runs() {
-    let scratch = launcher::Scratch::new().unwrap();
-    let path = scratch.path().join("pipe");
-    let created = std::process::Command::new("mkfifo").arg(&path).status();
-    assert!(created.unwrap().success());
-
-    // The pipe has no reader, so opening it would never return.
-    check_writable(&path).unwrap();
-    assert!(check_writable(scratch.path()).is_err());
 }

@@ -210,6 +210,10 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<(ExtendedReport, Run, ExitStatus), BoxError> {
+        for warning in self.output.warnings() {
+            crate::print_error(&warning);
+        }
+
         let machine = Machine::this();
         let origin = Origin::this();
         let classes = workload.classes();

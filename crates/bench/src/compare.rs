@@ -468,7 +468,7 @@ impl Shown<'_> {
             None if result.verdict() == Verdict::Unclear => writeln!(f, "{:>9}   cannot tell", "-"),
             None => {
                 let [a, b] = [self.a, self.b].map(|reports| result.measure.mean(reports).unwrap_or(f64::NAN));
-                writeln!(f, "{:>9.3}   too far apart to need a test", b / a)
+                writeln!(f, " {:>8.3}   too far apart to need a test", b / a)
             }
             Some(Estimate {
                 ratio,
@@ -477,7 +477,7 @@ impl Shown<'_> {
                 p_value,
                 ..
             }) => {
-                writeln!(f, "{ratio:>9.3}   {ci_low:.3} to {ci_high:.3}, p = {p_value:.4}")
+                writeln!(f, " {ratio:>8.3}   {ci_low:.3} to {ci_high:.3}, p = {p_value:.4}")
             }
         }
     }
@@ -490,7 +490,7 @@ fn write_percentile(f: &mut Formatter<'_>, percentile: &Percentile) -> fmt::Resu
 
     writeln!(
         f,
-        "  {name:<28}{:>12}{:>12}{ratio:>9.3}   not tested",
+        "  {name:<28}{:>12}{:>12} {ratio:>8.3}   not tested",
         nanos(a_ns),
         nanos(b_ns)
     )

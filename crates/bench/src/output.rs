@@ -32,12 +32,30 @@ impl Output {
         self.json.is_some() || self.report.is_some() || self.hgrm.is_some()
     }
 
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.json, &self.report, &self.hgrm].into_iter().flatten()
+    }
+
+    /// A warning for each file that cannot be written, so that the user learns of it before a long run.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for path in self.paths() {
+            let is_new = fs::symlink_metadata(path).is_err();
+            match check_writable(path) {
+                // If the run fails, an empty file must not pass for its report.
+                Ok(()) if is_new => drop(fs::remove_file(path)),
+                Ok(()) => {}
+                Err(error) => {
+                    warnings.push(format!("warning: {} cannot be written: {error}", path.display()));
+                }
+            }
+        }
+        warnings
+    }
+
     /// Returns an error if two reports would go to the same file.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let paths: Vec<&PathBuf> = [&self.json, &self.report, &self.hgrm]
-            .into_iter()
-            .flatten()
-            .collect();
+        let paths: Vec<&PathBuf> = self.paths().collect();
 
         for (index, path) in paths.iter().enumerate() {
             if paths[..index].contains(path) {
@@ -106,6 +124,26 @@ pub fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 
+/// Creates the file and its directory if they are missing. An existing file keeps its content.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be opened for writing.
+pub fn check_writable(path: &Path) -> io::Result<()> {
+    // Opening and closing a named pipe would tell its reader that the content has ended.
+    let is_special = |metadata: fs::Metadata| !metadata.is_file() && !metadata.is_dir();
+    if fs::metadata(path).is_ok_and(is_special) {
+        return Ok(());
+    }
+
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+
+    File::options().create(true).append(true).open(path)?;
+    Ok(())
+}
+
 /// Creates the file and its directory, and fills it by `write`. An error names the file.
 fn write_file(
     path: &Path,
@@ -125,4 +163,44 @@ fn create_and_write(
     let mut out = BufWriter::new(File::create(path)?);
     write(&mut out)?;
     out.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::Scratch;
+
+    use super::*;
+
+    #[test]
+    fn a_named_pipe_is_not_opened_before_the_runs() {
+        let scratch = Scratch::new().unwrap();
+        let path = scratch.path().join("pipe");
+        let created = std::process::Command::new("mkfifo").arg(&path).status();
+        assert!(created.unwrap().success());
+
+        // The pipe has no reader, so opening it would never return.
+        check_writable(&path).unwrap();
+        assert!(check_writable(scratch.path()).is_err());
+    }
+
+    #[test]
+    fn only_a_file_that_cannot_be_written_gets_a_warning_and_none_is_changed() {
+        let scratch = Scratch::new().unwrap();
+        let (old, new) = (scratch.path().join("old"), scratch.path().join("new"));
+        fs::write(&old, "earlier report").unwrap();
+
+        let output = Output {
+            json: Some(old.clone()),
+            report: Some(new.clone()),
+            hgrm: Some(old.join("below-a-file")),
+        };
+        let warnings = output.warnings();
+
+        assert!(
+            matches!(&warnings[..], [only] if only.contains("below-a-file")),
+            "{warnings:?}"
+        );
+        assert_eq!(fs::read_to_string(old).unwrap(), "earlier report");
+        assert!(!new.exists());
+    }
 }
