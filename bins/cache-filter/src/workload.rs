@@ -7,7 +7,9 @@
 
 use std::sync::Arc;
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+};
 use bytes::Bytes;
 use cache::{Acks, Result, Store, WriteError};
 use filters::Answer;
@@ -223,6 +225,10 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         } else {
             &CLASSES[..CLASSES_OF_READS]
         }
+    }
+
+    fn class_labels(&self) -> Vec<Label> {
+        binkit::labels::of("cache-filter")
     }
 
     fn unit(&self) -> Unit {

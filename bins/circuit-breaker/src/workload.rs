@@ -9,7 +9,7 @@
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Rng, RunFacts, Unit, Workload};
+use bench::{BoxError, Class, ClassKind, Invariant, Label, Measurement, Rng, RunFacts, Unit, Workload};
 use circuit_breaker::{CircuitBreaker, Outcome, Permit};
 use clock::Clock;
 
@@ -108,6 +108,10 @@ impl Workload for CallWorkload {
 
     fn classes(&self) -> &'static [Class] {
         &CLASSES
+    }
+
+    fn class_labels(&self) -> Vec<Label> {
+        binkit::labels::of("circuit-breaker")
     }
 
     fn unit(&self) -> Unit {

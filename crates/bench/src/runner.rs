@@ -153,6 +153,8 @@ const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 struct Phase {
     classes: &'static [Class],
     unit: Unit,
+    /// The classes as the progress names them.
+    class_texts: Vec<&'static str>,
     clock: PreciseClock,
     recorder: Recorder,
     seed: u64,
@@ -189,6 +191,7 @@ impl Phase {
         Arc::new(Self {
             classes,
             unit: workload.unit(),
+            class_texts: progress::class_texts(classes, &workload.class_labels()),
             clock: config.clock.clone(),
             recorder: Recorder::new(shards, classes.len()),
             seed: config.seed,
@@ -339,7 +342,7 @@ impl SamplerThread {
             // drops the sender.
             while finish_receiver.recv_timeout(STEP) == Err(mpsc::RecvTimeoutError::Timeout) {
                 sampler.step(&phase.recorder);
-                display.refresh(&mut sampler, phase.classes);
+                display.refresh(&mut sampler, &phase.class_texts);
             }
 
             sampler.finish(&phase.recorder);

@@ -5,7 +5,7 @@ use std::{error, future::Future, hash::Hash, time::Duration};
 use clock::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::{Measurement, Rng, Unit};
+use crate::{Label, Measurement, Rng, Unit};
 
 /// The error with which a workload ends the run. It is printed with its causes, and the exit code is 1.
 pub type BoxError = Box<dyn error::Error + Send + Sync>;
@@ -27,6 +27,11 @@ pub trait Workload: Send + Sync + 'static {
     /// What the user counts, and how many of them an operation has.
     fn unit(&self) -> Unit {
         Unit::OPERATIONS
+    }
+
+    /// The texts that the progress shows in place of the names of classes.
+    fn class_labels(&self) -> Vec<Label> {
+        Vec::new()
     }
 
     /// Prepares worker `id`.

@@ -10,7 +10,8 @@
 use bench::Label;
 
 /// The labels for the reports of `command`.
-pub(crate) fn of(command: &str) -> Vec<Label> {
+#[must_use]
+pub fn of(command: &str) -> Vec<Label> {
     let mut labels = Vec::new();
     for (commands, table) in TABLES {
         if commands.is_empty() || commands.contains(&command) {

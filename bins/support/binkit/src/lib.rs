@@ -25,7 +25,7 @@ pub mod folder;
 pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
-mod labels;
+pub mod labels;
 mod name;
 mod run;
 mod runtime;

@@ -12,7 +12,7 @@ use std::{
 use clock::{Clock, PreciseClock, Time};
 
 use crate::{
-    Class, Progress, Unit,
+    Class, Label, Progress, Unit,
     format::{grouped, nanos, quantity},
     sampler::Sampler,
 };
@@ -26,6 +26,15 @@ const WRAP_ON: &str = "\x1b[?7h";
 pub(super) struct RunLength {
     pub(super) operations: u64,
     pub(super) duration: Option<Duration>,
+}
+
+/// Returns the text of each class: that of its label, or else its name.
+pub(super) fn class_texts(classes: &[Class], labels: &[Label]) -> Vec<&'static str> {
+    let text_of = |class: &Class| {
+        let label = labels.iter().find(|label| label.matches(class.name));
+        label.and_then(Label::text).unwrap_or(class.name)
+    };
+    classes.iter().map(text_of).collect()
 }
 
 /// Shows progress once a second.
@@ -58,7 +67,7 @@ impl ProgressDisplay {
     }
 
     /// Shows the progress if a second has passed since the last time.
-    pub(super) fn refresh(&mut self, sampler: &mut Sampler, classes: &[Class]) {
+    pub(super) fn refresh(&mut self, sampler: &mut Sampler, class_texts: &[&'static str]) {
         const INTERVAL: Duration = Duration::from_secs(1);
 
         let now = self.clock.now();
@@ -67,7 +76,7 @@ impl ProgressDisplay {
         }
 
         self.shown_at = now;
-        let snapshot = self.snapshot(sampler, classes, now.since(self.start));
+        let snapshot = self.snapshot(sampler, class_texts, now.since(self.start));
 
         // A closed standard error must not end the run.
         let _ = match self.style {
@@ -116,7 +125,7 @@ struct Snapshot {
 }
 
 impl ProgressDisplay {
-    fn snapshot(&self, sampler: &mut Sampler, classes: &[Class], elapsed: Duration) -> Snapshot {
+    fn snapshot(&self, sampler: &mut Sampler, class_texts: &[&'static str], elapsed: Duration) -> Snapshot {
         let operations = sampler.totals.operations;
         let share = match self.length.duration {
             Some(duration) => elapsed.as_secs_f64() / duration.as_secs_f64().max(f64::MIN_POSITIVE),
@@ -147,7 +156,7 @@ impl ProgressDisplay {
             recent_per_s: recent.operations as f64 * per_operation / recent_seconds.max(1e-9),
             mean_per_s: operations as f64 * per_operation / elapsed.as_secs_f64().max(1e-9),
             latency: (!latency.is_empty()).then_some(percentiles),
-            classes: classes.iter().map(|class| class.name).zip(counts).collect(),
+            classes: class_texts.iter().copied().zip(counts).collect(),
         }
     }
 }
@@ -208,5 +217,22 @@ impl Snapshot {
             .collect();
         let prefix = if self.unit.batch() > 1 { "batches: " } else { "" };
         format!("{prefix}{}", counts.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClassKind;
+
+    #[test]
+    fn a_class_is_shown_by_the_text_of_its_label() {
+        let classes = ["hit", "saved"].map(|name| Class {
+            name,
+            kind: ClassKind::Success,
+        });
+        let labels = [Label::new("rejected", "saved").shown_as("call rejected")];
+
+        assert_eq!(class_texts(&classes, &labels), ["hit", "call rejected"]);
     }
 }

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Buffer, Phase};
 use crate::{
-    BoxError, Class, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+    BoxError, Class, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
     recorder::{Record, Timing},
 };
 
@@ -30,6 +30,8 @@ pub(super) trait DynWorkload: Send + Sync {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
 
     fn unit(&self) -> Unit;
+
+    fn class_labels(&self) -> Vec<Label>;
 
     fn measures(&self) -> Vec<Measurement>;
 }
@@ -76,6 +78,10 @@ impl<W: Workload> DynWorkload for W {
 
     fn unit(&self) -> Unit {
         Workload::unit(self)
+    }
+
+    fn class_labels(&self) -> Vec<Label> {
+        Workload::class_labels(self)
     }
 
     fn measures(&self) -> Vec<Measurement> {
