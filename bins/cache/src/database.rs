@@ -21,6 +21,17 @@ pub(crate) enum Rows {
 }
 
 impl Rows {
+    /// How many loads the simulated replica has served. Servers have no such replica.
+    pub(crate) fn replica_loads(&self) -> u64 {
+        match self {
+            Self::Memory(table) => table.replica_loads(),
+            #[cfg(feature = "scylla")]
+            Self::Cql(_) => 0,
+            #[cfg(feature = "postgres")]
+            Self::Postgres(_) => 0,
+        }
+    }
+
     /// The current rows, never from a lagging replica.
     pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         match self {

@@ -3,7 +3,7 @@
 use bench::{Report, format::grouped};
 use cache::{Stats, Store};
 
-use crate::{Args, best_hit_rate, database::Rows, row::Value, workload::RunState};
+use crate::{Args, best_hit_rate, row::Value, workload::RunState};
 
 /// Adds the figures that the runner cannot see: those of the cache, its store and its database.
 pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report: &mut Report) {
@@ -122,10 +122,9 @@ fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
         report.add_fact("fault: invalidations lost", grouped(lost));
     }
 
-    if let Rows::Memory(table) = &state.cache.source().inner
-        && table.replica_loads() > 0
-    {
-        report.add_fact("fault: loads from a replica", grouped(table.replica_loads()));
+    let replica_loads = state.cache.source().inner.replica_loads();
+    if replica_loads > 0 {
+        report.add_fact("fault: loads from a replica", grouped(replica_loads));
     }
 
     report.facts.extend(state.faults.facts());
