@@ -72,7 +72,7 @@ const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 ///
 /// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers
 /// receive their queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive
-/// [`Closed`](backends::ErrorKind::Closed) at once.
+/// it at once.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {
