@@ -93,7 +93,7 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
     selected = set(tests)
     skips = [f"--skip={test}" for test in program.tests if test not in selected]
     command = [program.executable, f"--test-threads={threads}", "--exact", *skips]
-    status, lines = execute(command, program.directory, TIMEOUT_S)
+    status, lines = execute(command, program.directory, environment(program.directory), TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
     # Tests may run their own program, and its output comes first.
@@ -105,18 +105,20 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
 
 def run_doctests(selection: list[str]) -> Outcome:
     """Most of the time goes to compiling, so this runs at the lowest priority, beside tests that wait for servers."""
-    status, lines = execute(["nice", "-n", "19", CARGO, "test", *selection, "--doc", "--no-fail-fast"], ROOT, DOCTESTS_TIMEOUT_S)
+    command = ["nice", "-n", "19", CARGO, "test", *selection, "--doc", "--no-fail-fast"]
+    # Cargo needs the variables of the build. With those of a test program, it would compile ring and all its dependents again.
+    status, lines = execute(command, ROOT, dict(os.environ), DOCTESTS_TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
     passed, failed, ignored = (sum(int(counts[column]) for counts in SUMMARY.findall(output)) for column in range(3))
     return Outcome(lines[-1][0], output, passed, max(failed, int(status != 0)), ignored, {})
 
 
-def execute(command: list[str], directory: Path, timeout_s: int) -> tuple[int, list[tuple[float, str]]]:
+def execute(command: list[str], directory: Path, variables: dict[str, str], timeout_s: int) -> tuple[int, list[tuple[float, str]]]:
     """Returns the exit status, and the lines of output, each with the seconds since the start."""
     start = time.monotonic()
     lines: list[tuple[float, str]] = []
-    process = subprocess.Popen(command, cwd=directory, env=environment(directory), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+    process = subprocess.Popen(command, cwd=directory, env=variables, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                                stderr=subprocess.STDOUT, text=True, errors="replace")
 
     def read() -> None:
