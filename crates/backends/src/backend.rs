@@ -66,6 +66,7 @@ pub struct Backend {
 /// A storage of a [`Backend`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a backend has few, behind one `Arc`")]
 pub enum Storage {
     /// The memory of this process.
     Memory,

@@ -12,12 +12,9 @@ use std::{
     time::Duration,
 };
 
-use rdkafka::{
-    ClientConfig,
-    error::{KafkaError, KafkaResult},
-    metadata::Metadata,
-    producer::{FutureProducer, Producer as _},
-};
+use rdkafka::{ClientConfig, error::KafkaResult, metadata::Metadata, producer::Producer as _};
+#[cfg(feature = "rdkafka-0_39")]
+use rdkafka::{error::KafkaError, producer::FutureProducer};
 
 use crate::{Config, Error, ErrorKind, Result, Scheme, config::Sasl};
 

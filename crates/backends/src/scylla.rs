@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
+#[cfg(feature = "scylla-1")]
 use scylla::client::session::Session;
 use tokio::time::timeout;
 

@@ -77,6 +77,14 @@ pub(super) struct Status {
     pub(super) is_read_committed: bool,
 }
 
+#[cfg_attr(
+    not(feature = "postgres-tls"),
+    expect(
+        clippy::clone_on_copy,
+        clippy::cloned_instead_of_copied,
+        reason = "only the stand-in for TLS is `Copy`"
+    )
+)]
 impl Session {
     pub(super) async fn open(driver: &DriverConfig, peer: &Peer, tls: Option<&Tls>) -> Result<Self, Error> {
         let tls = if driver.get_ssl_mode() == SslMode::Disable {
