@@ -69,7 +69,7 @@ fn is_valid_name(keyspace: &str) -> bool {
 /// # Errors
 ///
 /// The errors of the server.
-pub async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)> {
+async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)> {
     let cql = Cql::connect(&Config::parse(server)?.request_timeout(REQUEST_TIMEOUT)).await?;
     let session = cql.session()?;
 
