@@ -134,7 +134,7 @@ impl Args {
             ));
         }
 
-        Ok(())
+        self.output.check()
     }
 
     /// Departures a second.

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
-    path::{Path, PathBuf},
+    path::{self, Component, Path, PathBuf},
 };
 
 use clap::Args;
@@ -32,14 +32,16 @@ impl Output {
         self.json.is_some() || self.report.is_some() || self.hgrm.is_some()
     }
 
-    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.json, &self.report, &self.hgrm].into_iter().flatten()
+    /// The requested files, each with its flag.
+    fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let flags = [("--json", &self.json), ("--report", &self.report), ("--hgrm", &self.hgrm)];
+        flags.into_iter().filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
     }
 
     /// A warning for each file that cannot be written, so that the user learns of it before a long run.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for path in self.paths() {
+        for (_, path) in self.files() {
             let is_new = fs::symlink_metadata(path).is_err();
             match check_writable(path) {
                 // If the run fails, an empty file must not pass for its report.
@@ -53,13 +55,18 @@ impl Output {
         warnings
     }
 
-    /// Returns an error if two reports would go to the same file.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let paths: Vec<&PathBuf> = self.paths().collect();
-
-        for (index, path) in paths.iter().enumerate() {
-            if paths[..index].contains(path) {
-                return Err(format!("two reports cannot both go to {}", path.display()));
+    /// Checks that no two flags name the same file, also by different paths or through links. It creates
+    /// nothing. [`RunArgs::check`](crate::RunArgs::check) includes this check.
+    ///
+    /// # Errors
+    ///
+    /// One line for the user, which names both flags.
+    pub fn check(&self) -> Result<(), String> {
+        for (index, (flag, path)) in self.files().enumerate() {
+            let mut earlier = self.files().take(index);
+            if let Some((other_flag, _)) = earlier.find(|(_, other)| is_same_file(path, other)) {
+                let path = path.display();
+                return Err(format!("{other_flag} and {flag}: two reports cannot both go to {path}"));
             }
         }
 
@@ -163,6 +170,53 @@ fn create_and_write(
     let mut out = BufWriter::new(File::create(path)?);
     write(&mut out)?;
     out.flush()
+}
+
+/// Whether both paths lead to one file, which need not exist yet. A device or a pipe may have two names, as a
+/// terminal has in `/dev/stdout` and `/dev/stderr`: nothing is overwritten there.
+fn is_same_file(a: &Path, b: &Path) -> bool {
+    /// Linux follows up to 40 links in each path. The limit ends the search in a cycle of links.
+    const MAX_LINKS: u32 = 2 * 40;
+
+    match (fs::metadata(a), fs::metadata(b)) {
+        _ if a == b => true,
+        (Ok(metadata), _) if !metadata.is_file() => false,
+        // Hard links have only this in common.
+        #[cfg(unix)]
+        (Ok(a), Ok(b)) => {
+            use std::os::unix::fs::MetadataExt;
+            (a.dev(), a.ino()) == (b.dev(), b.ino())
+        }
+        _ => {
+            let mut links_left = MAX_LINKS;
+            resolve(a, &mut links_left) == resolve(b, &mut links_left)
+        }
+    }
+}
+
+/// The absolute path without `.`, `..` and symbolic links. Unlike for [`fs::canonicalize`], the file, its
+/// directories and the targets of links may be missing.
+fn resolve(path: &Path, links_left: &mut u32) -> PathBuf {
+    let absolute = path::absolute(path).unwrap_or_else(|_| path.to_owned());
+
+    let mut resolved = PathBuf::new();
+    for component in absolute.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+            continue;
+        }
+
+        resolved.push(component);
+        if *links_left > 0
+            && let Ok(target) = fs::read_link(&resolved)
+        {
+            *links_left -= 1;
+            resolved.pop();
+            resolved = resolve(&resolved.join(target), links_left);
+        }
+    }
+
+    resolved
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus,
+    ExitStatus, Output,
     format::{parse_count, parse_duration},
 };
 use clap::value_parser;
@@ -95,6 +95,16 @@ impl Args {
     pub(super) fn flag_names(&self) -> impl Iterator<Item = &str> {
         let flags = self.flags.iter().filter(|word| word.starts_with('-'));
         flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next())
+    }
+
+    /// Refuses one file for both `--json` and `--report`.
+    pub(super) fn check_files(&self) -> Result<(), String> {
+        let output = Output {
+            json: self.json.clone(),
+            report: self.report.clone(),
+            hgrm: None,
+        };
+        output.check()
     }
 
     /// Refuses a flag after `--` that the comparison sets itself. With it, a row could name one backend, and

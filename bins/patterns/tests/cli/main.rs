@@ -6,6 +6,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
+    os::unix::fs::symlink,
     process::{Command, ExitCode, Stdio},
     thread,
 };
@@ -24,6 +25,7 @@ fn main() -> ExitCode {
         every_binary_of_the_workspace_is_there,
         every_subcommand_has_the_help_of_its_binary_with_examples_to_paste,
         flags_exit_codes_and_reports_are_those_of_the_binaries,
+        two_reports_cannot_go_to_one_file_by_any_path,
         the_demonstration_shows_four_patterns_in_two_lines_each,
         ctrl_c_ends_the_demonstration_and_leaves_nothing,
         a_package_gets_completions_and_manual_pages,
@@ -128,6 +130,41 @@ fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
     PATTERNS.refuses("rate-limiter --requests 0", 2, "at least 1");
     PATTERNS.refuses("rate-limiter --keys 0", 2, "patterns rate-limiter: ");
     PATTERNS.refuses("rate-limter", 2, "rate-limiter");
+}
+
+fn two_reports_cannot_go_to_one_file_by_any_path() {
+    let scratch = Scratch::new().unwrap();
+    let path = |name| scratch.path().join(name);
+    fs::write(path("old"), "earlier report").unwrap();
+    fs::hard_link(path("old"), path("hard-link")).unwrap();
+    for (link, target) in [("to-old", "old"), ("to-new", "new"), ("here", ".")] {
+        symlink(target, path(link)).unwrap();
+    }
+
+    let run = |command: &str, json: &str, report: &str| {
+        let mut command = PATTERNS.command(&format!("{command} --requests 4 --json {json} --report {report}"));
+        command.current_dir(scratch.path()).output().unwrap()
+    };
+
+    for command in ["bench noop", "leaky-bucket", "compare rate-limiter --only gcra"] {
+        for (json, report) in [
+            ("new", "./new"),
+            ("new", "missing/../new"),
+            ("new", "to-new"),
+            ("missing/new", "here/missing/new"),
+            ("old", "to-old"),
+            ("old", "hard-link"),
+        ] {
+            let output = run(command, json, report);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.code(), Some(2), "{command}, {report}: {stderr}");
+            assert!(stderr.contains("--json and --report"), "{stderr}");
+        }
+    }
+
+    assert_eq!(fs::read_to_string(path("old")).unwrap(), "earlier report");
+    assert!(!path("new").exists() && !path("missing").exists());
+    assert!(run("bench noop", "new", "missing/new").status.success());
 }
 
 fn leaderboard_is_a_name_of_realtime_dashboard() {
