@@ -76,17 +76,19 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 
         // Only regular files can be overwritten later, so a pipe such as `/dev/stdout` is written once, after
         // the loop. If one of saving and printing fails, the other still happens.
-        let saved = save(&results, &args, Path::is_file);
-        bench::print(&table)?;
-        saved?;
+        let printed = bench::print(&table);
+        save(&results, &args, Path::is_file)?;
+        printed?;
 
         if is_interrupted {
             break;
         }
     }
 
+    // Saving always follows printing. If standard output is redirected to one of the files, the result then
+    // replaces the tables, as the report of a load test does.
     bench::print(&text::footer(&results))?;
-    save(&results, &args, |path| !path.is_file())?;
+    save(&results, &args, |_| true)?;
 
     Ok(results.exit_status())
 }
