@@ -138,8 +138,18 @@ impl FromStr for BackendList {
         }
 
         let mut backends: Vec<Backend> = Vec::new();
-        for entry in split_entries(list) {
-            let backend: Backend = entry.parse()?;
+        for (index, entry) in split_entries(list).iter().enumerate() {
+            let backend = match entry.parse::<Backend>() {
+                Ok(backend) => backend,
+                Err(_) if entry.contains("://") && may_split_password(list) => {
+                    let number = index + 1;
+                    return Err(format!(
+                        "entry {number} is not a valid URL; give it alone to see why, and write a comma in a password as %2C"
+                    ));
+                }
+                Err(error) => return Err(error),
+            };
+
             if backends.iter().any(|earlier| earlier.label == backend.label) {
                 return Err(format!("{} is listed twice", backend.label));
             }
@@ -150,12 +160,16 @@ impl FromStr for BackendList {
     }
 }
 
-/// Splits at commas, except at those between the hosts of a URL: what follows a URL belongs to it, unless it
-/// is another URL or the name of a backend.
+/// Splits at commas, except at those in the login or between the hosts of a URL: what follows a URL belongs
+/// to it, unless it is another URL, or the name of a backend after the login.
 fn split_entries(list: &str) -> Vec<String> {
+    let parts: Vec<_> = list.split(',').map(str::trim).collect();
+
     let mut entries: Vec<String> = Vec::new();
-    for part in list.split(',').map(str::trim) {
-        let begins_entry = part.contains("://") || Kind::from_name(part).is_some();
+    for (index, &part) in parts.iter().enumerate() {
+        let mut until_next_url = parts[index..].iter().take_while(|later| !later.contains("://"));
+        let is_in_login = until_next_url.any(|later| later.contains('@'));
+        let begins_entry = part.contains("://") || (Kind::from_name(part).is_some() && !is_in_login);
 
         match entries.last_mut() {
             Some(url) if url.contains("://") && !begins_entry => {
@@ -167,6 +181,12 @@ fn split_entries(list: &str) -> Vec<String> {
     }
 
     entries
+}
+
+/// Whether what looks like a further URL may be a part of a password. The error about a URL that was cut
+/// there would quote a piece of the password as its host.
+fn may_split_password(list: &str) -> bool {
+    list.matches("://").count() > 1 && (list.contains('@') || list.contains("password="))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ pub(crate) fn trials() -> Trials {
         rounds_take_turns_and_a_missing_backend_is_named,
         a_broken_invariant_shows_no_figure_and_sets_the_exit_code,
         wrong_flags_are_refused_with_what_is_right,
+        a_password_with_commas_is_not_shown,
         a_variant_without_its_backend_is_named,
         the_result_is_saved_although_it_cannot_be_printed,
         json_replaces_the_tables_in_a_redirected_standard_output,
@@ -161,6 +162,20 @@ fn wrong_flags_are_refused_with_what_is_right() {
     assert_eq!(ended.code, Some(1));
     assert_eq!(rows(&result)[0]["outcome"], "failed");
     assert!(ended.stdout.contains("--kees"), "{}", ended.stdout);
+}
+
+fn a_password_with_commas_is_not_shown() {
+    // The rate limiter does not run on Kafka, so nothing connects.
+    for (list, reason) in [
+        ("kafka://ann:secret,memory,secret@host:1", "nothing to compare: kafka://host:1:"),
+        ("kafka://ann:secret,memory,secret@host:1,disk", "; disk:"),
+        ("kafka://ann:secret,memory,secret@host:port", "host:port"),
+        ("kafka://ann:secret,kafka://secret@host:1", "entry 1 "),
+    ] {
+        let ended = PATTERNS.run(&format!("compare rate-limiter --backend {list}"));
+        let output = format!("{}{}", ended.stdout, ended.stderr);
+        assert!(output.contains(reason) && !output.contains("secret"), "{list}: {output}");
+    }
 }
 
 fn a_variant_without_its_backend_is_named() {
