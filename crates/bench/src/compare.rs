@@ -10,6 +10,7 @@
 use std::{
     fmt::{self, Display, Formatter},
     iter::zip,
+    ops::RangeInclusive,
 };
 
 use crate::{
@@ -352,7 +353,15 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
         note_if_different("machine", &describe_machine(first), &describe_machine(other));
 
         for flag in first.config.keys().chain(other.config.keys()) {
-            note_if_different(flag, flag_value(first, flag), flag_value(other, flag));
+            if flag == "requests"
+                && let (Some(left), Some(right)) = (requested(first), requested(other))
+            {
+                if left.end() < right.start() || right.end() < left.start() {
+                    note_if_different(flag, &left.end().to_string(), &right.end().to_string());
+                }
+            } else {
+                note_if_different(flag, flag_value(first, flag), flag_value(other, flag));
+            }
         }
 
         // A run that did not end well is noted, even if all runs ended in the same way.
@@ -362,6 +371,16 @@ fn caveats(a: &[Report], b: &[Report]) -> Vec<String> {
     }
 
     caveats
+}
+
+/// The values of `--requests` that lead to this run; `None` if it was limited by time. The `requests` of a
+/// report count operations, so in a run with a `batch`, the flag was rounded up to whole batches.
+fn requested(report: &Report) -> Option<RangeInclusive<u64>> {
+    let operations: u64 = flag_value(report, "requests").parse().ok()?;
+    let batch = flag_value(report, "batch").parse::<u64>().unwrap_or(1).max(1);
+
+    let most = operations.saturating_mul(batch);
+    Some(most.saturating_sub(batch - 1)..=most)
 }
 
 fn describe_machine(report: &Report) -> String {

@@ -26,6 +26,7 @@ fn main() -> ExitCode {
         every_subcommand_has_the_help_of_its_binary_with_examples_to_paste,
         flags_exit_codes_and_reports_are_those_of_the_binaries,
         two_reports_cannot_go_to_one_file_by_any_path,
+        equal_requests_in_other_batches_do_not_differ,
         the_demonstration_shows_four_patterns_in_two_lines_each,
         ctrl_c_ends_the_demonstration_and_leaves_nothing,
         a_package_gets_completions_and_manual_pages,
@@ -165,6 +166,23 @@ fn two_reports_cannot_go_to_one_file_by_any_path() {
     assert_eq!(fs::read_to_string(path("old")).unwrap(), "earlier report");
     assert!(!path("new").exists() && !path("missing").exists());
     assert!(run("bench noop", "new", "missing/new").status.success());
+}
+
+fn equal_requests_in_other_batches_do_not_differ() {
+    let scratch = Scratch::new().unwrap();
+    let runs = [(1_000, 1), (1_000, 64), (2_048, 64)];
+    let [single, batched, longer] = runs.map(|(requests, batch)| {
+        let path = format!("{}/{requests}-{batch}.json", scratch.path().display());
+        let ended = PATTERNS.run(&format!("cache --rows 100 --requests {requests} --batch {batch} --json {path}"));
+        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        path
+    });
+
+    let notes = PATTERNS.run(&format!("bench compare {single} {batched}")).stdout;
+    assert!(notes.contains("batch differs") && !notes.contains("requests differs"), "{notes}");
+
+    let notes = PATTERNS.run(&format!("bench compare {single} {longer}")).stdout;
+    assert!(notes.contains("requests differs: 1000 and 2048"), "{notes}");
 }
 
 fn leaderboard_is_a_name_of_realtime_dashboard() {
