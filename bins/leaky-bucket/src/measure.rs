@@ -14,7 +14,7 @@ use std::{
 };
 
 use bench::{Ceiling, ExitStatus};
-use binkit::{Backend, Runtime};
+use binkit::{Backend, Runtime, servers};
 use streams::{Consumer, Delivery, Options, Shaper, Stream, shaper::Permits};
 use tokio::{
     task::JoinHandle,
@@ -72,6 +72,12 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         args.describe(report);
         report.ceilings.extend(ceiling);
         facts::add(args, &stats, report);
+
+        if matches!(args.backend, Backend::Redis | Backend::RedisCluster)
+            && let Ok(server) = args.backend.config(args.url.as_deref())
+        {
+            report.facts.extend(runtime.block_on(servers::memory(&server)));
+        }
     });
 
     if let Some(killer) = killer {

@@ -4,6 +4,7 @@
 
 use std::{path::PathBuf, sync::atomic::AtomicU64, time::Duration};
 
+use backends::Scheme;
 use bench::{
     Ceiling, ExitStatus, KeyDistribution, Report, RunArgs,
     format::{bytes, nanos, parse_count, quantity},
@@ -148,7 +149,8 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         (None, None) => StoreAccess::memory(args.run.seed),
     };
 
-    let server_ceiling = measure_server(args, &runtime)?;
+    let server = Server::measure(args, &runtime)?;
+    let server = server.as_ref();
 
     // The ledger records the code of each link, for the checks and for the phase that follows links. A run
     // that is limited by time creates an unknown number of links.
@@ -160,28 +162,48 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let ledger = Ledger::new(max_links as usize);
 
     match args.work {
-        Phases::Create => create(args, &store, &ledger, server_ceiling),
+        Phases::Create => create(args, &store, &ledger, server),
         Phases::Resolve => {
             create_unmeasured(args, &store, &ledger)?;
-            resolve(args, store, ledger, server_ceiling)
+            resolve(args, store, ledger, server)
         }
-        Phases::Search => search(args, &runtime, store, server_ceiling),
-        Phases::All => match create(args, &store, &ledger, server_ceiling.clone())? {
-            ExitStatus::Ok => resolve(args, store, ledger, server_ceiling),
+        Phases::Search => search(args, &runtime, store, server),
+        Phases::All => match create(args, &store, &ledger, server)? {
+            ExitStatus::Ok => resolve(args, store, ledger, server),
             failure => Ok(failure),
         },
     }
 }
 
-/// Measures bare requests to the server of `--url`, one at a time for each worker. Returns `None` unless the
-/// flag names one server or cluster.
-fn measure_server(args: &Args, runtime: &Runtime) -> anyhow::Result<Option<Ceiling>> {
-    let Some(Ok(server)) = args.url.as_deref().map(|url| servers::config("--url", url)) else {
-        return Ok(None);
-    };
+/// The server or cluster of `--url`, for what the reports say about it.
+struct Server<'a> {
+    config: backends::Config,
+    /// The throughput of bare requests, one at a time for each worker.
+    ceiling: Option<Ceiling>,
+    runtime: &'a Runtime,
+}
 
-    let batch = 1;
-    binkit::bare_requests(&server, &args.run.config(None), batch, runtime)
+impl<'a> Server<'a> {
+    /// Measures the ceiling. Returns `None` unless `--url` names one server or cluster.
+    fn measure(args: &Args, runtime: &'a Runtime) -> anyhow::Result<Option<Self>> {
+        let Some(Ok(config)) = args.url.as_deref().map(|url| servers::config("--url", url)) else {
+            return Ok(None);
+        };
+
+        let batch = 1;
+        let ceiling = binkit::bare_requests(&config, &args.run.config(None), batch, runtime)?;
+        Ok(Some(Self { config, ceiling, runtime }))
+    }
+
+    /// Adds the ceiling, in operations of `batch` links, and the memory that a Redis uses now.
+    fn add_to(&self, report: &mut Report, batch: usize) {
+        let ceiling = self.ceiling.clone();
+        report.ceilings.extend(ceiling.map(|ceiling| binkit::in_batches(ceiling, batch)));
+
+        if matches!(self.config.scheme(), Scheme::Redis | Scheme::RedisCluster) {
+            report.facts.extend(self.runtime.block_on(servers::memory(&self.config)));
+        }
+    }
 }
 
 /// Creates `--requests` links at full speed and without a report, so that they can be followed.
@@ -217,7 +239,7 @@ fn create(
     args: &Args,
     store: &StoreAccess,
     ledger: &Ledger,
-    server_ceiling: Option<Ceiling>,
+    server: Option<&Server<'_>>,
 ) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
     // The ceiling is a plain table, measured alone. It finds a link by its URL, but not a URL by its code.
@@ -235,7 +257,9 @@ fn create(
         report.add_flag("store", store.name());
         report.add_flag("owners", args.owners);
         report.ceilings.push(ceiling);
-        report.ceilings.extend(server_ceiling);
+        if let Some(server) = server {
+            server.add_to(report, 1);
+        }
 
         if matches!(store, StoreAccess::Memory(_))
             && let Some(memory_before) = memory_before
@@ -261,15 +285,14 @@ fn resolve(
     args: &Args,
     store: StoreAccess,
     ledger: Ledger,
-    server_ceiling: Option<Ceiling>,
+    server: Option<&Server<'_>>,
 ) -> anyhow::Result<ExitStatus> {
     let batch = args.batch as usize;
     let config = args.run.config(None).in_batches(batch);
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
-    // Both ceilings count single links, and are converted to operations of `batch` links.
+    // The ceiling counts single links, and is converted to operations of `batch` links.
     let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
-    let server_ceiling = server_ceiling.map(|ceiling| binkit::in_batches(ceiling, batch));
 
     // A separate shortener in memory only counts the clicks; links are followed in `store`.
     let clicks = args
@@ -304,7 +327,9 @@ fn resolve(
         }
 
         report.ceilings.push(ceiling);
-        report.ceilings.extend(server_ceiling);
+        if let Some(server) = server {
+            server.add_to(report, batch);
+        }
     })
 }
 
@@ -329,7 +354,7 @@ fn search(
     args: &Args,
     runtime: &Runtime,
     store: StoreAccess,
-    server_ceiling: Option<Ceiling>,
+    server: Option<&Server<'_>>,
 ) -> anyhow::Result<ExitStatus> {
     let mut run = args.run.clone();
     if run.requests == DEFAULT_REQUESTS && run.duration.is_none() {
@@ -363,6 +388,8 @@ fn search(
         report.add_flag("store", store_name);
         report.add_flag("links", links);
         report.add_fact("first search", nanos(first_search_time.as_nanos() as f64));
-        report.ceilings.extend(server_ceiling);
+        if let Some(server) = server {
+            server.add_to(report, 1);
+        }
     })
 }

@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Trials {
     let with_redis = tests![
         |test, program| test(program);
         a_private_redis_and_a_named_one_are_measured,
+        the_leaky_bucket_and_the_shortener_show_the_memory_of_redis,
         ctrl_c_ends_private_servers_and_shows_the_runs_so_far,
     ];
     let setup = Test::setup().at(RedisServer::find("redis"));
@@ -284,6 +285,18 @@ fn a_private_redis_and_a_named_one_are_measured(program: &str) {
 
     let output = format!("{}{}{result}", ended.stdout, ended.stderr);
     assert!(!output.contains("secret"), "{output}");
+}
+
+fn the_leaky_bucket_and_the_shortener_show_the_memory_of_redis(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+
+    for (pattern, flags) in [("leaky-bucket", "--consumers 1 --flood 0"), ("url-shortener", "--concurrency 2")] {
+        let url = server.url();
+        let (ended, result) = compare(&format!("{pattern} --backend {url} --rounds 1 --requests 40 -- {flags}"));
+
+        let memory = &rows(&result)[0]["figures"]["measures"]["server_memory"];
+        assert!(memory.as_f64() > Some(0.0), "{}", ended.stdout);
+    }
 }
 
 fn ctrl_c_ends_private_servers_and_shows_the_runs_so_far(program: &str) {
