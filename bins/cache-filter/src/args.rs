@@ -117,7 +117,7 @@ impl crate::Args {
         }
 
         // The second argument tells whether this build can use ScyllaDB.
-        self.db.check("cache-filter", cfg!(feature = "scylla"), None)?;
+        self.db.check(crate::NAME, cfg!(feature = "scylla"), None)?;
         check_run(&self.run)?;
         self.check_store_and_database_flags()?;
         self.check_filter()?;

@@ -49,7 +49,7 @@ struct Parts<'a> {
 /// Runs the operations, and checks what the filter denied.
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let batch = args.rows.size.batch;
-    let run_args = cachekit::run_with_defaults("cache-filter", &args.run, args.uses_redis(), args.db, batch);
+    let run_args = cachekit::run_with_defaults(crate::NAME, &args.run, args.uses_redis(), args.db, batch);
     let config = run_args.config(None).in_batches(batch);
 
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
@@ -280,7 +280,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let workload = FilterWorkload {
         state: Arc::clone(&run_state),
     };
-    binkit::drive("cache-filter", &args.run, &config, workload, complete_report)
+    binkit::drive(crate::NAME, &args.run, &config, workload, complete_report)
 }
 
 /// Starts to rebuild the filter in the background, with a pause of `interval` before each rebuild.

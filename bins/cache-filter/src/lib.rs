@@ -30,6 +30,9 @@ mod workload;
 
 use args::{CacheArgs, FaultArgs, FilterArgs, RowArgs};
 
+/// The name of the command. It also selects the labels of its report.
+const NAME: &str = "cache-filter";
+
 const EXAMPLES: &str = "\
 Examples:
   cache-filter                                  10M reads in memory, 9 in 10 of absent rows
@@ -47,7 +50,7 @@ Examples:
 
 /// Bloom and other filters in front of a cache
 #[derive(Debug, Parser)]
-#[command(name = "cache-filter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     /// Where cache entries are stored
     #[arg(long, default_value = "memory", value_parser = Backend::among_or(["memory", "redis", "redis-cluster"], ["kafka", "scylla"]))]

@@ -34,7 +34,7 @@ impl CqlRows {
         let value = move |key| value(key, payload);
 
         table
-            .fill(&rows, value, (!args.run.quiet).then_some("cache-filter"))
+            .fill(&rows, value, (!args.run.quiet).then_some(crate::NAME))
             .await?;
         Ok(Self { rows, table })
     }

@@ -228,7 +228,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     }
 
     fn class_labels(&self) -> Vec<Label> {
-        binkit::labels::of("cache-filter")
+        binkit::labels::of(crate::NAME)
     }
 
     fn unit(&self) -> Unit {

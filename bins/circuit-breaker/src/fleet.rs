@@ -75,7 +75,7 @@ impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
         let is_compiled = |feature: &str| feature == "redis";
         self.backend
-            .check(self.url.as_deref(), "circuit-breaker", is_compiled)?;
+            .check(self.url.as_deref(), crate::NAME, is_compiled)?;
 
         if self.agree >= processes {
             return Err(

@@ -21,6 +21,9 @@ use rules::RuleArgs;
 use timeline::Timeline;
 use workload::CallWorkload;
 
+/// The name of the command. It also selects the labels of its report.
+const NAME: &str = "circuit-breaker";
+
 const EXAMPLES: &str = "\
 Examples:
   circuit-breaker                              10M calls through several outages in 100 simulated seconds
@@ -40,7 +43,7 @@ recovery. Rejected calls are judged, too: a bad call would have been slow or fai
 
 /// Circuit breaker: stops calls to a failing or slow service
 #[derive(Debug, Parser)]
-#[command(name = "circuit-breaker", version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
+#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     #[command(flatten)]
     rules: RuleArgs,
@@ -75,5 +78,5 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         report::add_results(&call_stats, breaker, report);
     };
 
-    binkit::drive("circuit-breaker", &args.run, &config, workload, complete_report)
+    binkit::drive(NAME, &args.run, &config, workload, complete_report)
 }

@@ -111,7 +111,7 @@ impl Workload for CallWorkload {
     }
 
     fn class_labels(&self) -> Vec<Label> {
-        binkit::labels::of("circuit-breaker")
+        binkit::labels::of(crate::NAME)
     }
 
     fn unit(&self) -> Unit {

@@ -192,16 +192,24 @@ impl<'a> Server<'a> {
 
         let batch = 1;
         let ceiling = binkit::bare_requests(&config, &args.run.config(None), batch, runtime)?;
-        Ok(Some(Self { config, ceiling, runtime }))
+        Ok(Some(Self {
+            config,
+            ceiling,
+            runtime,
+        }))
     }
 
     /// Adds the ceiling, in operations of `batch` links, and the memory that a Redis uses now.
     fn add_to(&self, report: &mut Report, batch: usize) {
         let ceiling = self.ceiling.clone();
-        report.ceilings.extend(ceiling.map(|ceiling| binkit::in_batches(ceiling, batch)));
+        report
+            .ceilings
+            .extend(ceiling.map(|ceiling| binkit::in_batches(ceiling, batch)));
 
         if matches!(self.config.scheme(), Scheme::Redis | Scheme::RedisCluster) {
-            report.facts.extend(self.runtime.block_on(servers::memory(&self.config)));
+            report
+                .facts
+                .extend(self.runtime.block_on(servers::memory(&self.config)));
         }
     }
 }

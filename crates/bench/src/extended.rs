@@ -10,7 +10,7 @@ use std::{
     ops::{Deref, DerefMut},
 };
 
-use crate::{ExitStatus, Fact, Invariant, Label, Measurement, Report, Run, Threshold, Unit, Work};
+use crate::{ExitStatus, Fact, Invariant, Label, Measurement, Report, Run, Threshold, Unit, Work, label};
 
 mod json;
 
@@ -80,10 +80,9 @@ impl ExtendedReport {
         let facts = report.facts.iter().map(|fact| &fact.name);
         let ceilings = report.ceilings.iter().map(|ceiling| &ceiling.name);
         let entry_names = invariants.chain(facts).chain(ceilings);
-        let label_of = |name: &str| labels.iter().find(|label| label.matches(name));
 
         for name in entry_names.clone() {
-            if let Some(label) = label_of(name) {
+            if let Some(label) = label::find(labels, name) {
                 self.ids.insert(name.clone(), label.id().to_owned());
             }
         }
@@ -91,7 +90,7 @@ impl ExtendedReport {
         // Classes of outcomes have texts as well, but no ids.
         let class_names = report.classes.iter().map(|class| &class.name);
         for name in entry_names.chain(class_names) {
-            if let Some(text) = label_of(name).and_then(Label::text) {
+            if let Some(text) = label::text_of(labels, name) {
                 self.display_texts.insert(name.clone(), text.to_owned());
             }
         }

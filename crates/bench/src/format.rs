@@ -41,6 +41,16 @@ pub fn percentage(share: f64) -> String {
     format!("{rounded}%")
 }
 
+/// Tells a terminal to cut off the long lines of `text` instead of wrapping them. A progress display that
+/// wraps is higher than what it erases later.
+#[must_use]
+pub fn unwrapped(text: &str) -> String {
+    const WRAP_OFF: &str = "\x1b[?7l";
+    const WRAP_ON: &str = "\x1b[?7h";
+
+    format!("{WRAP_OFF}{text}{WRAP_ON}")
+}
+
 /// Formats a duration as it is written in a flag: `1.5s`.
 #[must_use]
 pub fn seconds(duration: Duration) -> String {

@@ -63,6 +63,16 @@ impl Label {
     }
 }
 
+/// The first of `labels` that is for the entry called `name`.
+pub(crate) fn find<'a>(labels: &'a [Label], name: &str) -> Option<&'a Label> {
+    labels.iter().find(|label| label.matches(name))
+}
+
+/// The text for people that `labels` give to the entry called `name`, if any.
+pub(crate) fn text_of(labels: &[Label], name: &str) -> Option<&'static str> {
+    find(labels, name)?.text
+}
+
 fn matches_pattern(pattern: &str, name: &str) -> bool {
     let Some((prefix, pattern_rest)) = pattern.split_once('*') else {
         return pattern == name;

@@ -34,8 +34,14 @@ impl Output {
 
     /// The requested files, each with its flag.
     fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        let flags = [("--json", &self.json), ("--report", &self.report), ("--hgrm", &self.hgrm)];
-        flags.into_iter().filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
+        let flags = [
+            ("--json", &self.json),
+            ("--report", &self.report),
+            ("--hgrm", &self.hgrm),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
     }
 
     /// A warning for each file that cannot be written, so that the user learns of it before a long run.
@@ -66,7 +72,9 @@ impl Output {
             let mut earlier = self.files().take(index);
             if let Some((other_flag, _)) = earlier.find(|(_, other)| is_same_file(path, other)) {
                 let path = path.display();
-                return Err(format!("{other_flag} and {flag}: two reports cannot both go to {path}"));
+                return Err(format!(
+                    "{other_flag} and {flag}: two reports cannot both go to {path}"
+                ));
             }
         }
 

@@ -6,12 +6,10 @@ use std::{
     time::Duration,
 };
 
+use bench::format::unwrapped;
 use clock::{Clock, PreciseClock, Time};
 
 const BAR_WIDTH: usize = 16;
-/// A line that wraps could not be erased, so the terminal is told to cut it off.
-const WRAP_OFF: &str = "\x1b[?7l";
-const WRAP_ON: &str = "\x1b[?7h";
 const ERASE_LINE: &str = "\r\x1b[2K";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,7 +91,7 @@ impl Progress {
         );
 
         if line != self.drawn {
-            write(&format!("{ERASE_LINE}{WRAP_OFF}{line}{WRAP_ON}"));
+            write(&format!("{ERASE_LINE}{}", unwrapped(&line)));
             self.drawn = line;
         }
     }

@@ -168,14 +168,20 @@ fn wrong_flags_are_refused_with_what_is_right() {
 fn a_password_with_commas_is_not_shown() {
     // The rate limiter does not run on Kafka, so nothing connects.
     for (list, reason) in [
-        ("kafka://ann:secret,memory,secret@host:1", "nothing to compare: kafka://host:1:"),
+        (
+            "kafka://ann:secret,memory,secret@host:1",
+            "nothing to compare: kafka://host:1:",
+        ),
         ("kafka://ann:secret,memory,secret@host:1,disk", "; disk:"),
         ("kafka://ann:secret,memory,secret@host:port", "host:port"),
         ("kafka://ann:secret,kafka://secret@host:1", "entry 1 "),
     ] {
         let ended = PATTERNS.run(&format!("compare rate-limiter --backend {list}"));
         let output = format!("{}{}", ended.stdout, ended.stderr);
-        assert!(output.contains(reason) && !output.contains("secret"), "{list}: {output}");
+        assert!(
+            output.contains(reason) && !output.contains("secret"),
+            "{list}: {output}"
+        );
     }
 }
 
@@ -290,9 +296,14 @@ fn a_private_redis_and_a_named_one_are_measured(program: &str) {
 fn the_leaky_bucket_and_the_shortener_show_the_memory_of_redis(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
 
-    for (pattern, flags) in [("leaky-bucket", "--consumers 1 --flood 0"), ("url-shortener", "--concurrency 2")] {
+    for (pattern, flags) in [
+        ("leaky-bucket", "--consumers 1 --flood 0"),
+        ("url-shortener", "--concurrency 2"),
+    ] {
         let url = server.url();
-        let (ended, result) = compare(&format!("{pattern} --backend {url} --rounds 1 --requests 40 -- {flags}"));
+        let (ended, result) = compare(&format!(
+            "{pattern} --backend {url} --rounds 1 --requests 40 -- {flags}"
+        ));
 
         let memory = &rows(&result)[0]["figures"]["measures"]["server_memory"];
         assert!(memory.as_f64() > Some(0.0), "{}", ended.stdout);

@@ -143,7 +143,8 @@ fn two_reports_cannot_go_to_one_file_by_any_path() {
     }
 
     let run = |command: &str, json: &str, report: &str| {
-        let mut command = PATTERNS.command(&format!("{command} --requests 4 --json {json} --report {report}"));
+        let mut command =
+            PATTERNS.command(&format!("{command} --requests 4 --json {json} --report {report}"));
         command.current_dir(scratch.path()).output().unwrap()
     };
 
@@ -173,13 +174,18 @@ fn equal_requests_in_other_batches_do_not_differ() {
     let runs = [(1_000, 1), (1_000, 64), (2_048, 64)];
     let [single, batched, longer] = runs.map(|(requests, batch)| {
         let path = format!("{}/{requests}-{batch}.json", scratch.path().display());
-        let ended = PATTERNS.run(&format!("cache --rows 100 --requests {requests} --batch {batch} --json {path}"));
+        let ended = PATTERNS.run(&format!(
+            "cache --rows 100 --requests {requests} --batch {batch} --json {path}"
+        ));
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
         path
     });
 
     let notes = PATTERNS.run(&format!("bench compare {single} {batched}")).stdout;
-    assert!(notes.contains("batch differs") && !notes.contains("requests differs"), "{notes}");
+    assert!(
+        notes.contains("batch differs") && !notes.contains("requests differs"),
+        "{notes}"
+    );
 
     let notes = PATTERNS.run(&format!("bench compare {single} {longer}")).stdout;
     assert!(notes.contains("requests differs: 1000 and 2048"), "{notes}");

@@ -13,13 +13,10 @@ use clock::{Clock, PreciseClock, Time};
 
 use crate::{
     Class, Label, Progress, Unit,
-    format::{grouped, nanos, quantity},
+    format::{grouped, nanos, quantity, unwrapped},
+    label,
     sampler::Sampler,
 };
-
-/// A line that wraps would make the block higher than what is erased, so the terminal is told to cut it off.
-const WRAP_OFF: &str = "\x1b[?7l";
-const WRAP_ON: &str = "\x1b[?7h";
 
 /// How long the run is: until the duration is over if it has one, and otherwise this many operations.
 #[derive(Clone, Copy, Debug)]
@@ -30,11 +27,10 @@ pub(super) struct RunLength {
 
 /// Returns the text of each class: that of its label, or else its name.
 pub(super) fn class_texts(classes: &[Class], labels: &[Label]) -> Vec<&'static str> {
-    let text_of = |class: &Class| {
-        let label = labels.iter().find(|label| label.matches(class.name));
-        label.and_then(Label::text).unwrap_or(class.name)
-    };
-    classes.iter().map(text_of).collect()
+    let names = classes.iter().map(|class| class.name);
+    names
+        .map(|name| label::text_of(labels, name).unwrap_or(name))
+        .collect()
 }
 
 /// Shows progress once a second.
@@ -104,7 +100,7 @@ impl ProgressDisplay {
         }
 
         self.drawn_lines = block.lines().count();
-        out.write_all(format!("{WRAP_OFF}{block}{WRAP_ON}").as_bytes())?;
+        out.write_all(unwrapped(block).as_bytes())?;
         out.flush()
     }
 }
