@@ -28,6 +28,7 @@ mod multiplexed;
 mod node;
 mod packed;
 mod probe;
+mod replies;
 mod resp;
 mod route;
 mod scan;

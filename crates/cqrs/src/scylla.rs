@@ -98,6 +98,12 @@ const ENDS: &str = "ends";
 /// The value of a blob column that a row does not use.
 const EMPTY: &[u8] = &[];
 
+/// The error for a batch that cannot be read.
+#[cold]
+fn damaged() -> Error {
+    Error::unexpected_reply(BACKEND, "read")
+}
+
 /// A store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace. Clones
 /// share what they know of the logs.
 ///

@@ -7,11 +7,11 @@ use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan,
-    bloom::{reduce, set_bit},
     format::Header,
     lines::{Line, Lines},
     plan::invalid,
     prefetch::{self, BATCH, unrolled},
+    probes::{reduce, set_bit},
     rate,
     sync::{AtomicU64, Ordering},
 };

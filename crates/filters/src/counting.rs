@@ -8,10 +8,10 @@ use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan, Remove,
-    bloom::Probes,
     format::{self, Header},
     plan::{MAX_POSITIONS, invalid},
     prefetch::{self, BATCH, PREFETCH_MIN_BYTES},
+    probes::Probes,
     rate,
     sync::{AtomicU64, Ordering},
 };

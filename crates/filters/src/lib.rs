@@ -31,6 +31,7 @@ mod local;
 mod membership;
 mod plan;
 mod prefetch;
+mod probes;
 pub mod rate;
 #[cfg(feature = "redis")]
 pub mod redis;

@@ -7,9 +7,9 @@ use backends::Result;
 
 use crate::{
     Kind,
-    bloom::reduce,
     format::{self, Header},
     prefetch,
+    probes::reduce,
     sync::{AtomicU64, Ordering},
 };
 

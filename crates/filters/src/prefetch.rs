@@ -8,7 +8,7 @@
 //! position. `reduce(probe, len)` scales a probe to `0..len`, which gives the index of the word with that
 //! position.
 
-use crate::bloom::{Probes, reduce};
+use crate::probes::{Probes, reduce};
 
 /// The number of keys in a batch. Prefetched lines must stay in the cache until they are read. With 24
 /// positions per key, a batch has 32 * 24 lines of 64 bytes, which fill a first-level cache of 48 KiB.

@@ -64,7 +64,7 @@ use self::{
     stats::{Counters, increment},
 };
 use crate::{
-    Announced, Answer, Capability, Membership, Plan, Rebuilt, Scan, State, blocked::rule, bloom::reduce,
+    Announced, Answer, Capability, Membership, Plan, Rebuilt, Scan, State, blocked::rule, probes::reduce,
 };
 
 mod announce;

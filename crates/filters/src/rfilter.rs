@@ -5,10 +5,10 @@ use backends::Result;
 
 use crate::{
     Filter, Insert, Kind, Merge, Plan,
-    bloom::set_bit,
     format::{self, Header},
     plan::invalid,
     prefetch::{self, BATCH},
+    probes::set_bit,
     sync::{AtomicU64, Ordering},
 };
 

@@ -34,6 +34,7 @@ use tokio::{
 use crate::{BoxFuture, History, Memory, Saga, SagaId, SagaLog, SagaOutcome, call::SagaContext, telemetry};
 
 mod drive;
+mod listing;
 mod outcome;
 mod owned_saga;
 mod recover;
@@ -395,7 +396,7 @@ fn random_owner() -> String {
 
 /// Converts a duration for the log, and caps it so that sums of times cannot overflow.
 fn micros(duration: Duration) -> u64 {
-    /// 142 years. Added to the present time, this is still below `recover::FAR_FUTURE` (2^53), which must be
+    /// 142 years. Added to the present time, this is still below `listing::FAR_FUTURE` (2^53), which must be
     /// later than every lease.
     const MAX_MICROS: u64 = 1 << 52;
     u64::try_from(duration.as_micros()).map_or(MAX_MICROS, |micros| micros.min(MAX_MICROS))

@@ -10,6 +10,7 @@ use std::{fmt, mem, ops::Range, ptr, sync::Arc};
 use crate::{
     BoxFuture, Call, Saga, Step, StepResult,
     action::DynAction,
+    merge::MergeChanges,
     step::{StepDefinition, Steps},
 };
 
@@ -109,14 +110,6 @@ fn nest_step<T: 'static, P: 'static, S: 'static>(
         undo_backoff: step.undo_backoff,
         merger: step.merger.map(nest_merger),
     }
-}
-
-/// Moves the part that a step may change from its copy into the value of the saga.
-pub(crate) trait MergeChanges<T>: Send + Sync {
-    fn merge(&self, value: &mut T, copy: &mut T);
-
-    /// The addresses of the part, to find overlaps.
-    fn address_range(&self, value: &mut T) -> Range<usize>;
 }
 
 /// The part `P` of a value `T`.

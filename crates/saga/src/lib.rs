@@ -35,6 +35,7 @@ mod id;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod memory;
+mod merge;
 mod open;
 mod operator;
 mod outcome;

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     Action, Backoff, Call, StepResult,
     action::{DynAction, Function},
-    group::MergeChanges,
+    merge::MergeChanges,
     plan::PlannedStep,
     step_set::StepSet,
 };

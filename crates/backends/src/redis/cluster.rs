@@ -10,10 +10,10 @@ use redis::{Arg, Cmd, Pipeline, ServerErrorKind, Value};
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    connection::expected_replies,
     endpoint::{Address, Settings},
     error::Failure,
-    node::{ASKING, Node, last_value},
+    node::{ASKING, Node},
+    replies::{expected_replies, last_value},
     route::{Route, route},
 };
 use crate::{ErrorKind, Result, Retry};

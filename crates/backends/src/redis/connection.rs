@@ -4,7 +4,10 @@ use std::{fmt, sync::Arc};
 
 use redis::{Cmd, Pipeline, RedisFuture, Value, aio::ConnectionLike};
 
-use super::{batch, cluster::Cluster, error::Failure, node::Node, packed::Batch, resp::Reply};
+use super::{
+    batch, cluster::Cluster, error::Failure, node::Node, packed::Batch, replies::expected_replies,
+    resp::Reply,
+};
 
 /// A handle for requests to a single server or a cluster, for use with the commands and scripts of the
 /// `redis` crate. Clones share the connections, of which there is one per server.
@@ -114,23 +117,6 @@ impl ConnectionLike for RedisConnection {
             Server::Cluster(cluster) => cluster.settings.database(),
         }
     }
-}
-
-/// Drops the first `offset` replies, which the driver does not expect: in a transaction, those to `MULTI` and
-/// to the queued commands. If the transaction was aborted, returns the reason, which is among them.
-pub(super) fn expected_replies(mut replies: Vec<Value>, offset: usize) -> Result<Vec<Value>, Failure> {
-    let is_transaction = offset > 0;
-    if is_transaction && matches!(replies.last(), Some(Value::ServerError(_))) {
-        for reply in replies {
-            if let Value::ServerError(error) = reply {
-                return Err(Failure::from_server(&error.into()));
-            }
-        }
-        return Err(Failure::broken());
-    }
-
-    replies.drain(..offset.min(replies.len()));
-    Ok(replies)
 }
 
 impl fmt::Debug for RedisConnection {

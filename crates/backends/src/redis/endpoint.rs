@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    error::Failure, multiplexed::MultiplexedConnection, node::last_value, sentinel::Sentinels, tls::Tls,
+    error::Failure, multiplexed::MultiplexedConnection, replies::last_value, sentinel::Sentinels, tls::Tls,
 };
 use crate::{Config, ErrorKind, Result, Retry, Scheme};
 

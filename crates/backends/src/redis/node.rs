@@ -19,6 +19,7 @@ use super::{
     endpoint::{Address, GreetingStep, Settings, auth_command, check_greeting_reply, round_trip},
     error::Failure,
     multiplexed::MultiplexedConnection,
+    replies::last_value,
     resp::Reply,
 };
 use crate::{Backoff, ErrorKind, Retry};
@@ -383,11 +384,6 @@ fn state_of(shared: &mut Vec<SharedConnection>, runtime: Option<Id>) -> &mut Sha
         ..SharedConnection::default()
     });
     &mut shared[index]
-}
-
-/// The last of some replies.
-pub(super) fn last_value(mut replies: Vec<Reply>) -> Value {
-    replies.pop().map_or(Value::Nil, Reply::into_value)
 }
 
 /// Tries to connect until it succeeds or the node is dropped. There is at most one such task per node and

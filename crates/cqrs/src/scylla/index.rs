@@ -14,8 +14,8 @@ use backends::Result;
 use futures_util::future::{FutureExt as _, try_join_all};
 
 use super::{
-    large,
-    rows::{Rows, SEGMENT_LEN, Source, damaged, part, segment},
+    damaged, large,
+    rows::{Rows, SEGMENT_LEN, Source, part, segment},
     stored_append::{self, StoredAppend},
     tables::Tables,
 };

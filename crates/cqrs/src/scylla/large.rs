@@ -9,7 +9,7 @@
 use backends::{Result, Retry};
 use futures_util::future::try_join_all;
 
-use super::{rows::damaged, tables::Tables};
+use super::{damaged, tables::Tables};
 
 /// The largest batch that is stored in its row, in bytes.
 pub(super) const MAX_INLINE_BYTES: usize = 32 << 10;

@@ -18,9 +18,9 @@
 
 use std::{collections::VecDeque, mem};
 
-use backends::{Error, Result};
+use backends::Result;
 
-use super::{BACKEND, large, tables::Tables};
+use super::{large, tables::Tables};
 
 /// The number of events of a log or a stream whose rows are in the same partition.
 pub(super) const SEGMENT_LEN: u64 = 4_096;
@@ -217,10 +217,4 @@ impl Row {
     pub(super) async fn take_full_batch(&mut self, tables: &Tables) -> Result<Vec<u8>> {
         large::get(tables, mem::take(&mut self.batch)).await
     }
-}
-
-/// The error for a batch that cannot be read.
-#[cold]
-pub(super) fn damaged() -> Error {
-    Error::unexpected_reply(BACKEND, "read")
 }

@@ -16,10 +16,10 @@ use hashbrown::{HashMap, hash_map::Entry};
 use tokio::time::sleep;
 
 use super::{
-    BACKEND, Inner,
+    BACKEND, Inner, damaged,
     index::StreamHead,
     large,
-    rows::{Rows, Source, damaged, segment},
+    rows::{Rows, Source, segment},
     stored_append,
 };
 use crate::{

@@ -1,10 +1,10 @@
 //! Maps a key of a blocked Bloom filter to one block, and to the bits that it sets there, its *positions*.
 //! Filters in files and on Redis depend on this mapping, so it must never change.
 
-use crate::bloom::reduce;
 /// A block is a cache line. Bit `b` of it is bit `b % 64` of word `b / 64`. A stored block consists of its
 /// words in order, each in little-endian order.
 pub(crate) use crate::lines::{BITS, WORDS};
+use crate::probes::reduce;
 
 /// The width of a bit number below [`BITS`], and how many of them one mixed hash provides.
 const POSITION_BITS: u32 = BITS.trailing_zeros();

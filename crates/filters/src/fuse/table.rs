@@ -13,7 +13,7 @@ use std::ops::BitXor;
 
 use backends::Result;
 
-use crate::{bloom::reduce, format, ribbon::partition::Segments, sync::Zero};
+use crate::{format, probes::reduce, ribbon::partition::Segments, sync::Zero};
 
 /// The maximum length of a segment.
 const MAX_SEGMENT: u32 = 1 << 18;

@@ -31,7 +31,7 @@ pub(super) const fn remix(mixed: u64) -> u64 {
 /// sorted by `mixed` are also sorted by start.
 #[inline]
 pub(super) const fn start(mixed: u64, starts: u64) -> u64 {
-    crate::bloom::reduce(mixed, starts)
+    crate::probes::reduce(mixed, starts)
 }
 
 /// Returns the coefficients, with the first one set.

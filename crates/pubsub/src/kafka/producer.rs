@@ -34,13 +34,9 @@ use super::{
     BACKEND, closed,
     in_flight::{InFlight, ReportFuture},
     record,
-    topics::PublishTarget,
+    topics::{BATCH_SIZES, PublishTarget},
 };
 use crate::Message;
-
-/// The largest batches in bytes, except for a single larger message. A topic with a limit below the first
-/// size uses one of the others.
-pub(super) const BATCH_SIZES: [usize; 4] = [1_000_000, 50_000, 5_000, 1];
 
 /// The minimum age at which a driver that has failed permanently is replaced.
 const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);

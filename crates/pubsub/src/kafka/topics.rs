@@ -30,9 +30,12 @@ use tokio::{
 use super::{
     BACKEND,
     names::{Listing, Names, TopicSelection, is_legal, names_collide},
-    producer::BATCH_SIZES,
 };
 use crate::Pattern;
+
+/// The largest batches in bytes, except for a single larger message. A topic with a limit below the first
+/// size uses one of the others.
+pub(super) const BATCH_SIZES: [usize; 4] = [1_000_000, 50_000, 5_000, 1];
 
 /// The delay between queries for a topic that was just created.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);

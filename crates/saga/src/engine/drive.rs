@@ -16,7 +16,7 @@ use backends::{Error, ErrorKind, Result};
 
 use super::{
     Inner, Value, micros,
-    outcome::stored_outcome,
+    outcome::{decode_value, outcome_of, stored_outcome},
     owned_saga::{OwnedSaga, with_retries},
     step_call::{StepCall, StepOutcome},
 };
@@ -245,24 +245,6 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
         "execute",
         format!("saga {saga} is running"),
     ))
-}
-
-/// The outcome of a saga that has ended or is parked.
-pub(super) fn outcome_of<T>(
-    value: T,
-    cause: Option<Cause>,
-    stuck: Option<StuckStep>,
-    plan: &Plan,
-) -> SagaOutcome<T> {
-    if let Some(StuckStep { step, why }) = stuck {
-        let step = plan.name(step).to_owned();
-        return SagaOutcome::Parked { value, step, why };
-    }
-
-    match cause {
-        Some(cause) => SagaOutcome::Undone { value, cause },
-        None => SagaOutcome::Completed(value),
-    }
 }
 
 impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
@@ -659,11 +641,4 @@ fn encode_value<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), String> {
     }
 
     Ok(())
-}
-
-pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Result<T> {
-    serde_json::from_slice(json).map_err(|error| {
-        let why = format!("the stored value cannot be read by this release: {error}");
-        Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)
-    })
 }

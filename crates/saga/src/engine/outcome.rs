@@ -20,12 +20,12 @@ use backends::{Backoff, Error, ErrorKind, Result, Retry};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use super::{
-    Engine, Inner, Value,
-    drive::{decode_value, outcome_of},
-    owned_saga::with_retries,
+use super::{Engine, Inner, Value, owned_saga::with_retries};
+use crate::{
+    Cause, Phase, SagaId, SagaLog, SagaOutcome, Stored,
+    plan::Plan,
+    replay::{Replay, StuckStep},
 };
-use crate::{Phase, SagaId, SagaLog, SagaOutcome, Stored, replay::Replay};
 
 /// The pauses between two reads of a saga that another process runs.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -227,4 +227,29 @@ fn waiters_that_are_dropped_at_the_same_time_leave_no_entry() {
     drop(second);
     drop(field_of_first);
     assert!(waiters.by_saga.lock().is_empty());
+}
+
+/// The outcome of a saga that has ended or is parked.
+pub(super) fn outcome_of<T>(
+    value: T,
+    cause: Option<Cause>,
+    stuck: Option<StuckStep>,
+    plan: &Plan,
+) -> SagaOutcome<T> {
+    if let Some(StuckStep { step, why }) = stuck {
+        let step = plan.name(step).to_owned();
+        return SagaOutcome::Parked { value, step, why };
+    }
+
+    match cause {
+        Some(cause) => SagaOutcome::Undone { value, cause },
+        None => SagaOutcome::Completed(value),
+    }
+}
+
+pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Result<T> {
+    serde_json::from_slice(json).map_err(|error| {
+        let why = format!("the stored value cannot be read by this release: {error}");
+        Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)
+    })
 }

@@ -22,14 +22,13 @@ use tokio::{
 use super::{
     Engine, Inner, Value,
     drive::{SagaRun, UnfinishedSaga},
+    listing::{FAR_FUTURE, PAGE_SIZE},
     micros,
     owned_saga::{OwnedSaga, with_retries},
     skewed_leases::SkewedLeases,
 };
 use crate::{BoxFuture, Head, Lease, ListFilter, SagaId, SagaLog, SagaOutcome, telemetry};
 
-/// The number of sagas per listing. It is high because a listing may have to read all sagas.
-pub(super) const PAGE_SIZE: usize = 10_000;
 /// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes
 /// share a synchronisation of the disk, which takes hardly longer than for a single one.
 const MAX_RECOVERIES: usize = 4_096;
@@ -190,9 +189,6 @@ async fn recover_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         tasks.spawn(recover_one(Arc::clone(engine), head, permit));
     }
 }
-
-/// Later than any lease ends, and an exact integer on every backend.
-pub(super) const FAR_FUTURE: u64 = 1 << 53;
 
 /// The tasks that recover sagas. They continue when this is dropped, whereas a plain `JoinSet` would abort
 /// them.

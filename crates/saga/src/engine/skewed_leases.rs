@@ -10,9 +10,10 @@ use backends::Result;
 use tokio::time::Instant;
 
 use super::{
-    Inner, micros,
+    Inner,
+    listing::{FAR_FUTURE, PAGE_SIZE},
+    micros,
     owned_saga::with_retries,
-    recover::{FAR_FUTURE, PAGE_SIZE},
 };
 use crate::{Head, ListFilter, SagaLog};
 

@@ -1,0 +1,27 @@
+//! Selects what the caller expects among the replies to a pipeline.
+
+use redis::Value;
+
+use super::{error::Failure, resp::Reply};
+
+/// The last of some replies.
+pub(super) fn last_value(mut replies: Vec<Reply>) -> Value {
+    replies.pop().map_or(Value::Nil, Reply::into_value)
+}
+
+/// Drops the first `offset` replies, which the driver does not expect: in a transaction, those to `MULTI` and
+/// to the queued commands. If the transaction was aborted, returns the reason, which is among them.
+pub(super) fn expected_replies(mut replies: Vec<Value>, offset: usize) -> Result<Vec<Value>, Failure> {
+    let is_transaction = offset > 0;
+    if is_transaction && matches!(replies.last(), Some(Value::ServerError(_))) {
+        for reply in replies {
+            if let Value::ServerError(error) = reply {
+                return Err(Failure::from_server(&error.into()));
+            }
+        }
+        return Err(Failure::broken());
+    }
+
+    replies.drain(..offset.min(replies.len()));
+    Ok(replies)
+}
