@@ -113,7 +113,7 @@ class Lifecycle:
             raise BackendError("runs natively on Linux only; Kafka, ScyllaDB and PostgreSQL start here once Docker answers")
         self.kind.install(say)
         restart = self.record.ready and self.kind.data.is_dir()
-        patience = 10 if self.record.servers else 0  # the kernel may free the ports of ended processes with a delay
+        timeout = 10 if self.record.servers else 0  # the kernel may free the ports of ended processes with a delay
         if restart:
             todo = self._missing()
             for node in todo:
@@ -122,7 +122,7 @@ class Lifecycle:
         else:
             todo = self.kind.nodes
             self._discard()
-        check_ports_free([address for node in todo for address in node.listens], patience)
+        check_ports_free([address for node in todo for address in node.listens], timeout)
         if not restart:
             self.kind.data.mkdir(parents=True)
             self.record.save()

@@ -142,9 +142,9 @@ def _owner(inode):
     return "a process that this user cannot see"
 
 
-def check_ports_free(addresses, patience=0):
-    """Raises an error if another process listens on one of the `(ip, port)` for longer than `patience` seconds."""
-    end = time.monotonic() + patience
+def check_ports_free(addresses, timeout=0):
+    """Raises an error if another process listens on one of the `(ip, port)` for longer than `timeout` seconds."""
+    end = time.monotonic() + timeout
     while True:
         taken = next(((f"{ip}:{port}", inode) for listener_ip, listener_port, inode in _listeners() for ip, port in addresses
                       if port == listener_port and listener_ip in (None, ip)), None)

@@ -523,7 +523,7 @@ where
     }
 
     /// Returns the namespace of a store that caches share by name. The address of its shards identifies it.
-    fn place(&self) -> Option<String> {
+    fn namespace(&self) -> Option<String> {
         self.is_named
             .then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
     }

@@ -430,14 +430,14 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         }
     }
 
-    /// The URL of the servers, if the store has the default prefix. This and `place` serve to detect two
+    /// The URL of the servers, if the store has the default prefix. This and `namespace` serve to detect two
     /// caches of this process that would read each other's entries.
     fn unnamed(&self) -> Option<String> {
         (!self.is_named).then(|| self.redis.url())
     }
 
     /// The namespace of the entries of this store.
-    fn place(&self) -> Option<String> {
+    fn namespace(&self) -> Option<String> {
         // Two stores conflict if the namespace of one begins with that of the other. Entries of another codec
         // are only misses, so its fingerprint is part of the namespace.
         //

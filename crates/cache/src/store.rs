@@ -113,7 +113,7 @@ backends::contract! {
         /// Returns the namespace of entries that other stores of this process can read as well: their server,
         /// format and prefix. A namespace contains all others that begin with it.
         #[doc(hidden)]
-        fn place(&self) -> Option<String> {
+        fn namespace(&self) -> Option<String> {
             None
         }
 

@@ -363,8 +363,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         self.shared.unnamed()
     }
 
-    fn place(&self) -> Option<String> {
-        self.shared.place()
+    fn namespace(&self) -> Option<String> {
+        self.shared.namespace()
     }
 
     async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {

@@ -160,7 +160,7 @@ impl Options {
         if !capability.groups && self.group.is_some() {
             Some("groups")
         } else if !capability.replay && self.start != Start::New {
-            Some("a start other than new: it keeps no messages")
+            Some("replay: it keeps no messages; use Start::New")
         } else if !capability.acks && self.acks == Acks::Manual {
             Some("acknowledging: it keeps no messages")
         } else if !capability.back_pressure && self.overflow == Some(Overflow::Block) {

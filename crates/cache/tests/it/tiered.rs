@@ -21,9 +21,9 @@ struct Shared {
     told: Mutex<Option<mpsc::Receiver<InvalidationEvent<u64>>>>,
 }
 
-struct Told(mpsc::Receiver<InvalidationEvent<u64>>);
+struct Events(mpsc::Receiver<InvalidationEvent<u64>>);
 
-impl InvalidationStream<u64> for Told {
+impl InvalidationStream<u64> for Events {
     fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<u64>>> {
         Box::pin(self.0.recv())
     }
@@ -31,7 +31,7 @@ impl InvalidationStream<u64> for Told {
 
 impl InvalidationSource<u64> for Shared {
     fn listen(&self) -> Result<Box<dyn InvalidationStream<u64>>> {
-        Ok(Box::new(Told(self.told.lock().take().unwrap())))
+        Ok(Box::new(Events(self.told.lock().take().unwrap())))
     }
 }
 

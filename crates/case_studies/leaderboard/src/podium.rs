@@ -12,7 +12,8 @@ use super::Score;
 /// use service::Update;
 /// use leaderboard::{Place, Podium, Score};
 ///
-/// let (one, two) = (Score { participant: 1, points: 10 }, Score { participant: 2, points: 20 });
+/// let one = Score { participant: 1, points: 10 };
+/// let two = Score { participant: 2, points: 20 };
 /// let podium = Podium::default();
 /// let mut follower = podium.follow();
 /// podium.show(vec![one]);
@@ -28,8 +29,10 @@ pub struct Podium(Followed<Vec<Score>, Vec<Place>>);
 
 /// A place on the board, and the score that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "Rank")]
 pub struct Place {
     /// The index in the list of leaders, from 0.
+    #[doc(alias = "rank")]
     pub place: usize,
     /// The participant there, with the points.
     pub score: Score,

@@ -29,11 +29,11 @@ use crate::{SECOND, build, end};
 /// A service with configurable behaviour.
 #[derive(Clone, Debug, Default)]
 struct Mock {
-    shared: Arc<Told>,
+    shared: Arc<ServiceState>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct ServiceState {
     calls: AtomicU64,
     is_busy: AtomicBool,
     is_broken: AtomicBool,

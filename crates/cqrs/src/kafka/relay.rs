@@ -34,8 +34,8 @@ use crate::{
 };
 
 /// The pauses after failures.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), LONGEST_PAUSE);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), MAX_PAUSE);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Copies the logs of a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. Run it in
 /// one service. If several services run it, or if it ends and is restarted, readers still get every event
@@ -143,7 +143,7 @@ impl KafkaRelay {
 
             telemetry::held_up(&self.topic, &error);
             // The relay has worked for a while, so the pauses start small again.
-            if started.elapsed() > LONGEST_PAUSE {
+            if started.elapsed() > MAX_PAUSE {
                 backoff = BACKOFF;
             }
             sleep(backoff.pause()).await;

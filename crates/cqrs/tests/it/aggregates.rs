@@ -7,16 +7,18 @@ use cqrs::{
     NewEvents, Scenario, Snapshot, StreamId,
 };
 
-use crate::bank::{Account, Ask, Happened, TooLittle};
+use crate::bank::{Account, BankCommand, Happened, TooLittle};
 
 #[test]
 fn rules_are_told_as_scenarios() {
     let given = || Scenario::<Account>::given([Happened::Deposited(100), Happened::Withdrawn(30)]);
-    given().when(Ask::Withdraw(70)).then([Happened::Withdrawn(70)]);
-    given().when(Ask::Withdraw(71)).then_refused(TooLittle);
-    given().when(Ask::Reach(70)).then([]);
     given()
-        .when(Ask::Deposit(5))
+        .when(BankCommand::Withdraw(70))
+        .then([Happened::Withdrawn(70)]);
+    given().when(BankCommand::Withdraw(71)).then_refused(TooLittle);
+    given().when(BankCommand::Reach(70)).then([]);
+    given()
+        .when(BankCommand::Deposit(5))
         .then_state(|account| account.balance == 75);
 }
 
@@ -24,25 +26,25 @@ fn rules_are_told_as_scenarios() {
 #[should_panic(expected = "the command was refused: TooLittle")]
 fn a_scenario_that_does_not_hold_says_why() {
     Scenario::<Account>::given([])
-        .when(Ask::Withdraw(1))
+        .when(BankCommand::Withdraw(1))
         .then([Happened::Withdrawn(1)]);
 }
 
 #[tokio::test]
 async fn a_command_tells_what_happened_and_where() {
     let accounts = Aggregates::<Account, _>::new(&Memory::new());
-    let first = accounts.execute("a", Ask::Deposit(10)).await.unwrap();
+    let first = accounts.execute("a", BankCommand::Deposit(10)).await.unwrap();
     assert_eq!(
         (first.events, first.version, first.repeated),
         (vec![Happened::Deposited(10)], 1, false)
     );
     assert!(matches!(
-        accounts.execute("a", Ask::Withdraw(11)).await,
+        accounts.execute("a", BankCommand::Withdraw(11)).await,
         Err(CommandError::Refused(TooLittle))
     ));
 
     // There is nothing to do. The position still covers the state on which this was decided.
-    let nothing = accounts.execute("a", Ask::Reach(5)).await.unwrap();
+    let nothing = accounts.execute("a", BankCommand::Reach(5)).await.unwrap();
     assert_eq!(
         (nothing.events, nothing.version, nothing.position),
         (vec![], 1, first.position)
@@ -55,7 +57,7 @@ async fn a_command_tells_what_happened_and_where() {
     );
     assert_eq!(accounts.current("b").await.unwrap(), cqrs::Current::default());
 
-    let error = accounts.execute("", Ask::Deposit(1)).await.unwrap_err();
+    let error = accounts.execute("", BankCommand::Deposit(1)).await.unwrap_err();
     assert!(matches!(error, CommandError::Failed(error) if error.kind() == ErrorKind::Invalid));
 }
 
@@ -79,11 +81,18 @@ fn a_refusal_and_a_broken_store_are_told_apart_by_other_crates() {
 #[tokio::test]
 async fn a_panic_of_a_rule_reaches_only_its_caller() {
     let accounts = Aggregates::<Account, _>::new(&Memory::new());
-    accounts.execute("a", Ask::Deposit(1)).await.unwrap();
+    accounts.execute("a", BankCommand::Deposit(1)).await.unwrap();
     let asking = accounts.clone();
-    let panicked = tokio::spawn(async move { asking.execute("a", Ask::Panic).await }).await;
+    let panicked = tokio::spawn(async move { asking.execute("a", BankCommand::Panic).await }).await;
     assert!(panicked.unwrap_err().is_panic());
-    assert_eq!(accounts.execute("a", Ask::Deposit(1)).await.unwrap().version, 2);
+    assert_eq!(
+        accounts
+            .execute("a", BankCommand::Deposit(1))
+            .await
+            .unwrap()
+            .version,
+        2
+    );
 }
 
 #[tokio::test]
@@ -94,7 +103,7 @@ async fn states_that_were_forgotten_are_made_anew() {
     for round in 1..=3 {
         for account in 0..2_000_u64 {
             let done = accounts
-                .execute(&account.to_string(), Ask::Deposit(account))
+                .execute(&account.to_string(), BankCommand::Deposit(account))
                 .await
                 .unwrap();
             assert_eq!(done.version, round);
@@ -123,11 +132,11 @@ struct Counting<const S: u32>(Account);
 
 impl<const S: u32> Aggregate for Counting<S> {
     const CATEGORY: &'static str = "account";
-    type Command = Ask;
+    type Command = BankCommand;
     type Event = Happened;
     type Error = TooLittle;
 
-    fn handle(&self, command: &Ask) -> Result<Vec<Happened>, TooLittle> {
+    fn handle(&self, command: &BankCommand) -> Result<Vec<Happened>, TooLittle> {
         self.0.handle(command)
     }
 
@@ -167,7 +176,7 @@ async fn a_snapshot_is_a_cache() {
         .build();
 
     for _ in 0..250 {
-        accounts.execute("a", Ask::Deposit(1)).await.unwrap();
+        accounts.execute("a", BankCommand::Deposit(1)).await.unwrap();
     }
 
     assert_eq!(applied::<1>(&store).await, 50);
@@ -191,7 +200,7 @@ async fn a_snapshot_is_a_cache() {
 async fn direct_writes_to_the_store_are_seen() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
-    accounts.execute("a", Ask::Deposit(1)).await.unwrap();
+    accounts.execute("a", BankCommand::Deposit(1)).await.unwrap();
 
     let mut events = NewEvents::new();
     events
@@ -200,5 +209,12 @@ async fn direct_writes_to_the_store_are_seen() {
     store
         .append_now(&StreamId::new("account", "a").unwrap(), 1, &events)
         .unwrap();
-    assert_eq!(accounts.execute("a", Ask::Withdraw(11)).await.unwrap().version, 3);
+    assert_eq!(
+        accounts
+            .execute("a", BankCommand::Withdraw(11))
+            .await
+            .unwrap()
+            .version,
+        3
+    );
 }

@@ -20,7 +20,7 @@ pub(crate) struct Account {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum BankCommand {
     Deposit(u64),
     Withdraw(u64),
     /// Does nothing if the balance has this value.
@@ -63,20 +63,20 @@ impl Event for Happened {
 
 impl Aggregate for Account {
     const CATEGORY: &'static str = "account";
-    type Command = Ask;
+    type Command = BankCommand;
     type Event = Happened;
     type Error = TooLittle;
 
-    fn handle(&self, command: &Ask) -> Result<Vec<Happened>, TooLittle> {
+    fn handle(&self, command: &BankCommand) -> Result<Vec<Happened>, TooLittle> {
         match *command {
-            Ask::Deposit(amount) => Ok(vec![Happened::Deposited(amount)]),
-            Ask::Withdraw(amount) if amount > self.balance => Err(TooLittle),
-            Ask::Withdraw(amount) => Ok(vec![Happened::Withdrawn(amount)]),
-            Ask::Reach(balance) if balance > self.balance => {
+            BankCommand::Deposit(amount) => Ok(vec![Happened::Deposited(amount)]),
+            BankCommand::Withdraw(amount) if amount > self.balance => Err(TooLittle),
+            BankCommand::Withdraw(amount) => Ok(vec![Happened::Withdrawn(amount)]),
+            BankCommand::Reach(balance) if balance > self.balance => {
                 Ok(vec![Happened::Deposited(balance - self.balance)])
             }
-            Ask::Reach(_) => Ok(Vec::new()),
-            Ask::Panic => panic!("a command's own"),
+            BankCommand::Reach(_) => Ok(Vec::new()),
+            BankCommand::Panic => panic!("a command's own"),
         }
     }
 

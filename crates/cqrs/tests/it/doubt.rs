@@ -12,7 +12,7 @@ use cqrs::{
 use testkit::SplitMix64;
 use tokio::task::JoinSet;
 
-use crate::bank::{Account, Ask};
+use crate::bank::{Account, BankCommand};
 
 /// Half of its appends time out, and half of those have been executed.
 #[derive(Clone, Debug)]
@@ -105,10 +105,10 @@ async fn a_lost_answer_is_neither_a_loss_nor_a_repetition() {
             let mut versions = Vec::new();
             for n in 0..EACH {
                 let done = if n % 2 == 0 {
-                    accounts.execute("a", Ask::Deposit(1)).await
+                    accounts.execute("a", BankCommand::Deposit(1)).await
                 } else {
                     let id = CommandId::from_text(&format!("{task}/{n}"));
-                    accounts.execute_once(id, "a", Ask::Deposit(1)).await
+                    accounts.execute_once(id, "a", BankCommand::Deposit(1)).await
                 };
 
                 versions.push(done.unwrap().version);
@@ -133,7 +133,7 @@ async fn a_store_that_would_drop_metadata_gets_no_events() {
 
     let accounts = Aggregates::<Account, _>::new(&store).with_metadata(&Metadata::new().with("user", "ann"));
 
-    let Err(CommandError::Failed(error)) = accounts.execute("a", Ask::Deposit(1)).await else {
+    let Err(CommandError::Failed(error)) = accounts.execute("a", BankCommand::Deposit(1)).await else {
         panic!("it was done")
     };
 

@@ -16,7 +16,7 @@ use cqrs::{
 use testkit::{Scratch, SplitMix64};
 
 use crate::{
-    bank::{Account, Ask, Happened, SOON},
+    bank::{Account, BankCommand, Happened, SOON},
     tables::{Rows, rows},
 };
 
@@ -39,7 +39,11 @@ impl Reaction for Bonus {
 
         match self
             .0
-            .execute_once(ids.command(0), &format!("bonus-{client}"), Ask::Deposit(1))
+            .execute_once(
+                ids.command(0),
+                &format!("bonus-{client}"),
+                BankCommand::Deposit(1),
+            )
             .await
         {
             Err(CommandError::Failed(error)) => Err(error),
@@ -94,7 +98,7 @@ async fn serves_until_it_is_killed(folder: &str, clients: &str) {
                 for n in told + 1.. {
                     let id = CommandId(n.into());
                     let done = accounts
-                        .execute_once(id, &format!("client-{client}"), Ask::Deposit(n))
+                        .execute_once(id, &format!("client-{client}"), BankCommand::Deposit(n))
                         .await
                         .unwrap();
 

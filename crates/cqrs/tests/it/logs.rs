@@ -10,7 +10,7 @@ use tracing::{
     span,
 };
 
-use crate::bank::{Account, Ask, SOON};
+use crate::bank::{Account, BankCommand, SOON};
 
 /// Writes each event as a line: its level and its fields.
 #[derive(Clone, Default)]
@@ -79,7 +79,11 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
         .await
         .unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
-    let position = accounts.execute("alice", Ask::Deposit(1)).await.unwrap().position;
+    let position = accounts
+        .execute("alice", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
 
     reactor.wait(position, SOON).await.unwrap_err();
     let lines = lines.0.lock();

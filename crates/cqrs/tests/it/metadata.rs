@@ -2,7 +2,7 @@
 
 use cqrs::{Aggregates, CommandError, ErrorKind, EventError, Memory, Metadata, Projection, Recorded, View};
 
-use crate::bank::{Account, Ask, SOON};
+use crate::bank::{Account, BankCommand, SOON};
 
 /// The user of each event.
 #[derive(Default)]
@@ -21,9 +21,13 @@ async fn a_view_sees_the_metadata_of_each_handle_and_no_other() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let as_ann = accounts.with_metadata(&Metadata::new().with("user", "ann"));
 
-    as_ann.execute("a", Ask::Deposit(1)).await.unwrap();
-    accounts.execute("a", Ask::Deposit(1)).await.unwrap();
-    let done = as_ann.clone().execute("a", Ask::Deposit(1)).await.unwrap();
+    as_ann.execute("a", BankCommand::Deposit(1)).await.unwrap();
+    accounts.execute("a", BankCommand::Deposit(1)).await.unwrap();
+    let done = as_ann
+        .clone()
+        .execute("a", BankCommand::Deposit(1))
+        .await
+        .unwrap();
 
     let audit = View::follow(&store, Audit::default());
     let users = audit
@@ -39,7 +43,7 @@ async fn too_much_metadata_fails_the_command() {
     let metadata = Metadata::new().with("a", "x".repeat(Metadata::MAX_BYTES - 3));
     let accounts = Aggregates::<Account, _>::new(&Memory::new()).with_metadata(&metadata);
 
-    let Err(CommandError::Failed(error)) = accounts.execute("a", Ask::Deposit(1)).await else {
+    let Err(CommandError::Failed(error)) = accounts.execute("a", BankCommand::Deposit(1)).await else {
         panic!("it was done")
     };
 

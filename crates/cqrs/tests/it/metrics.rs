@@ -3,7 +3,7 @@
 use cqrs::{Aggregates, CommandId, Memory};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 
-use crate::bank::{Account, Ask};
+use crate::bank::{Account, BankCommand};
 
 #[test]
 fn commands_are_counted_by_how_they_ended() {
@@ -16,12 +16,12 @@ fn commands_are_counted_by_how_they_ended() {
             let accounts = Aggregates::<Account, _>::new(&Memory::new());
             for _ in 0..3 {
                 accounts
-                    .execute_once(CommandId(1), "a", Ask::Deposit(1))
+                    .execute_once(CommandId(1), "a", BankCommand::Deposit(1))
                     .await
                     .unwrap();
             }
 
-            accounts.execute("a", Ask::Withdraw(2)).await.unwrap_err();
+            accounts.execute("a", BankCommand::Withdraw(2)).await.unwrap_err();
         });
     });
 

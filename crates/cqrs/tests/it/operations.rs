@@ -13,7 +13,7 @@ use testkit::{
     },
 };
 
-use crate::bank::{Account, Ask, Happened};
+use crate::bank::{Account, BankCommand, Happened};
 
 #[test]
 fn restarts_and_outages_of_a_reactor_lose_no_event_and_keep_order() -> Result<(), Failed> {
@@ -85,7 +85,7 @@ impl Service for Bank {
 
             let done = self
                 .accounts
-                .execute(&account, Ask::Deposit(item.id as u64 + 1))
+                .execute(&account, BankCommand::Deposit(item.id as u64 + 1))
                 .await
                 .unwrap();
             self.written.advance(done.position);

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use testkit::SplitMix64;
 use tokio::time::Instant;
 
-use crate::bank::{Account, Ask, Happened, SOON};
+use crate::bank::{Account, BankCommand, Happened, SOON};
 
 /// Records the published messages by stream. Refuses all of them until a certain time.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ async fn what_a_broker_refuses_for_a_minute_is_published_in_order() {
     for round in 0..100 {
         for account in 0..30 {
             let done = accounts
-                .execute(&account.to_string(), Ask::Deposit(round))
+                .execute(&account.to_string(), BankCommand::Deposit(round))
                 .await
                 .unwrap();
             all.advance(done.position);
@@ -115,10 +115,13 @@ async fn a_reactor_goes_on_where_it_was_and_keeps_what_it_has_parked() {
             .unwrap();
 
         for account in ["a", "b"] {
-            accounts.execute(account, Ask::Deposit(round)).await.unwrap();
+            accounts
+                .execute(account, BankCommand::Deposit(round))
+                .await
+                .unwrap();
         }
 
-        let last = accounts.execute("a", Ask::Deposit(round)).await.unwrap();
+        let last = accounts.execute("a", BankCommand::Deposit(round)).await.unwrap();
         reactor.wait(last.position, SOON).await.unwrap();
         let b = accounts.current("b").await.unwrap().position;
         assert_eq!(
@@ -151,7 +154,11 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     let old = Reactor::start("broker", &store, &store, broker.clone())
         .await
         .unwrap();
-    let parked = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
+    let parked = accounts
+        .execute("b", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
     assert_eq!(
         old.wait(parked, SOON).await.unwrap_err().kind(),
         ErrorKind::Corrupt
@@ -162,7 +169,11 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     let new = Reactor::start("broker", &store, &store, broker.clone())
         .await
         .unwrap();
-    let next = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
+    let next = accounts
+        .execute("a", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
     new.wait(next, SOON).await.unwrap();
     assert!(broker.versions("account-b").is_empty());
     new.wait(parked, SOON).await.unwrap();
@@ -179,12 +190,20 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
     let old = Reactor::start("broker", &store, &store, broker.clone())
         .await
         .unwrap();
-    let mut last = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
+    let mut last = accounts
+        .execute("b", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
     assert_eq!(old.wait(last, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
     drop(old);
 
     for _ in 0..3_000 {
-        last = accounts.execute("b", Ask::Deposit(1)).await.unwrap().position;
+        last = accounts
+            .execute("b", BankCommand::Deposit(1))
+            .await
+            .unwrap()
+            .position;
     }
 
     broker.refuses_b.store(false, Ordering::Relaxed);
@@ -252,12 +271,16 @@ async fn a_stream_that_fails_holds_up_no_other() {
         let reactor = Reactor::start("hooks", &store, &store, hooks.clone())
             .await
             .unwrap();
-        let first = accounts.execute(&acme, Ask::Deposit(1)).await.unwrap().position;
+        let first = accounts
+            .execute(&acme, BankCommand::Deposit(1))
+            .await
+            .unwrap()
+            .position;
 
         for customer in 0..customers {
-            accounts.execute(&acme, Ask::Deposit(1)).await.unwrap();
+            accounts.execute(&acme, BankCommand::Deposit(1)).await.unwrap();
             let done = accounts
-                .execute(&customer.to_string(), Ask::Deposit(1))
+                .execute(&customer.to_string(), BankCommand::Deposit(1))
                 .await
                 .unwrap();
             reactor.wait(done.position, SOON).await.unwrap();
@@ -280,7 +303,11 @@ async fn a_stream_that_fails_holds_up_no_other() {
             .unwrap();
         hooks.down.lock().clear();
 
-        let last = accounts.execute(&acme, Ask::Deposit(1)).await.unwrap().position;
+        let last = accounts
+            .execute(&acme, BankCommand::Deposit(1))
+            .await
+            .unwrap()
+            .position;
         reactor.wait(last, 4 * SOON).await.unwrap();
         assert!(hooks.taken.lock()[&acme].iter().copied().eq(1..=customers + 2));
 
@@ -327,7 +354,11 @@ async fn streams_that_start_after_a_timeout_get_their_own_time() {
     let healthy = (0..48).map(|number| number.to_string());
     let mut last = cqrs::Position::default();
     for key in hung.chain(healthy) {
-        last = accounts.execute(&key, Ask::Deposit(1)).await.unwrap().position;
+        last = accounts
+            .execute(&key, BankCommand::Deposit(1))
+            .await
+            .unwrap()
+            .position;
     }
 
     let start = Instant::now();
@@ -397,7 +428,7 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
             let account = random.below(20);
             all.advance(
                 accounts
-                    .execute(&account.to_string(), Ask::Deposit(1))
+                    .execute(&account.to_string(), BankCommand::Deposit(1))
                     .await
                     .unwrap()
                     .position,
@@ -444,7 +475,7 @@ impl Reaction for Bonus {
                 let id = ids.command(index as u16);
                 match self
                     .0
-                    .execute_once(id, &format!("bonus-{key}"), Ask::Deposit(1))
+                    .execute_once(id, &format!("bonus-{key}"), BankCommand::Deposit(1))
                     .await
                 {
                     Ok(_) | Err(CommandError::Refused(_)) => {}
@@ -466,7 +497,7 @@ async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
     for round in 0..10 {
         for account in 0..20 {
             accounts
-                .execute(&format!("of-{account}"), Ask::Deposit(round))
+                .execute(&format!("of-{account}"), BankCommand::Deposit(round))
                 .await
                 .unwrap();
         }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use cqrs::{Aggregates, CommandError, CommandId, DynStore, EventStore, Feed, Memory, StreamId, View};
 use testkit::answered;
 
-use crate::bank::{Account, Ask, Balances};
+use crate::bank::{Account, Balances, BankCommand};
 
 #[derive(Clone)]
 struct Bank {
@@ -16,10 +16,10 @@ struct Bank {
 }
 
 async fn deposit(bank: Bank) -> u64 {
-    let done = bank.accounts.execute("a", Ask::Deposit(1)).await.unwrap();
+    let done = bank.accounts.execute("a", BankCommand::Deposit(1)).await.unwrap();
     let again = bank
         .accounts
-        .execute_once(CommandId(7), "a", Ask::Deposit(2))
+        .execute_once(CommandId(7), "a", BankCommand::Deposit(2))
         .await
         .unwrap();
 
@@ -55,7 +55,13 @@ async fn a_bank_whose_store_is_chosen_at_run_time_serves_requests() {
     };
 
     let accounts = bank.accounts.clone();
-    let first = tokio::spawn(async move { accounts.execute("a", Ask::Deposit(4)).await.unwrap().version });
+    let first = tokio::spawn(async move {
+        accounts
+            .execute("a", BankCommand::Deposit(4))
+            .await
+            .unwrap()
+            .version
+    });
     assert_eq!(first.await.unwrap(), 1);
     assert_eq!(answered(deposit, bank).await, 7);
 }

@@ -15,7 +15,7 @@ use cqrs::{
 use rusqlite::Connection;
 use testkit::Scratch;
 
-use crate::bank::{Account, Ask, Balances, Happened, SOON};
+use crate::bank::{Account, Balances, BankCommand, Happened, SOON};
 
 /// The balances of accounts. `V` is the version of the tables.
 #[derive(Default)]
@@ -85,7 +85,13 @@ async fn tables_go_on_where_they_were_and_are_built_anew_in_another_version() {
     for round in 1..=3 {
         let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
         for _ in 0..10 {
-            last.advance(accounts.execute("a", Ask::Deposit(2)).await.unwrap().position);
+            last.advance(
+                accounts
+                    .execute("a", BankCommand::Deposit(2))
+                    .await
+                    .unwrap()
+                    .position,
+            );
         }
         tables.wait(last.clone(), SOON).await.unwrap();
         assert_eq!(rows(&disk).await, [row("a", 20 * round, 10 * round)]);
@@ -94,7 +100,7 @@ async fn tables_go_on_where_they_were_and_are_built_anew_in_another_version() {
     // The events of another store are not in these tables.
     let other = DiskStore::open(&disk, "another").await.unwrap();
     Aggregates::<Account, _>::new(&other)
-        .execute("a", Ask::Deposit(5))
+        .execute("a", BankCommand::Deposit(5))
         .await
         .unwrap();
 
@@ -121,10 +127,14 @@ async fn an_event_that_fails_leaves_nothing_in_the_tables_and_parks_its_stream()
     .unwrap();
 
     for amount in [1, 13, 2] {
-        accounts.execute("a", Ask::Deposit(amount)).await.unwrap();
+        accounts.execute("a", BankCommand::Deposit(amount)).await.unwrap();
     }
 
-    let last = accounts.execute("b", Ask::Deposit(7)).await.unwrap().position;
+    let last = accounts
+        .execute("b", BankCommand::Deposit(7))
+        .await
+        .unwrap()
+        .position;
     tables.wait(last, SOON).await.unwrap();
     assert_eq!(rows(&disk).await, [row("a", 1, 1), row("b", 7, 1)]);
     drop(tables);
@@ -148,7 +158,11 @@ async fn an_event_that_fails_leaves_nothing_in_the_tables_and_parks_its_stream()
 
     // A release that can apply the event does so when it starts.
     is_cursed.store(true, Ordering::Relaxed);
-    let b = accounts.execute("b", Ask::Deposit(13)).await.unwrap().position;
+    let b = accounts
+        .execute("b", BankCommand::Deposit(13))
+        .await
+        .unwrap()
+        .position;
     assert_eq!(tables.wait(b, SOON).await.unwrap_err().kind(), ErrorKind::Corrupt);
     drop(tables);
 
@@ -168,7 +182,7 @@ async fn a_transaction_that_is_open_for_five_seconds_is_missed_by_no_reader() {
     let view = View::follow(&store, Balances::default());
 
     let before = accounts
-        .execute("before", Ask::Deposit(1))
+        .execute("before", BankCommand::Deposit(1))
         .await
         .unwrap()
         .position;
@@ -198,7 +212,7 @@ async fn a_transaction_that_is_open_for_five_seconds_is_missed_by_no_reader() {
             let accounts = accounts.clone();
             tokio::spawn(async move {
                 accounts
-                    .execute(&other.to_string(), Ask::Deposit(1))
+                    .execute(&other.to_string(), BankCommand::Deposit(1))
                     .await
                     .unwrap()
             })

@@ -13,7 +13,7 @@ use cqrs::{
     StreamId, View,
 };
 
-use crate::bank::{Account, Ask, Balances, Happened, SOON};
+use crate::bank::{Account, Balances, BankCommand, Happened, SOON};
 
 /// Three accounts. One event in the middle of `b` cannot be applied.
 async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64>) {
@@ -32,7 +32,10 @@ async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64
     for amount in 11..=15 {
         for account in ["a", "b", "c"] {
             let amount = if account == "b" { amount } else { 1 };
-            accounts.execute(account, Ask::Deposit(amount)).await.unwrap();
+            accounts
+                .execute(account, BankCommand::Deposit(amount))
+                .await
+                .unwrap();
         }
     }
 
@@ -42,9 +45,21 @@ async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64
 #[tokio::test]
 async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     let (_store, accounts, view, cursed) = cursed().await;
-    let a = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
-    let c = accounts.execute("c", Ask::Deposit(1)).await.unwrap().position;
-    let b = accounts.execute("b", Ask::Deposit(100)).await.unwrap().position;
+    let a = accounts
+        .execute("a", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
+    let c = accounts
+        .execute("c", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
+    let b = accounts
+        .execute("b", BankCommand::Deposit(100))
+        .await
+        .unwrap()
+        .position;
     view.wait(Checkpoint::from_iter([a, c]), SOON).await.unwrap();
     assert_eq!(
         view.read(|balances| (balances.accounts["a"], balances.accounts["c"])),
@@ -79,7 +94,11 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
     assert_eq!(view.replay().await.unwrap(), 0);
     view.wait(b, SOON).await.unwrap();
 
-    let next = accounts.execute("b", Ask::Withdraw(100)).await.unwrap().position;
+    let next = accounts
+        .execute("b", BankCommand::Withdraw(100))
+        .await
+        .unwrap()
+        .position;
     assert_eq!(
         view.read_after(next, SOON, |balances| balances.accounts["b"])
             .await
@@ -91,7 +110,11 @@ async fn an_event_that_cannot_be_applied_parks_its_stream_and_is_reported() {
 #[tokio::test]
 async fn a_wait_that_takes_too_long_says_how_far_it_is() {
     let (store, accounts, view, _) = cursed().await;
-    let last = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
+    let last = accounts
+        .execute("a", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
     view.wait(last, SOON).await.unwrap();
 
     let beyond = Position {
@@ -137,7 +160,7 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
                     }
 
                     accounts
-                        .execute(&format!("{writer}/{}", count % 50), Ask::Deposit(2))
+                        .execute(&format!("{writer}/{}", count % 50), BankCommand::Deposit(2))
                         .await
                         .unwrap();
                     count += 1;
@@ -169,7 +192,7 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
 
     for _ in 0..20 {
         allowed.fetch_add(2_000, Ordering::Relaxed);
-        let written = accounts.execute("own", Ask::Deposit(2)).await.unwrap();
+        let written = accounts.execute("own", BankCommand::Deposit(2)).await.unwrap();
         view.wait(written.position, SOON).await.unwrap();
         assert!(view.rebuild(Balances::default()).await.unwrap() >= written.version);
         assert_eq!(
@@ -240,7 +263,11 @@ async fn a_rebuild_ends_although_events_arrive_faster_than_it_applies_them() {
     );
 
     let accounts = Aggregates::<Account, _>::new(&store);
-    let first = accounts.execute("a", Ask::Deposit(1)).await.unwrap().position;
+    let first = accounts
+        .execute("a", BankCommand::Deposit(1))
+        .await
+        .unwrap()
+        .position;
 
     view.wait(
         Position {
@@ -302,7 +329,7 @@ async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
             let accounts = accounts.clone();
             tokio::spawn(async move {
                 accounts
-                    .execute(&other.to_string(), Ask::Deposit(1))
+                    .execute(&other.to_string(), BankCommand::Deposit(1))
                     .await
                     .unwrap()
             })
@@ -335,7 +362,7 @@ async fn a_new_view_says_when_it_has_caught_up() {
     let accounts = Aggregates::<Account, _>::new(&store);
     for n in 0..5_000_u64 {
         accounts
-            .execute(&(n % 3).to_string(), Ask::Deposit(1))
+            .execute(&(n % 3).to_string(), BankCommand::Deposit(1))
             .await
             .unwrap();
     }

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use backends::{Backend, Storage, conformance::names_separate};
-use bank::{Account, Ask, SOON};
+use bank::{Account, BankCommand, SOON};
 use cqrs::{
     Aggregates, CommandIds, EventError, EventStore, Projection, Reaction, Reactor, Recorded, StreamId, View,
 };
@@ -65,7 +65,7 @@ async fn names(text: &str) -> Result<(), Failed> {
 
         assert!(
             Aggregates::<Account, _>::new(&events)
-                .execute("ann", Ask::Deposit(5))
+                .execute("ann", BankCommand::Deposit(5))
                 .await
                 .is_ok()
         );
@@ -82,7 +82,7 @@ async fn names(text: &str) -> Result<(), Failed> {
 
         assert!(
             Aggregates::<Account, _>::new(&events)
-                .execute("ann", Ask::Deposit(5))
+                .execute("ann", BankCommand::Deposit(5))
                 .await
                 .is_ok()
         );
@@ -114,7 +114,7 @@ async fn records(text: &str) -> Result<(), Failed> {
             let view = View::follow(&events, Count::default());
             let reactor = Reactor::start("mails", &events, &events, mails).await?;
 
-            let Ok(done) = accounts.execute("ann", Ask::Deposit(5)).await else {
+            let Ok(done) = accounts.execute("ann", BankCommand::Deposit(5)).await else {
                 return Ok(0);
             };
 

@@ -31,7 +31,9 @@ use crate::Limit;
 ///     .plan_by(|request: &Request<()>| Some(request.extensions().get::<Customer>()?.plan.clone()))
 ///     .build()?;
 ///
-/// let (name, limit) = (String::from("pro"), String::from("100/s")); // from a database
+/// // Both come from a database.
+/// let name = String::from("pro");
+/// let limit = String::from("100/s");
 /// let customer = Customer { id: 7, plan: Plan::parse(name, &limit)? };
 /// # Ok::<(), rate_limiter::Error>(())
 /// ```

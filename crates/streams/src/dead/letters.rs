@@ -28,7 +28,8 @@ const BATCH: usize = 256;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> streams::Result<()> {
-/// let (orders, dead) = (Memory::new("orders"), Memory::new("orders.dead"));
+/// let orders = Memory::new("orders");
+/// let dead = Memory::new("orders.dead");
 /// # orders.append_one(Record::new("paid")).await?;
 /// # let billing = Consumer::join(&orders, "billing", Options::new().dead_letters(dead.clone())).await?;
 /// # billing.reject(&billing.take(1).await?[0], "no such customer");

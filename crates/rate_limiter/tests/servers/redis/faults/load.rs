@@ -88,12 +88,12 @@ struct Counts {
     failed: AtomicU64,
     ambiguous: AtomicU64,
     asked: AtomicU64,
-    told: Mutex<Told>,
+    told: Mutex<Observed>,
 }
 
 /// The responses for keys that were requested once each.
 #[derive(Clone, Default)]
-pub(crate) struct Told {
+pub(crate) struct Observed {
     /// A token was granted.
     pub(crate) granted: Vec<String>,
     /// The request failed and is safe to repeat, so nothing was taken.
@@ -118,7 +118,7 @@ pub(crate) struct Totals {
     pub(crate) failed: u64,
     /// Failed requests that may have been granted.
     pub(crate) ambiguous: u64,
-    pub(crate) told: Told,
+    pub(crate) told: Observed,
 }
 
 impl Counts {
