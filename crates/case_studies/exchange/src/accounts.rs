@@ -153,7 +153,8 @@ impl Accounts {
     /// Counts what a resting order has to hold, without taking it from what is free. For an audit.
     pub(super) fn add_held(&mut self, owner: u32, symbol: u32, order: Resting) {
         let (balance, amount) = self.balance_for(owner, symbol, order.side, order.price, order.left);
-        balance.held += amount;
+        // The orders of a damaged snapshot may need more than any balance has.
+        balance.held = balance.held.saturating_add(amount);
     }
 
     /// Checks that the total cash is still `cash` for each trader, and the total of each symbol `shares` for
@@ -235,5 +236,27 @@ impl Wire for Balance {
             free: u64::read(input)?,
             held: u64::read(input)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orders_that_need_more_than_a_balance_can_hold_fail_the_audit() {
+        let order = Resting {
+            side: Side::Buy,
+            price: 1 << 24,
+            left: 1 << 31,
+            whole: 1 << 31,
+        };
+
+        // Together they need 2^64.
+        let mut held = Accounts::new(1, 1, 0, 0);
+        for _ in 0..512 {
+            held.add_held(0, 0, order);
+        }
+        assert!(Accounts::new(1, 1, 5, 5).audit(&held, 5, 5).is_err());
     }
 }

@@ -23,6 +23,9 @@ const END: OrderId = OrderId(0);
 /// In `Slot::previous`, marks a slot that was not read yet. So a slot that is listed twice is detected.
 const UNREAD: u32 = u32::MAX;
 
+/// The most slots that are in neither list. A slot is retired after 2^32 orders, so this takes 2^52 of them.
+const MAX_RETIRED_SLOTS: usize = 1 << 20;
+
 const FLAG_BUY: u8 = 1;
 const FLAG_POST_ONLY: u8 = 2;
 
@@ -48,8 +51,9 @@ impl Book {
     /// Reads what [`write`](Self::write) has written, for an exchange with that many traders.
     pub(crate) fn read(max_price: u32, traders: u32, input: &mut &[u8]) -> Result<Self, DecodeError> {
         let slot_count = u64::read(input)?;
-        // The table also has the slot 0, which holds no order.
-        if !(1..=MAX_ORDERS as u64 + 1).contains(&slot_count) {
+        // Each listed slot takes at least a byte. The table also has the slot 0, which holds no order.
+        let max_slots = MAX_ORDERS.min(input.len() + MAX_RETIRED_SLOTS);
+        if !(1..=max_slots as u64 + 1).contains(&slot_count) {
             return Err(DecodeError::Malformed);
         }
 
@@ -70,7 +74,8 @@ impl Book {
             let slot = Slot::read(input)?;
             let is_valid = slot.owner < traders
                 && (1..=self.max_price).contains(&slot.price)
-                && (1..=slot.total).contains(&slot.remaining);
+                && (1..=slot.total).contains(&slot.remaining)
+                && !self.crosses(slot.side(), slot.price);
             if !is_valid {
                 return Err(DecodeError::Malformed);
             }
@@ -148,5 +153,36 @@ impl Wire for Slot {
             is_post_only: flags & FLAG_POST_ONLY != 0,
             ..Self::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_buy_and_a_sell_at_one_price_are_refused() {
+        let read = |ask| {
+            let buy = [1, 0, 99, 5, 5, FLAG_BUY];
+            let sell = [2, 0, ask, 5, 5, 0];
+            Book::read(200, 1, &mut &*[&[3][..], &buy, &sell, &[0, 0]].concat())
+        };
+
+        assert!(read(100).is_ok());
+        assert!(read(99).is_err());
+    }
+
+    #[test]
+    fn a_few_bytes_cannot_ask_for_the_largest_table() {
+        let read = |slot_count: u64| {
+            let mut bytes = Vec::new();
+            slot_count.write(&mut bytes);
+            bytes.extend([0, 0]);
+            Book::read(200, 1, &mut &*bytes)
+        };
+
+        // Retired slots are not listed.
+        assert!(read(1_000).is_ok());
+        assert!(read(MAX_ORDERS as u64).is_err());
     }
 }

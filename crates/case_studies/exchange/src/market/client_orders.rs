@@ -238,9 +238,14 @@ impl ClientOrders {
         let trader = self.traders.len() as u32;
         let mut trader_orders = TraderOrders::default();
 
-        let mut orders = Vec::new();
+        let mut orders: Vec<(u64, ClientOrder)> = Vec::new();
         for _ in 0..u64::read(input)? {
             let order = ClientOrder::read(input)?;
+            // The numbers ascend. With one of them twice, more orders could be finished than there are.
+            if orders.last().is_some_and(|(last, _)| *last >= order.number) {
+                return Err(DecodeError::Malformed);
+            }
+
             trader_orders
                 .numbers_by_id
                 .insert(Arc::clone(&order.id), order.number);
