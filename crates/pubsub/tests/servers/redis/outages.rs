@@ -76,7 +76,10 @@ pub(crate) async fn cut(program: &str) -> Result<(), Failed> {
         assert!(after < IN_TIME, "told after {after:?}");
     }
 
-    let missing = watch.check(&publishers.stop().await?, &["a"]).await?;
+    let published = publishers.stop().await?;
+    assert_eq!(watch.holes_until_the_end(&published, "a").await?, 5);
+
+    let missing = watch.check(&published, &["a"]).await?;
     assert!(missing > 0, "nothing was lost, so nothing was tested");
     Ok(())
 }
