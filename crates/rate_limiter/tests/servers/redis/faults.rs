@@ -45,15 +45,15 @@ async fn run_on_one(case: &str, program: &str) -> Outcome {
         "many_decisions_at_once_are_exact" => many(&server).await,
         "processes_with_different_clocks_share_one_quota" => processes::share(&server),
         "the_http_layer_limits_by_a_server" => layer::limits(&mut server).await,
-        "decisions_go_on_while_the_server_is_killed" => {
+        "decisions_go_on_while_the_server_is_killed_in_time" => {
             goes_on(&server.url(), || server.kill(), OnStoreError::Deny).await
         }
-        "decisions_go_on_while_the_server_is_frozen" => {
+        "decisions_go_on_while_the_server_is_frozen_in_time" => {
             let result = goes_on(&server.url(), || server.freeze(), OnStoreError::Allow).await;
             server.thaw()?;
             result
         }
-        "decisions_go_on_while_no_server_answers" => {
+        "decisions_go_on_while_no_server_answers_in_time" => {
             let proxy = FaultProxy::start(server.addr())?;
             let url = format!("redis://{}", proxy.addr());
 
