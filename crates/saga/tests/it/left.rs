@@ -11,6 +11,7 @@ use saga::{
     Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Phase, Recovered,
     Result, Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
 };
+use tokio::time::Instant;
 
 /// The log of a process that ends after it has written this many records of a saga. Its first list times out.
 #[derive(Debug)]
@@ -159,7 +160,10 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
         tokio::spawn(async move {
             for n in (part..count).step_by(64) {
                 // A client retries if a busy server has not responded in time.
-                while dying.execute(n, n).await.unwrap_err().kind() == ErrorKind::Timeout {}
+                let deadline = Instant::now() + Duration::from_secs(300);
+                while dying.execute(n, n).await.unwrap_err().kind() == ErrorKind::Timeout {
+                    assert!(Instant::now() < deadline, "saga {n} still times out");
+                }
             }
         })
     };
