@@ -162,6 +162,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn any_entries_are_read_back(entries in prop::collection::vec(any::<(String, String)>(), 0..4)) {
             let metadata: Metadata = entries.into_iter().collect();

@@ -494,6 +494,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn each_stream_is_applied_in_order_up_to_its_first_bad_event(
             events in prop::collection::vec((0_u8..5, prop::bool::weighted(0.1), any::<bool>()), 1..80),

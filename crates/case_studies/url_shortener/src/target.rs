@@ -386,6 +386,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         /// The fast path accepts only URLs that the parser leaves unchanged.
         #[test]
         fn the_fast_path_agrees_with_the_parser(

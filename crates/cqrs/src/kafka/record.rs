@@ -93,7 +93,7 @@ pub(super) fn read(shard: u32, message: &BorrowedMessage<'_>) -> Option<Batch> {
     parse(shard, record.payload(), metadata.map(|(_, value)| value))
 }
 
-fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<Batch> {
+pub(super) fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<Batch> {
     let input = &mut record;
     if take(input)? != [FORMAT] {
         return None;
@@ -175,6 +175,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn arbitrary_records_do_not_cause_a_panic(number: u64, input: Vec<u8>, lengths in any::<[u8; 3]>()) {
             // A valid start with arbitrary lengths, so that parsing gets past the first checks. Only a panic

@@ -285,6 +285,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         #[test]
         fn no_reply_makes_a_parser_panic(reply in anything(), after in 0..3_u64) {
             // The results do not matter, only that no parser panics.

@@ -82,6 +82,11 @@ fn threads_that_add_and_take_out_leave_the_keys_of_others() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     /// No key is missed as long as only inserted keys are removed.
     #[test]
     fn no_key_is_missed(steps in prop::collection::vec((any::<bool>(), 0..60_u64), 1..600)) {

@@ -21,6 +21,11 @@ fn is_union<F: Insert + Merge>(new: impl Fn() -> F, left: &[u64], right: &[u64])
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     #[test]
     fn merged_filters_are_that_of_all_keys(
         left in prop::collection::vec(0..2_000_u64, 0..300),

@@ -440,6 +440,11 @@ impl Reader {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     /// For every way of reading, delivered and lost messages add up to the published ones.
     #[test]
     fn every_message_is_delivered_or_told_as_lost(steps in steps()) {

@@ -11,7 +11,10 @@ use proptest::prelude::*;
 use rate_limiter::{Algorithm, Direct, ErrorKind, Limit, Memory, Quota};
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
     fn decides_as_a_single_key(

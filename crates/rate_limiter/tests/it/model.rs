@@ -206,7 +206,10 @@ fn agrees<R: Rule, M: Model>(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(1_000)
+    })]
 
     #[test]
     fn token_bucket(quota in quotas(3_600_000_000), burst in 1_u64..=1_000, requests in requests(), start in 0_u64..1 << 50) {
@@ -358,6 +361,11 @@ fn packs<R: Rule>(rule: &R, start: u64, pauses: &[(f64, u32)], period: f64) -> R
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     #[test]
     fn a_packed_state_decides_as_the_state(
         (tokens, seconds) in (1_u64..300_000, 1_u64..100_000), start in 0..1_u64 << 51, requests in requests(),

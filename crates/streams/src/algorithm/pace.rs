@@ -113,6 +113,11 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
         /// Several consumers share one rate. In each step, one of them leases time for `count` entries, and
         /// is `late` by some nanoseconds for each departure.
         #[test]

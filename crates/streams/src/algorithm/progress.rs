@@ -406,7 +406,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::with_cases(48)
+        })]
 
         #[test]
         fn a_size_limit_marks_no_open_entry_as_done_and_makes_no_retry_earlier(

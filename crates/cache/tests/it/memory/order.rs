@@ -112,6 +112,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
     #[test]
     fn lru_evicts_what_was_used_longest_ago(capacity in 1_usize..50, steps in steps()) {
         let (store, _) = store(capacity, Policy::Lru);
