@@ -5,7 +5,20 @@
     reason = "each function panics if its property is broken"
 )]
 
-use crate::{Checkpoint, progress::Progress};
+#[cfg(feature = "kafka")]
+pub use crate::kafka::fuzz::record;
+use crate::{Checkpoint, Metadata, progress::Progress};
+
+/// The stored metadata of an event is refused, or is stored again without a change.
+pub fn metadata(bytes: &[u8]) {
+    let Ok(metadata) = Metadata::decode(bytes) else {
+        return;
+    };
+
+    let encoded = metadata.encode();
+    assert!(encoded.len() <= bytes.len());
+    assert_eq!(Metadata::decode(&encoded), Ok(metadata));
+}
 
 /// The stored progress of a reader is refused, or is stored again without a change.
 pub fn progress(bytes: &[u8]) {
@@ -59,6 +72,12 @@ mod tests {
     #[test]
     fn any_progress_is_refused_or_stored_again_without_a_change() {
         check_mutations(&[STORED], progress);
+    }
+
+    #[test]
+    fn any_metadata_is_refused_or_stored_again_without_a_change() {
+        let sample = Metadata::new().with("user", "Zoë").with("a", "").with("", "b");
+        check_mutations(&[sample.encode()], metadata);
     }
 
     #[test]

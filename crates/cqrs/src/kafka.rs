@@ -28,6 +28,8 @@ use tokio::time::timeout;
 
 use crate::{Batch, Capability, Checkpoint, Feed, follower::AbortOnDrop, memory::closed};
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod history;
 mod partition;
 mod record;

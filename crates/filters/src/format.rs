@@ -197,7 +197,7 @@ fn read_u64(bytes: &[u8], offset: usize) -> u64 {
 }
 
 /// Returns the checksum of an encoded filter, which covers all bytes but its own.
-fn checksum(bytes: &[u8]) -> u64 {
+pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     let (header_bytes, table) = bytes.split_at(HEADER_LEN);
     xxh3_64_with_seed(table, xxh3_64(&header_bytes[..HEADER_LEN - 8]))
 }

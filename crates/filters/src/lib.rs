@@ -23,6 +23,8 @@ mod deprecated;
 mod filter;
 mod format;
 mod fuse;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod hash;
 mod key;
 mod keyed;

@@ -5,6 +5,8 @@
     reason = "each function panics if its property is broken"
 )]
 
+#[cfg(feature = "kafka")]
+pub use crate::kafka::fuzz::command;
 use crate::{Cause, codec::Reader, plan::Plan, record::Event, rule::State, step_set::StepSet};
 
 /// Reads `bytes` as the records of a saga, each after its length, and replays them up to the first invalid

@@ -68,6 +68,8 @@ use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored
 mod command;
 mod compact;
 mod follower;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod offsets;
 mod pending_commands;
 mod producer;

@@ -24,6 +24,8 @@ pub(crate) mod entry;
 #[cfg(feature = "journal")]
 pub(crate) mod file;
 pub(crate) mod frame;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 pub(crate) mod setup;
 
 use entry::Entry;

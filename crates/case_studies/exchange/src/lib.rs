@@ -21,6 +21,8 @@ mod book;
 mod command;
 mod deprecated;
 mod engine;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod gateway;
 #[cfg(feature = "http")]
 pub mod http;

@@ -30,6 +30,8 @@ mod counts;
 mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 #[cfg(feature = "http")]
 pub mod http;
 mod id;

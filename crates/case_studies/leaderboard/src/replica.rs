@@ -155,7 +155,7 @@ impl Replica {
     }
 }
 
-fn encode(scores: &[Score]) -> Vec<u8> {
+pub(crate) fn encode(scores: &[Score]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + scores.len() * SCORE_BYTES);
     bytes.push(VERSION);
 
@@ -167,7 +167,7 @@ fn encode(scores: &[Score]) -> Vec<u8> {
 }
 
 /// The scores in a message; `None` for another version, or if the last score is incomplete.
-fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = Score>> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<impl Iterator<Item = Score>> {
     let body = bytes.strip_prefix(&[VERSION])?;
     let (encoded_scores, remainder) = body.as_chunks::<SCORE_BYTES>();
     if !remainder.is_empty() {

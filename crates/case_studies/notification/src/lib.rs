@@ -38,6 +38,11 @@ mod deprecated;
 mod disk;
 #[cfg(feature = "channels")]
 mod email;
+#[cfg(all(
+    any(test, fuzzing),
+    any(feature = "redis", feature = "kafka", feature = "postgres")
+))]
+pub mod fuzz;
 #[cfg(feature = "channels")]
 mod http_client;
 mod idempotency;

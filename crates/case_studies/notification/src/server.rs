@@ -46,7 +46,7 @@ mod kafka;
 mod loaded;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod record;
+pub(crate) mod record;
 #[cfg(feature = "redis")]
 mod redis;
 mod storage;

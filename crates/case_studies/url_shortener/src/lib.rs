@@ -19,6 +19,8 @@ mod deprecated;
 mod details;
 #[cfg(feature = "disk")]
 mod disk;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 #[cfg(feature = "http")]
 pub mod http;
 mod memory;

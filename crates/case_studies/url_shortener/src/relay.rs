@@ -329,7 +329,7 @@ fn split_into_parts(batch: &Batch) -> impl Iterator<Item = Batch> {
 
 /// Format version 1: `clicks1 writer number is_last offered dropped`, and for each distinct click a line
 /// `code hour clicks referrer`.
-fn encode(batch: &Batch) -> String {
+pub(crate) fn encode(batch: &Batch) -> String {
     let Batch {
         writer,
         number,
@@ -359,7 +359,7 @@ fn encode(batch: &Batch) -> String {
 }
 
 /// Decodes a batch; `None` if the format is wrong or the totals do not match.
-fn decode(bytes: &[u8]) -> Option<Batch> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Batch> {
     let mut lines = str::from_utf8(bytes).ok()?.strip_prefix("clicks1 ")?.split('\n');
     let mut header = lines.next()?.split(' ');
     let writer = header.next()?.parse().ok()?;

@@ -393,6 +393,12 @@ mod tests {
         assert_eq!(Command::read(b""), Err(Unreadable::Damaged));
     }
 
+    #[test]
+    fn any_record_is_refused_or_written_again_without_a_change() {
+        let samples: Vec<_> = commands().iter().map(|command| command.write(TICKET)).collect();
+        testkit::check_mutations(&samples, crate::fuzz::command);
+    }
+
     /// Existing logs must open in every later release.
     #[test]
     fn the_format_is_the_one_of_the_first_release() {

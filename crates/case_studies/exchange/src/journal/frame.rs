@@ -49,7 +49,7 @@ const LATER_RELEASE: &str = "the journal has entries of a later release";
 const HEADER_LEN: usize = 12;
 
 /// Writes a frame.
-#[cfg(feature = "journal")]
+#[cfg(any(test, fuzzing, feature = "journal"))]
 pub(super) fn write_frame(content: Content, bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     // The header is filled in below, once the payload and its checksum are known.

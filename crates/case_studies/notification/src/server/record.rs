@@ -35,12 +35,12 @@ const NO_TEXT: u32 = u32::MAX;
 /// A notification as it was loaded. Its plan is still text, and `entry.plan` is `None`: the caller sets that
 /// once it knows the newest progress.
 #[derive(Debug)]
-pub(super) struct StoredNotification {
-    pub(super) entry: Entry,
-    pub(super) plan: Option<StoredPlan>,
+pub(crate) struct StoredNotification {
+    pub(crate) entry: Entry,
+    pub(crate) plan: Option<StoredPlan>,
 }
 
-pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {
+pub(crate) fn encode_progress(progress: &Progress) -> Vec<u8> {
     // The version and the two times take 20 bytes.
     let mut bytes = Vec::with_capacity(20 + DELIVERIES_LEN);
     bytes.extend(progress.version.to_le_bytes());
@@ -50,11 +50,11 @@ pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode_progress(bytes: &[u8]) -> Option<Progress> {
+pub(crate) fn decode_progress(bytes: &[u8]) -> Option<Progress> {
     Decoder(bytes).progress()
 }
 
-pub(super) fn encode_notification(entry: &Entry) -> Vec<u8> {
+pub(crate) fn encode_notification(entry: &Entry) -> Vec<u8> {
     let mut bytes = encode_progress(&entry.progress());
     bytes.extend(entry.tenant.to_le_bytes());
     bytes.extend(entry.to.0.to_le_bytes());
@@ -71,7 +71,7 @@ pub(super) fn encode_notification(entry: &Entry) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotification> {
+pub(crate) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotification> {
     let mut decoder = Decoder(bytes);
     let progress = decoder.progress()?;
 
@@ -110,7 +110,7 @@ pub(super) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotific
 }
 
 /// Encodes when a message was given up, and why.
-pub(super) fn encode_dead_letter(at: Time, reason: &str) -> Vec<u8> {
+pub(crate) fn encode_dead_letter(at: Time, reason: &str) -> Vec<u8> {
     /// Servers may give long reasons.
     const MAX_REASON_BYTES: usize = 2_000;
 
@@ -118,7 +118,7 @@ pub(super) fn encode_dead_letter(at: Time, reason: &str) -> Vec<u8> {
     [&at.as_nanos().to_le_bytes(), reason.as_bytes()].concat()
 }
 
-pub(super) fn decode_dead_letter(bytes: &[u8]) -> Option<(Time, Box<str>)> {
+pub(crate) fn decode_dead_letter(bytes: &[u8]) -> Option<(Time, Box<str>)> {
     let mut decoder = Decoder(bytes);
     let at = decoder.time()?;
     let Decoder(reason) = decoder;
@@ -126,16 +126,16 @@ pub(super) fn decode_dead_letter(bytes: &[u8]) -> Option<(Time, Box<str>)> {
 }
 
 /// Encodes which notification has an idempotency key, and since when.
-pub(super) fn encode_key_claim(id: u64, at: Time) -> Vec<u8> {
+pub(crate) fn encode_key_claim(id: u64, at: Time) -> Vec<u8> {
     [id.to_le_bytes(), at.as_nanos().to_le_bytes()].concat()
 }
 
-pub(super) fn decode_key_claim(bytes: &[u8]) -> Option<(u64, Time)> {
+pub(crate) fn decode_key_claim(bytes: &[u8]) -> Option<(u64, Time)> {
     let mut decoder = Decoder(bytes);
     Some((decoder.u64()?, decoder.time()?))
 }
 
-pub(super) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
+pub(crate) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
     // `choices` has the opt-outs and the addresses that are gone, as bits.
     let mut bytes = record.choices.to_le_bytes().to_vec();
     push_text(&mut bytes, Some(&record.name));
@@ -145,7 +145,7 @@ pub(super) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode_recipient(id: RecipientId, bytes: &[u8]) -> Option<RecipientRecord> {
+pub(crate) fn decode_recipient(id: RecipientId, bytes: &[u8]) -> Option<RecipientRecord> {
     let mut decoder = Decoder(bytes);
     let choices = decoder.u64()?;
     // A missing name counts as damage, too.
