@@ -138,6 +138,7 @@ mod tests {
             ["weekly mon,thu 09:00", "UTC"],
             ["monthly 1 09:00", "UTC"],
             ["every 6h until 2027-06-01T00:00:00Z", "UTC"],
+            ["every 1d until 2927-06-01T00:00:00Z", "UTC"],
             ["digest 3600000000000", "UTC"],
         ];
 

@@ -304,7 +304,10 @@ fn parse_weekdays(names: &[&str]) -> Option<u8> {
 fn parse_end(text: &str) -> Result<Time> {
     // `from_str` has lowercased the text. This restores the `T` and the `Z` of the timestamp.
     let end = text.trim().to_uppercase().parse::<Timestamp>().ok();
-    end.and_then(|end| from_unix_seconds(end.as_second()))
+    // An end is stored in whole seconds, so a later one than `Time` can hold becomes its last whole second.
+    let last_second = unix_seconds(Time::from_nanos(u64::MAX));
+
+    end.and_then(|end| from_unix_seconds(end.as_second().min(last_second)))
         .ok_or_else(|| {
             let text = format!(
                 "{} is not a valid end; write it like 2027-12-31T00:00:00Z",
