@@ -62,6 +62,6 @@ mod tests {
         let samples = headers.map(|header| [header, &written].concat());
 
         assert!(samples.iter().all(|sample| read(sample).is_some()));
-        testkit::check_mutations(&samples, crate::fuzz::record);
+        testkit::check_mutations(&samples, record);
     }
 }

@@ -145,7 +145,7 @@ mod tests {
     use testkit::check_mutations;
 
     use super::*;
-    use crate::{fuzz, journal::append_command, wire::Wire};
+    use crate::{journal::append_command, wire::Wire};
 
     const fn limit(side: Side, price: u32, quantity: u32) -> Order {
         Order {
@@ -204,7 +204,7 @@ mod tests {
         let samples = [plain, with_entries(&entries), compacted];
 
         assert!(samples.iter().all(|sample| replay(&[sample]).unwrap().is_some()));
-        check_mutations(&samples, fuzz::journal);
+        check_mutations(&samples, journal);
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
 
         let replayed = replay(&[&with_entries(&entries)]).unwrap().unwrap();
         assert_eq!(replayed.state(), market.state());
-        check_mutations(&[entries], fuzz::entries);
+        check_mutations(&[entries], super::entries);
     }
 
     #[test]
@@ -225,7 +225,7 @@ mod tests {
         let sample = [vec![reasons.len() as u8], reasons, state_without_header(&market)].concat();
 
         assert_eq!(restore(&sample).unwrap().state(), market.state());
-        check_mutations(&[sample], fuzz::snapshot);
+        check_mutations(&[sample], snapshot);
     }
 
     #[test]
