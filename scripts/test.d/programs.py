@@ -1,4 +1,8 @@
-"""Builds the test programs of the workspace, lists their tests, and runs a selection of them."""
+"""Builds the test programs of the workspace, lists their tests, and runs a selection of them.
+
+The tests of a program share one process, and so one keyspace with its tables. cargo-nextest starts a process for each test, and takes more
+than twice as long on CQL.
+"""
 from __future__ import annotations
 
 import json
