@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use bench::{
-    Amount, Config, ExitStatus, ExtendedReport, Pacing, Progress, Report, SCHEMA_VERSION, Usage,
+    Amount, Config, ExitStatus, ExtendedReport, Output, Pacing, Progress, Report, SCHEMA_VERSION, Usage,
     calibrate as calibration,
     compare::{Comparison, in_common_unit},
     format::nanos,
@@ -50,6 +50,15 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
 }
 
 pub(crate) fn render(json: &Path, page: &Path) -> anyhow::Result<ExitStatus> {
+    let files = Output {
+        json: Some(json.to_owned()),
+        report: Some(page.to_owned()),
+        hgrm: None,
+    };
+    if files.check().is_err() {
+        return Err(Usage(format!("the page would overwrite the report {}", json.display())).into());
+    }
+
     let report = read(json)?;
     fs::write(page, html::render_extended(&report)).with_context(|| page.display().to_string())?;
     Ok(ExitStatus::Ok)

@@ -11,9 +11,9 @@
 //! | the medians of the reports, which `--json` writes | [`results`] |
 //! | showing them | [`columns`], [`findings`], [`text`], [`page`] |
 
-use std::{fs, path::Path};
+use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use bench::ExitStatus;
 use clap::{ArgMatches, Args as _, Command, FromArgMatches};
 
@@ -59,6 +59,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         bench::check_writable(path).with_context(|| path.display().to_string())?;
     }
 
+    let output = args.output();
     let runner = Runner::new()?;
     let mut progress = Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet);
     let mut results = Results::new(args.seed);
@@ -74,10 +75,9 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         let is_interrupted = runner.is_interrupted();
         results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
 
-        // Only regular files can be overwritten later, so a pipe such as `/dev/stdout` is written once, after
-        // the loop. If one of saving and printing fails, the other still happens.
-        let printed = bench::print(&table);
-        save(&results, &args, Path::is_file)?;
+        // If one of saving and printing fails, the other still happens.
+        let printed = output.print(&table);
+        save(&results, &args, can_be_overwritten)?;
         printed?;
 
         if is_interrupted {
@@ -85,12 +85,15 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         }
     }
 
-    // Saving always follows printing. If standard output is redirected to one of the files, the result then
-    // replaces the tables, as the report of a load test does.
-    bench::print(&text::footer(&results))?;
-    save(&results, &args, |_| true)?;
+    output.print(&text::footer(&results))?;
+    save(&results, &args, |path| !can_be_overwritten(path))?;
 
     Ok(results.exit_status())
+}
+
+/// Pipes and standard output cannot, so they are written once, at the end.
+fn can_be_overwritten(path: &Path) -> bool {
+    path.is_file() && !bench::is_stdout(path)
 }
 
 /// Writes the results to those paths of `--json` and `--report` that `is_selected` accepts.
@@ -106,5 +109,5 @@ fn save(results: &Results, args: &Args, is_selected: fn(&Path) -> bool) -> anyho
 }
 
 fn write(path: &Path, content: &str) -> anyhow::Result<()> {
-    fs::write(path, content).with_context(|| path.display().to_string())
+    bench::write_file(path, content).map_err(|error| anyhow!(error))
 }

@@ -96,26 +96,43 @@ impl Output {
     ///
     /// # Errors
     ///
-    /// Returns an error if a file cannot be written; the error names the file.
+    /// Returns the first error of printing or of writing a file; the latter names the file.
     pub fn write_extended(&self, report: &ExtendedReport, run: &Run) -> Result<(), BoxError> {
-        // Print first, so that the result is not lost if a file cannot be written.
-        print(&format!("{report}\n"))?;
+        // Every output is attempted, so that the result is not lost if one of them fails.
+        let mut results = vec![self.print(&format!("{report}\n")).map_err(Into::into)];
+
         if let Some(path) = &self.json {
-            write_file(path, |out| Ok(serde_json::to_writer_pretty(out, report)?))?;
+            results.push(write_with(path, |out| {
+                Ok(serde_json::to_writer_pretty(out, report)?)
+            }));
         }
 
         if let Some(path) = &self.report {
-            write_file(path, |out| {
-                out.write_all(html::render_extended(report).as_bytes())
-            })?;
+            results.push(write_file(path, &html::render_extended(report)));
         }
 
         if let Some(path) = &self.hgrm {
             // Only an open loop has response times, which count from when an operation was due.
             let latency = run.records.response().unwrap_or_else(|| run.records.service());
-            write_file(path, |out| write_hgrm(out, &latency, NANOS_PER_MICRO))?;
+            results.push(write_with(path, |out| write_hgrm(out, &latency, NANOS_PER_MICRO)));
         }
-        Ok(())
+
+        results.into_iter().collect()
+    }
+
+    /// Prints text for people. It goes to standard error if one of the files is standard output, which then
+    /// has only that file's content.
+    ///
+    /// # Errors
+    ///
+    /// As for [`print()`].
+    pub fn print(&self, text: &str) -> io::Result<()> {
+        if self.files().any(|(_, path)| is_stdout(path)) {
+            let _ = io::stderr().write_all(text.as_bytes());
+            return Ok(());
+        }
+
+        print(text)
     }
 }
 
@@ -159,25 +176,56 @@ pub fn check_writable(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the file and its directory, and fills it by `write`. An error names the file.
-fn write_file(
-    path: &Path,
-    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
-) -> Result<(), BoxError> {
-    create_and_write(path, write).map_err(|error| format!("{}: {error}", path.display()).into())
+/// Replaces the content of a file, and creates it and its directory if they are missing. Standard output is
+/// written where it stands, so that `/dev/stdout >> log` appends.
+///
+/// # Errors
+///
+/// Returns an error if the file cannot be written; the error names the file.
+pub fn write_file(path: &Path, content: &str) -> Result<(), BoxError> {
+    write_with(path, |out| out.write_all(content.as_bytes()))
 }
 
-fn create_and_write(
-    path: &Path,
-    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
-) -> io::Result<()> {
+/// The variant of [`write_file`] whose content comes from `write`.
+fn write_with(path: &Path, write: impl FnOnce(&mut Writer) -> io::Result<()>) -> Result<(), BoxError> {
+    let written = open(path).and_then(|mut out| {
+        write(&mut out)?;
+        out.flush()
+    });
+
+    written.map_err(|error| format!("{}: {error}", path.display()).into())
+}
+
+type Writer = BufWriter<Box<dyn Write>>;
+
+fn open(path: &Path) -> io::Result<Writer> {
+    if is_stdout(path) {
+        return Ok(BufWriter::new(Box::new(io::stdout())));
+    }
+
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
+    Ok(BufWriter::new(Box::new(File::create(path)?)))
+}
 
-    let mut out = BufWriter::new(File::create(path)?);
-    write(&mut out)?;
-    out.flush()
+/// Whether `path` is the pipe or the file to which standard output is redirected. A device, such as a
+/// terminal, does not count.
+#[must_use]
+pub fn is_stdout(path: &Path) -> bool {
+    #[cfg(unix)]
+    if let (Ok(file), Ok(stdout)) = (fs::metadata(path), fs::metadata("/dev/stdout")) {
+        use std::os::unix::fs::FileTypeExt;
+        return !file.file_type().is_char_device() && is_same_inode(&file, &stdout);
+    }
+
+    false
+}
+
+#[cfg(unix)]
+fn is_same_inode(a: &fs::Metadata, b: &fs::Metadata) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
 /// Whether both paths lead to one file, which need not exist yet. A device or a pipe may have two names, as a
@@ -191,10 +239,7 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
         (Ok(metadata), _) if !metadata.is_file() => false,
         // Hard links have only this in common.
         #[cfg(unix)]
-        (Ok(a), Ok(b)) => {
-            use std::os::unix::fs::MetadataExt;
-            (a.dev(), a.ino()) == (b.dev(), b.ino())
-        }
+        (Ok(a), Ok(b)) => is_same_inode(&a, &b),
         _ => {
             let mut links_left = MAX_LINKS;
             resolve(a, &mut links_left) == resolve(b, &mut links_left)

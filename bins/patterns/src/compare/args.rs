@@ -97,14 +97,13 @@ impl Args {
         flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next())
     }
 
-    /// Refuses one file for both `--json` and `--report`.
-    pub(super) fn check_files(&self) -> Result<(), String> {
-        let output = Output {
+    /// The files of `--json` and `--report`.
+    pub(super) fn output(&self) -> Output {
+        Output {
             json: self.json.clone(),
             report: self.report.clone(),
             hgrm: None,
-        };
-        output.check()
+        }
     }
 
     /// Refuses a flag after `--` that the comparison sets itself. With it, a row could name one backend, and

@@ -79,7 +79,7 @@ impl Addresses {
 impl Plan {
     /// The plans of the patterns that `args` names.
     pub(super) fn for_all_patterns(args: &Args) -> Result<Vec<Self>, Usage> {
-        args.check_files().map_err(Usage)?;
+        args.output().check().map_err(Usage)?;
 
         let is_overview = args.patterns == ["all"];
         let patterns: Vec<_> = if is_overview {

@@ -22,7 +22,6 @@ pub(crate) fn trials() -> Trials {
         a_password_with_commas_is_not_shown,
         a_variant_without_its_backend_is_named,
         the_result_is_saved_although_it_cannot_be_printed,
-        json_replaces_the_tables_in_a_redirected_standard_output,
         under_nohup_a_hangup_does_not_interrupt,
     ];
     trials.add("memory", in_memory.into());
@@ -209,23 +208,6 @@ fn the_result_is_saved_although_it_cannot_be_printed() {
     let result: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
     assert_eq!(rows(&result)[0]["outcome"], "held");
     assert_eq!(result["interrupted"], true);
-}
-
-fn json_replaces_the_tables_in_a_redirected_standard_output() {
-    // Elsewhere, opening `/dev/stdout` duplicates the descriptor, and does not empty the file.
-    if !cfg!(target_os = "linux") {
-        return;
-    }
-
-    let scratch = Scratch::new().unwrap();
-    let path = scratch.path().join("result.json");
-    let mut command = PATTERNS
-        .command("compare rate-limiter --only gcra --rounds 1 --requests 1k --json /dev/stdout -- --keys 10");
-    let output = command.stdout(fs::File::create(&path).unwrap()).output().unwrap();
-    assert_eq!(output.status.code(), Some(0));
-
-    let result: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
-    assert_eq!(rows(&result)[0]["outcome"], "held");
 }
 
 fn under_nohup_a_hangup_does_not_interrupt() {

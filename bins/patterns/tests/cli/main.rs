@@ -26,6 +26,8 @@ fn main() -> ExitCode {
         every_subcommand_has_the_help_of_its_binary_with_examples_to_paste,
         flags_exit_codes_and_reports_are_those_of_the_binaries,
         two_reports_cannot_go_to_one_file_by_any_path,
+        json_on_standard_output_stands_alone_and_erases_nothing,
+        a_file_is_written_although_another_output_fails,
         equal_requests_in_other_batches_do_not_differ,
         the_demonstration_shows_four_patterns_in_two_lines_each,
         ctrl_c_ends_the_demonstration_and_leaves_nothing,
@@ -167,6 +169,41 @@ fn two_reports_cannot_go_to_one_file_by_any_path() {
     assert_eq!(fs::read_to_string(path("old")).unwrap(), "earlier report");
     assert!(!path("new").exists() && !path("missing").exists());
     assert!(run("bench noop", "new", "missing/new").status.success());
+
+    let report = path("new").display().to_string();
+    PATTERNS.refuses(&format!("bench render {report} {report}"), 2, "would overwrite");
+}
+
+fn json_on_standard_output_stands_alone_and_erases_nothing() {
+    const EARLIER: &str = "earlier line\n";
+    let scratch = Scratch::new().unwrap();
+    let log = scratch.path().join("log");
+
+    for command in ["bench noop", "compare rate-limiter --only gcra --rounds 1"] {
+        let line = format!("{command} --requests 4 --json /dev/stdout");
+        let piped = PATTERNS.run(&line);
+        serde_json::from_str::<serde_json::Value>(&piped.stdout).unwrap();
+        assert!(piped.stderr.contains("p99"), "{}", piped.stderr);
+
+        fs::write(&log, EARLIER).unwrap();
+        let appending = fs::File::options().append(true).open(&log).unwrap();
+        PATTERNS.command(&line).stdout(appending).output().unwrap();
+
+        let content = fs::read_to_string(&log).unwrap();
+        serde_json::from_str::<serde_json::Value>(content.strip_prefix(EARLIER).unwrap()).unwrap();
+    }
+}
+
+fn a_file_is_written_although_another_output_fails() {
+    let scratch = Scratch::new().unwrap();
+    let directory = scratch.path().display();
+
+    // A directory cannot be written as a file.
+    let ended = PATTERNS.run(&format!(
+        "bench noop --requests 4 --json {directory} --hgrm {directory}/latencies"
+    ));
+    assert_eq!(ended.code, Some(1), "{}", ended.stderr);
+    assert!(scratch.path().join("latencies").is_file());
 }
 
 fn equal_requests_in_other_batches_do_not_differ() {
