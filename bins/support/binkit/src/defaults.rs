@@ -53,6 +53,7 @@ fn batched_load(command: &str, backend: Backend) -> Option<Load> {
         ("pubsub", Redis | RedisCluster) => (20, 250),
         ("pubsub", Kafka | KafkaCluster) => (8, 1_000),
         ("realtime-dashboard", Kafka | KafkaCluster) => (256, 512),
+        ("realtime-dashboard", RedisCluster) => (64, 512),
         ("realtime-dashboard", _) => (8, 512),
         _ => return None,
     };
