@@ -90,7 +90,8 @@ class Kind:
         """Links `path` in the directory `bin`, where tests look for programs to start private servers."""
         link = self.home / "bin" / program
         link.parent.mkdir(parents=True, exist_ok=True)
-        if not link.is_symlink() or Path(os.readlink(link)) != path:
+        # With that directory on PATH, `path` is the link itself.
+        if not (link.exists() and link.samefile(path)):
             link.unlink(missing_ok=True)
             link.symlink_to(path)
 
