@@ -162,7 +162,8 @@ class RedisCluster(Redis):
 
     def command(self, node):
         # By default, the first synchronisation of a replica is delayed by 5 s. A master that dies before it would not be replaced.
-        return [*super().command(node), "--cluster-enabled", "yes", "--cluster-node-timeout", 2000, "--repl-diskless-sync-delay", 0]
+        return [*super().command(node), "--cluster-enabled", "yes", "--cluster-node-timeout", 2000, "--repl-diskless-sync-delay", 0,
+                "--cluster-link-sendbuf-limit", "256mb"]
 
     def answers(self, node):
         with clients.Redis(node.listens[0]) as redis:

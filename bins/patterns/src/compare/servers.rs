@@ -117,6 +117,8 @@ impl Source {
             }
             Self::PrivateCluster { program, masters } => {
                 let builder = RedisCluster::builder(program).masters(*masters).replicas(1);
+                // Without a limit, 10M published messages leave gigabytes in the buffers for the replicas.
+                let builder = builder.arg("--cluster-link-sendbuf-limit").arg("256mb");
                 let cluster = builder.arg(option).arg(value).start();
                 Storage::Cluster(cluster.context("Redis Cluster did not start")?)
             }
