@@ -13,7 +13,7 @@ use crate::{final_state::FinalState, state::RunState};
 
 /// If nothing arrives for this long, nothing is in flight.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
-/// A last message that has not arrived by then is lost.
+/// If the backlog does not shrink for this long, the rest of it is lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// If nothing is read for this long, the wait for the subscribers is given up.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,8 +29,8 @@ impl<B: Bus> RunState<B> {
 
         // A shared bus is on a server. There, messages may still be in flight, and closing would lose them.
         let drain_time = if capability.shared {
-            // After a timeout, the checks below report the missing messages.
-            let _ = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages()).await;
+            // If messages are still missing after this, the checks below report them.
+            self.drain().await;
             // The time is taken before closing, which takes a while in which nothing is read.
             let drain_time = clock.now().since(start);
             self.close().await;
@@ -77,9 +77,26 @@ impl<B: Bus> RunState<B> {
         }
     }
 
+    /// Waits for the last messages as long as the backlog shrinks. Publishers on Kafka do not wait for
+    /// subscribers, so the backlog of a long run can take minutes.
+    async fn drain(&self) {
+        loop {
+            let previous_count = self.accounted();
+            let mut probes = 0;
+            let result = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages(&mut probes)).await;
+
+            // Probes are no progress, and each may have reached every subscriber.
+            let has_shrunk = self.accounted() > previous_count + probes * self.checks.len() as u64;
+            if result.is_ok() || !has_shrunk {
+                return;
+            }
+        }
+    }
+
     /// Waits until all subscribers have the last message of each publisher on each topic. If nothing arrives
-    /// any more, this publishes one more message there: a subscriber notices a loss only by a later message.
-    async fn wait_for_last_messages(&self) {
+    /// any more, this publishes a *probe* there, and counts it in `probes`: a subscriber notices a loss only by
+    /// a later message.
+    async fn wait_for_last_messages(&self, probes: &mut u64) {
         let mut previous_count = None;
         loop {
             let incomplete_streams = self.incomplete_streams();
@@ -90,6 +107,7 @@ impl<B: Bus> RunState<B> {
             let has_stalled = previous_count == Some(self.accounted());
             if has_stalled {
                 for (publisher, topic) in incomplete_streams {
+                    *probes += 1;
                     // A failure is tried again in the next round.
                     let _ = self.publish(publisher, topic, None).await;
                 }
