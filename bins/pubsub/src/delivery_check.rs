@@ -22,6 +22,8 @@ pub(crate) struct Published {
     pub(crate) topics: Topics,
     pub(crate) ledger: Ledger,
     pub(crate) payloads: Payloads,
+    /// Whether a message may still be in flight after it was published, as it is with a server.
+    pub(crate) may_be_in_flight: bool,
 }
 
 /// The check of a subscription, or of a group, whose members share their messages.
@@ -55,6 +57,8 @@ pub(crate) struct Tally {
     pub(crate) gaps: u64,
     /// Missing messages for which no loss was reported.
     pub(crate) silent: u64,
+    /// Messages whose publishing had an unknown outcome.
+    pub(crate) uncertain: u64,
     /// Messages that came twice, or after a later one.
     pub(crate) duplicates: u64,
     /// Messages that are damaged, or whose topic does not match.
@@ -113,24 +117,25 @@ impl DeliveryCheck {
         }
     }
 
-    /// Records an event. For a timed message, returns when it was sent. `is_over`
-    /// tells that the publishers have stopped, so that the end of the subscription is expected.
+    /// Records an event. For a timed message, returns when it was sent. `is_closing` tells that the bus is
+    /// being closed, so that the end of the subscription is expected.
     pub(crate) fn record(
         &mut self,
         event: &Event,
         published: &Published,
-        is_over: bool,
+        is_closing: bool,
     ) -> Option<SendTimes> {
-        let times = self.apply(event, published, is_over);
+        let times = self.apply(event, published, is_closing);
 
-        // Adding up the ledger is slow, and only a disconnection needs the result.
-        if self.disconnects_when_full {
+        // Adding up the ledger is slow, and only a disconnection needs the result. It is no lower bound if
+        // messages are in flight, since a disconnected subscription never learns of those.
+        if self.disconnects_when_full && !published.may_be_in_flight {
             self.published_before_event = self.bounds(published).min;
         }
         times
     }
 
-    fn apply(&mut self, event: &Event, published: &Published, is_over: bool) -> Option<SendTimes> {
+    fn apply(&mut self, event: &Event, published: &Published, is_closing: bool) -> Option<SendTimes> {
         match event {
             Event::Message(message) => return self.record_message(message, published),
             Event::Lagged(lost) => {
@@ -142,7 +147,7 @@ impl DeliveryCheck {
                 self.tally.gaps += 1;
                 self.loss_reports += 1;
             }
-            Event::Closed if is_over => {}
+            Event::Closed if is_closing => {}
             // The subscription was disconnected during the run, so it cannot be expected to have all
             // messages.
             Event::Closed => {
@@ -232,9 +237,10 @@ impl DeliveryCheck {
         let mut tally = self.tally;
         tally.may_repeat = acks && matches!(self.seen, Seen::AnyOrder(_));
         tally.was_disconnected = self.expected_at_disconnect.is_some();
-        tally.expected = self
-            .expected_at_disconnect
-            .unwrap_or_else(|| self.bounds(published));
+
+        let all = self.bounds(published);
+        tally.expected = self.expected_at_disconnect.unwrap_or(all);
+        tally.uncertain = all.max - all.min;
 
         // Messages that are missing at the end of a stream are silent too, unless a loss was reported.
         if let Seen::InOrder(last_messages) = &self.seen {
@@ -282,11 +288,14 @@ impl Tally {
         self.duplicates == 0 || self.may_repeat
     }
 
-    /// Whether a loss was reported wherever messages are missing, except for those that may not have been
-    /// published.
+    /// The messages that are missing without a report, except for those that may not have been published.
+    pub(crate) fn unreported(&self) -> u64 {
+        self.silent.saturating_sub(self.uncertain)
+    }
+
+    /// Whether a loss was reported wherever messages are missing.
     pub(crate) fn are_losses_reported(&self) -> bool {
-        let uncertain = self.expected.max - self.expected.min;
-        self.silent <= uncertain
+        self.unreported() == 0
     }
 }
 

@@ -3,7 +3,7 @@
 //! A *stream* is the messages of one publisher on one topic. A message is *accounted for* once a subscriber
 //! has received it, or the bus has reported it as lost.
 
-use std::{collections::BTreeSet, panic::resume_unwind, time::Duration};
+use std::{collections::BTreeSet, panic::resume_unwind, sync::atomic::Ordering, time::Duration};
 
 use clock::{Clock, PreciseClock};
 use pubsub::Bus;
@@ -24,6 +24,7 @@ impl<B: Bus> RunState<B> {
         let clock = PreciseClock::new();
         let start = clock.now();
         let capability = self.buses[0].capability();
+        let confirmed = self.published().ledger.sum().min;
         // Tells the subscribers that publishing has ended.
         self.reading.is_over.send_replace(true);
 
@@ -49,6 +50,7 @@ impl<B: Bus> RunState<B> {
         }
 
         FinalState {
+            published: confirmed,
             drain_time,
             run_time: publishing_time + drain_time,
             tallies,
@@ -58,6 +60,7 @@ impl<B: Bus> RunState<B> {
     /// Closes the bus, and waits until all subscribers have read what was left. A subscriber that does not
     /// end is left behind, and its check fails.
     async fn close(&self) {
+        self.reading.is_closing.store(true, Ordering::Release);
         for bus in &self.buses {
             // A failure here shows below, as subscribers that do not end.
             let _ = timeout(CLOSE_TIMEOUT, bus.close()).await;
@@ -94,8 +97,8 @@ impl<B: Bus> RunState<B> {
     }
 
     /// Waits until all subscribers have the last message of each publisher on each topic. If nothing arrives
-    /// any more, this publishes a *probe* there, and counts it in `probes`: a subscriber notices a loss only by
-    /// a later message.
+    /// any more, this publishes a *probe* there, and counts it in `probes`: a subscriber notices a loss only
+    /// by a later message.
     async fn wait_for_last_messages(&self, probes: &mut u64) {
         let mut previous_count = None;
         loop {
@@ -132,5 +135,58 @@ impl<B: Bus> RunState<B> {
             .iter()
             .map(|check| check.lock().tally.accounted())
             .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use pubsub::Memory;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::{Args, drive::subscribe_all, topics::Topics};
+
+    const BACKLOG: u64 = 1_000;
+
+    /// The state of a run whose only subscriber has read none of [`BACKLOG`] messages.
+    async fn with_backlog() -> RunState<Memory> {
+        let args = Args::parse_from(["pubsub", "--patterns", "orders.created"]);
+        let topics = Topics::new(args.bus.patterns.list(), 1, 1);
+        let buses = Box::new([Memory::new()]);
+        let state = subscribe_all(&args, topics, buses).await.unwrap();
+
+        for _ in 0..BACKLOG {
+            state.publish(0, 0, None).await.unwrap();
+        }
+        state
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_subscriber_is_awaited_beyond_the_timeout() {
+        let state = with_backlog().await;
+        let mut subscriber = state.subscribers.lock().remove(0);
+        let reading = state.reading.clone();
+
+        // The backlog takes 100 s.
+        tokio::spawn(async move {
+            while let Some(event) = subscriber.subscription.next().await {
+                subscriber.check.lock().record(&event, &reading.published, false);
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+        state.drain().await;
+
+        assert_eq!(state.accounted(), BACKLOG);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subscriber_that_reads_nothing_is_given_up() {
+        let state = with_backlog().await;
+
+        let start = Instant::now();
+        state.drain().await;
+
+        assert_eq!(start.elapsed(), DELIVERY_TIMEOUT);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The report compares the run with a *ceiling*: the throughput of a simpler way to send the same messages.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use bench::{Ceiling, Config, ExitStatus, Fact, Report, Stage, Usage};
 use binkit::{Backend, Runtime};
@@ -147,7 +147,11 @@ impl RunSettings<'_> {
 }
 
 /// Subscribes before the run, so that every message has to arrive.
-async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> anyhow::Result<RunState<B>> {
+pub(crate) async fn subscribe_all<B: Bus>(
+    args: &Args,
+    topics: Topics,
+    buses: Box<[B]>,
+) -> anyhow::Result<RunState<B>> {
     let count = args.subscribers(&topics);
     let ledger = Ledger::new(buses.len(), topics.names.len());
 
@@ -155,6 +159,7 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
         topics,
         ledger,
         payloads: Payloads::new(args.bus.payload as usize),
+        may_be_in_flight: buses[0].capability().shared,
     };
 
     let mut subscribers = Vec::new();
@@ -201,6 +206,7 @@ async fn subscribe_all<B: Bus>(args: &Args, topics: Topics, buses: Box<[B]>) -> 
         delivery: new_histogram()?,
         end_to_end: new_histogram()?,
         is_over,
+        is_closing: AtomicBool::new(false),
     };
 
     Ok(RunState {

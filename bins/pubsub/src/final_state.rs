@@ -9,6 +9,8 @@ use crate::{delivery_check::Tally, ledger::Bounds};
 /// The messages that subscribers received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalState {
+    /// The messages of the publishers that were confirmed. Probes do not count.
+    pub(crate) published: u64,
     /// The time from the last publishing until all subscribers had read everything.
     pub(crate) drain_time: Duration,
     /// The time from the first publishing, including the warm-up, until all subscribers had read everything.
@@ -45,7 +47,7 @@ impl FinalState {
             self.invariant(
                 "each loss was reported at its place among the messages",
                 Tally::are_losses_reported,
-                format!("{} were not", total(|tally| tally.silent)),
+                format!("{} were not", total(Tally::unreported)),
             ),
             self.invariant(
                 "each message arrived once, in the order of its publisher and topic",

@@ -15,7 +15,7 @@ pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     let subscribers = &state.reading;
     let final_state = state.final_state.lock();
     // The ledger of published messages has a lower and an upper bound, since a failed call may have published
-    // its message. The lower one counts only those that were confirmed.
+    // its message. The lower one counts only those that were confirmed, probes included.
     let confirmed = subscribers.published.ledger.sum().min;
 
     add_totals(confirmed, &final_state, report);
@@ -25,14 +25,17 @@ pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     report.stages.extend(subscribers.end_to_end.report("end to end"));
 }
 
-fn add_totals(published: u64, final_state: &FinalState, report: &mut Report) {
+fn add_totals(confirmed: u64, final_state: &FinalState, report: &mut Report) {
     let delivered = final_state.sum(|tally| tally.delivered);
     let lost = final_state.sum(|tally| tally.lost);
 
     // Subscribers go on reading after the last message is published.
     let publishing_seconds = report.summary.elapsed_s;
     let drain_seconds = final_state.drain_time.as_secs_f64();
-    report.add_fact("published", count_and_rate(published, publishing_seconds));
+    report.add_fact(
+        "published",
+        count_and_rate(final_state.published, publishing_seconds),
+    );
     report.add_fact(
         "delivered",
         count_and_rate(delivered, publishing_seconds + drain_seconds),
@@ -48,7 +51,7 @@ fn add_totals(published: u64, final_state: &FinalState, report: &mut Report) {
         grouped(final_state.sum(|tally| tally.gaps)),
     );
 
-    let matches = final_state.sum(|tally| tally.expected.max) as f64 / published.max(1) as f64;
+    let matches = final_state.sum(|tally| tally.expected.max) as f64 / confirmed.max(1) as f64;
     report.add_fact("matches per message", format!("{matches:.2}"));
     report.add_fact(
         "time to read the rest",

@@ -1,6 +1,12 @@
 //! Reads a subscription, and records its events in a [`DeliveryCheck`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bench::Stage;
 use clock::Time;
@@ -32,6 +38,8 @@ pub(crate) struct ReaderState {
     pub(crate) end_to_end: Stage,
     /// Whether all publishers have ended.
     pub(crate) is_over: watch::Sender<bool>,
+    /// Whether the bus is being closed. A subscription that ends before was disconnected.
+    pub(crate) is_closing: AtomicBool,
 }
 
 /// The maximum number of events that are recorded before other tasks have their turn.
@@ -61,8 +69,8 @@ impl Subscriber {
         let mut check = check.lock();
         for remaining in (0..MAX_EVENTS_PER_TURN).rev() {
             if !self.count_down_to_loss(&event) {
-                let is_expected_end = matches!(event, Event::Closed) && *reading.is_over.borrow();
-                if let Some(times) = check.record(&event, &reading.published, is_expected_end) {
+                let is_closing = reading.is_closing.load(Ordering::Acquire);
+                if let Some(times) = check.record(&event, &reading.published, is_closing) {
                     reading.record_latency(times);
                 }
             }

@@ -10,13 +10,21 @@ const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_pubsub"));
 type Case = (&'static str, &'static str);
 
 /// Cases on running servers.
-const SHARED: [Case; 4] = [
+const SHARED: [Case; 6] = [
     ("messages_one_by_one", "--requests 3k"),
     ("messages_in_batches", "--requests 30k --batch 64"),
     ("many_patterns", "--requests 3k --patterns 60 --topics 200"),
     (
         STANDS_STILL,
         "--requests 20k --batch 16 --stall-subscriber 1h --capacity 100",
+    ),
+    (
+        "subscribers_that_are_disconnected_with_messages_in_flight",
+        "--requests 50k --batch 256 --overflow disconnect --capacity 100",
+    ),
+    (
+        "a_subscriber_that_learns_of_its_disconnection_at_the_end",
+        "--requests 20k --batch 16 --stall-subscriber 1h --capacity 100 --overflow disconnect",
     ),
 ];
 
@@ -78,6 +86,12 @@ fn killed(program: &str) -> Result<(), Failed> {
     assert!(
         gaps.is_some_and(|gaps| !gaps.trim().starts_with('0')),
         "{flags}: no gap: {}",
+        ended.stdout
+    );
+    // The calls that failed in the outage are no silent losses.
+    assert!(
+        ended.stdout.contains("where it happened: 0 were not"),
+        "{}",
         ended.stdout
     );
 

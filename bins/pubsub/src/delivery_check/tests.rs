@@ -15,6 +15,7 @@ fn published() -> Published {
         ledger: Ledger::new(2, topics.names.len()),
         topics,
         payloads: Payloads::new(40),
+        may_be_in_flight: false,
     }
 }
 
