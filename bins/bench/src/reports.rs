@@ -60,7 +60,7 @@ pub(crate) fn render(json: &Path, page: &Path) -> anyhow::Result<ExitStatus> {
     }
 
     let report = read(json)?;
-    fs::write(page, html::render_extended(&report)).with_context(|| page.display().to_string())?;
+    bench::write_file(page, &html::render_extended(&report)).map_err(anyhow::Error::from_boxed)?;
     Ok(ExitStatus::Ok)
 }
 

@@ -10,7 +10,10 @@ use clap::Args;
 
 use crate::{BoxError, ExtendedReport, Report, Run, hgrm::write_hgrm, html};
 
-/// Where a report goes: flags that every binary has.
+/// The path that stands for standard output.
+const STDOUT: &str = "-";
+
+/// Where a report goes: flags that every binary has. The file `-` is standard output.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Report")]
 pub struct Output {
@@ -164,7 +167,7 @@ pub fn print_error(message: &str) {
 pub fn check_writable(path: &Path) -> io::Result<()> {
     // Opening and closing a named pipe would tell its reader that the content has ended.
     let is_special = |metadata: fs::Metadata| !metadata.is_file() && !metadata.is_dir();
-    if fs::metadata(path).is_ok_and(is_special) {
+    if is_stdout(path) || fs::metadata(path).is_ok_and(is_special) {
         return Ok(());
     }
 
@@ -193,7 +196,10 @@ fn write_with(path: &Path, write: impl FnOnce(&mut Writer) -> io::Result<()>) ->
         out.flush()
     });
 
-    written.map_err(|error| format!("{}: {error}", path.display()).into())
+    match written {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe && is_stdout(path) => Ok(()),
+        result => result.map_err(|error| format!("{}: {error}", path.display()).into()),
+    }
 }
 
 type Writer = BufWriter<Box<dyn Write>>;
@@ -209,10 +215,14 @@ fn open(path: &Path) -> io::Result<Writer> {
     Ok(BufWriter::new(Box::new(File::create(path)?)))
 }
 
-/// Whether `path` is the pipe or the file to which standard output is redirected. A device, such as a
-/// terminal, does not count.
+/// Whether `path` is `-`, or names the pipe or the file to which standard output is redirected. The name of a
+/// device, such as a terminal, does not count.
 #[must_use]
 pub fn is_stdout(path: &Path) -> bool {
+    if path == Path::new(STDOUT) {
+        return true;
+    }
+
     #[cfg(unix)]
     if let (Ok(file), Ok(stdout)) = (fs::metadata(path), fs::metadata("/dev/stdout")) {
         use std::os::unix::fs::FileTypeExt;
@@ -233,6 +243,10 @@ fn is_same_inode(a: &fs::Metadata, b: &fs::Metadata) -> bool {
 fn is_same_file(a: &Path, b: &Path) -> bool {
     /// Linux follows up to 40 links in each path. The limit ends the search in a cycle of links.
     const MAX_LINKS: u32 = 2 * 40;
+
+    if [a, b].contains(&Path::new(STDOUT)) {
+        return is_stdout(a) && is_stdout(b);
+    }
 
     match (fs::metadata(a), fs::metadata(b)) {
         _ if a == b => true,

@@ -179,8 +179,13 @@ fn json_on_standard_output_stands_alone_and_erases_nothing() {
     let scratch = Scratch::new().unwrap();
     let log = scratch.path().join("log");
 
-    for command in ["bench noop", "compare rate-limiter --only gcra --rounds 1"] {
-        let line = format!("{command} --requests 4 --json /dev/stdout");
+    for command in [
+        "bench noop --json /dev/stdout",
+        "bench noop --json -",
+        "compare rate-limiter --only gcra --rounds 1 --json /dev/stdout",
+        "compare rate-limiter --only gcra --rounds 1 --json -",
+    ] {
+        let line = format!("{command} --requests 4");
         let piped = PATTERNS.run(&line);
         serde_json::from_str::<serde_json::Value>(&piped.stdout).unwrap();
         assert!(piped.stderr.contains("p99"), "{}", piped.stderr);
@@ -191,7 +196,14 @@ fn json_on_standard_output_stands_alone_and_erases_nothing() {
 
         let content = fs::read_to_string(&log).unwrap();
         serde_json::from_str::<serde_json::Value>(content.strip_prefix(EARLIER).unwrap()).unwrap();
+
+        // A reader that has ended, such as `head`, is no error.
+        let (_, closed_pipe) = std::io::pipe().unwrap();
+        let ended = PATTERNS.command(&line).stdout(closed_pipe).output().unwrap();
+        assert!(ended.status.success(), "{ended:?}");
     }
+
+    PATTERNS.refuses("bench noop --json - --hgrm /dev/stdout", 2, "cannot both go to");
 }
 
 fn a_file_is_written_although_another_output_fails() {
