@@ -61,6 +61,10 @@ pub struct Args {
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     if let Some(processes) = args.fleet.fleet {
+        if args.run.output.is_file() {
+            let text = "--fleet writes no report, so --json, --report and --hgrm have no effect";
+            return Err(Usage(text.to_owned()).into());
+        }
         return fleet::drive(&args.fleet, processes);
     }
 

@@ -109,6 +109,12 @@ impl Args {
             );
         }
 
+        if self.compare && self.output.is_file() {
+            return Err(
+                "--compare writes no report, so --json, --report and --hgrm have no effect".to_owned(),
+            );
+        }
+
         if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
             return Err(format!(
                 "--publishers and --flood take up to {MAX_PUBLISHERS}, --burst up to 1,000,000"

@@ -12,6 +12,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--rate 1G", "up to 10M"),
         ("--consumers 100", "1 to 64"),
         ("--consumers 1 --kill-consumer", "needs a second consumer"),
+        ("--compare --json -", "writes no report"),
         ("--payload 4", "from 8 bytes"),
         ("--url redis://127.0.0.1", "does not go with --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
