@@ -82,7 +82,7 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     let complete_report = |report: &mut Report| {
         // The workload sets `end` when it verifies the run.
         if let Some(end) = state.end.get() {
-            args.add_flags(report);
+            args.add_flags(server, report);
             add_facts(&state, end, report);
         }
         if let Some(server) = server {
@@ -195,7 +195,14 @@ impl BenchArgs {
     }
 
     /// Adds the flags that decide what is measured.
-    fn add_flags(&self, report: &mut Report) {
+    fn add_flags(&self, server: Option<&RemoteQueue>, report: &mut Report) {
+        let backend = match server {
+            Some(server) => server.scheme().as_str(),
+            None if self.folder.is_some() => "disk",
+            None => "memory",
+        };
+
+        report.add_flag("backend", backend);
         report.add_flag("people", self.people);
         report.add_flag("batch", self.load().batch);
         report.add_flag("max-in-flight", self.max_in_flight);

@@ -44,6 +44,10 @@ impl RemoteQueue {
         })
     }
 
+    pub(crate) fn scheme(&self) -> Scheme {
+        self.config.scheme()
+    }
+
     /// Measures the throughput of the bare server, for the callers of `run` with `batch` notifications each.
     /// Returns `None` if that fails, since a run can do without.
     pub(crate) fn measure_ceiling(

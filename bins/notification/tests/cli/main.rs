@@ -118,6 +118,10 @@ fn a_run_shows_the_ceiling_of_its_server(url: &str) {
     let (code, report, stderr) = BINARY.report(&format!("bench --requests 1k --url {url}"));
     assert_eq!(code, 0, "{stderr} {report:#}");
 
+    // The heading of the page names the backend by this flag.
+    let scheme = url.split(':').next().unwrap();
+    assert_eq!(report["config"]["backend"], scheme);
+
     let ceiling = &report["ceilings"][0];
     assert_eq!(ceiling["id"], "server", "{report:#}");
     assert!(ceiling["per_s"].as_f64().unwrap() > 0.0, "{ceiling}");
