@@ -33,7 +33,7 @@ pub struct Report {
     pub benchmark: String,
     /// The version of the binary.
     pub version: String,
-    /// The command, time and source revision of the run; missing in reports of older versions.
+    /// The command, time and source revision of the run; missing in reports from before version 0.1.0.
     #[serde(default)]
     pub origin: Option<Origin>,
     /// Every flag that affects the measurement, with its value.

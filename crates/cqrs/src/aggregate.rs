@@ -61,7 +61,7 @@ pub trait Snapshot: Aggregate {
 #[non_exhaustive]
 pub struct CommandResult<E> {
     /// The events of the command. Empty if there was nothing to do. A repeated command returns all events of
-    /// its first execution. If an earlier release of this crate has stored them, only the last one is
+    /// its first execution. If this crate before version 0.1.0 has stored them, only the last one is
     /// returned.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.

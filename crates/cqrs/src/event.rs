@@ -8,7 +8,7 @@ use backends::{Error, ErrorKind};
 ///
 /// With the feature `json`, the macro `json_event!` implements this for an enum that supports serde.
 pub trait Event: Sized + Send + Sync + 'static {
-    /// Converts events that earlier releases have stored.
+    /// Converts events that older versions of your program have stored.
     const UPCASTS: &'static [Upcast] = &[];
 
     /// Returns the name and the version of the stored form.

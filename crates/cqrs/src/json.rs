@@ -23,7 +23,7 @@ pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
 }
 
 /// Implements [`Event`](crate::Event) for an enum that supports serde. Each variant has the name and the
-/// version of its stored form. Upcasts convert the forms of earlier releases. Deploy a release that reads a
+/// version of its stored form. Upcasts convert older forms. Deploy a release that reads a
 /// new event before one that writes it: a reader that does not know an event parks its stream.
 ///
 /// ```

@@ -56,7 +56,7 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let storage = backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])?;
     let name = match (Name::new(name), storage) {
-        // Earlier releases accepted any name in a directory. A store that exists under an invalid name still
+        // Version 0.1.0 accepted any name in a directory. A store that exists under an invalid name still
         // opens.
         #[cfg(feature = "disk")]
         (Err(_), Storage::Disk(disk)) if has_store(disk, name).await => {

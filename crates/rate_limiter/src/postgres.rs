@@ -357,7 +357,7 @@ impl Inner {
         })
     }
 
-    /// Reads the states of `keys`. A key without a row begins with the state that an earlier release has
+    /// Reads the states of `keys`. A key without a row begins with the state that version 0.1.0 has
     /// stored under the [former name](Limit::former_names) of its limit.
     async fn read_or_take_over(
         &self,
@@ -394,7 +394,7 @@ impl Inner {
             }
         }
 
-        // The former keys were only read. Their rows stay as they are, since the earlier release may still
+        // The former keys were only read. Their rows stay as they are, since that version may still
         // use them.
         states.retain(|key, _| keys.contains(key));
         Ok(states)

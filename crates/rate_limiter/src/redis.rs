@@ -7,7 +7,7 @@
 //! |---|---|
 //! | stored | one value for each key and limit, with a format version; it expires when the quota is full again |
 //! | several limits on one server | have separate states; see [`Limit::named`] |
-//! | state of an earlier release | is taken over by the first request; keys with other values are neither copied nor changed |
+//! | state of version 0.1.0 or older | is taken over by the first request; keys with other values are neither copied nor changed |
 //! | a denied request | writes nothing, so nothing is replicated or logged |
 //! | cluster | one key per decision, so one slot, even if the key contains braces |
 //! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its CPU time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |

@@ -298,7 +298,7 @@ impl CqlStore {
         })
     }
 
-    /// Looks for a state of `key` that an earlier release has stored under a former name of `limit`, and
+    /// Looks for a state of `key` that version 0.1.0 has stored under a former name of `limit`, and
     /// copies it into `row`, which has none. So an upgrade does not reset the quota.
     async fn take_over(
         &self,

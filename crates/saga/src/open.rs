@@ -66,7 +66,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
 
     let checked_name = Name::new(name);
 
-    // Earlier releases accepted any name in a directory, so an existing log opens under an invalid one, too.
+    // Version 0.1.0 accepted any name in a directory, so an existing log opens under an invalid one, too.
     #[cfg(feature = "disk")]
     if checked_name.is_err()
         && let Storage::Disk(disk) = storage

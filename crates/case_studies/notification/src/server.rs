@@ -327,7 +327,7 @@ impl ServerQueueOptions {
     }
 
     /// The process that owns the queue, like `process 4711 on web-1`. `None` if there is none, or if it runs
-    /// an earlier release.
+    /// version 0.1.0.
     ///
     /// Cancel safe.
     ///

@@ -1,4 +1,4 @@
-//! The names of earlier versions, as hidden aliases.
+//! The names of version 0.1.0, as hidden aliases.
 
 #[doc(hidden)]
 pub use crate::InvalidUrl as Unfit;

@@ -47,7 +47,7 @@ pub use cached::Cached;
 pub use clicks::{ClickTotals, Clicks, Referrer};
 pub use code::Code;
 #[doc(hidden)]
-#[expect(deprecated, reason = "the names of earlier versions stay at their paths")]
+#[expect(deprecated, reason = "the names of version 0.1.0 stay at their paths")]
 pub use deprecated::{Request, Unfit, Wish};
 pub use details::{DetailedLink, Details};
 #[cfg(feature = "disk")]

@@ -85,9 +85,9 @@ impl Limit {
         }
     }
 
-    /// The names under which earlier releases stored the state of this limit, newest first: that of version
+    /// The names under which the state of this limit was stored before, newest first: that of version
     /// 0.1.0, and then [`UNNAMED`]. A key without a state under [`stored_name`](Self::stored_name) takes over
-    /// the first one that exists. That one stays as it is, because the earlier release may still use it.
+    /// the first one that exists. That one stays as it is, because an old process may still use it.
     pub(crate) fn former_names(&self) -> impl Iterator<Item = u64> + use<> {
         let before_slots = self.has_slots().then_some(self.name());
         let before_names = (self.name() != UNNAMED).then_some(UNNAMED);

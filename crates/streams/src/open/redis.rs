@@ -8,7 +8,7 @@
 //! | `{NAME:0}:streams1`, `{NAME:1}:streams1`, .. | the records of each partition |
 //!
 //! A name may contain colons. So `{orders:0}:streams1` is both the partition 0 of the stream `orders`, and
-//! the Redis hash of the stream `orders:0`. The keys cannot change, because earlier releases use them.
+//! the Redis hash of the stream `orders:0`. The keys cannot change, because version 0.1.0 uses them.
 //! Instead, whichever of the two streams would be created second is refused.
 
 use ::redis::{Value, cmd};

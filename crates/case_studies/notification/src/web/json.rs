@@ -103,7 +103,7 @@ impl IntoResponse for ErrorResponse {
 }
 
 /// Makes a problem document (RFC 9457) of an error response, whatever part of the service it is from. The
-/// members that it has remain, and `error` is there in any case, since clients of earlier releases read it.
+/// members that it has remain, and `error` is there in any case, since clients of version 0.1.0 read it.
 /// Pages remain as they are.
 pub(super) async fn as_problem(response: Response) -> Response {
     /// An error may quote a whole request, and escape it twice.

@@ -80,7 +80,7 @@ const TABLES: [(&str, &str); 8] = [
     ),
 ];
 
-/// A table that earlier releases do not have. Without it, links have no details.
+/// A table that is missing in keyspaces from before version 0.1.0. Without it, links have no details.
 const DETAILS_TABLE: (&str, &str) = (
     "short1_details",
     "(name text, code text, title text, passes_query boolean, PRIMARY KEY ((name, code)))",
