@@ -27,7 +27,7 @@ use super::{
     owned_saga::{OwnedSaga, with_retries},
     skewed_leases::SkewedLeases,
 };
-use crate::{BoxFuture, Head, Lease, ListFilter, SagaId, SagaLog, SagaOutcome, telemetry};
+use crate::{BoxFuture, Head, Lease, ListFilter, Phase, SagaId, SagaLog, SagaOutcome, telemetry};
 
 /// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes
 /// share a synchronisation of the disk, which takes hardly longer than for a single one.
@@ -45,7 +45,7 @@ pub struct Recovered {
     pub undone: u64,
     /// Parked: an operator has to decide.
     pub parked: u64,
-    /// Claimed by another engine, before or during the recovery.
+    /// Claimed, ended or parked by another engine, before or during the recovery.
     pub taken: u64,
     /// Left alone, because this release cannot read them or lacks one of their steps. They stay due.
     pub foreign: u64,
@@ -273,7 +273,7 @@ async fn claim_and_finish<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     }))
 }
 
-/// Claims a saga and reads its state. `None` if another engine has it.
+/// Claims a saga and reads its state. `None` if another engine has it, or has parked it.
 async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     head: &Head,
@@ -289,6 +289,11 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let Some(stored) = engine.log.claim(head, lease).await? else {
         return Ok(None);
     };
+
+    // The earlier owner has parked the saga since it was listed, and has reported that.
+    if stored.head.phase == Phase::Parked {
+        return Ok(None);
+    }
 
     // The earlier owner may have appended between the read and the claim.
     if stored.head.length != before_claim.head.length {

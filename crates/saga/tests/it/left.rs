@@ -2,7 +2,10 @@
 
 use std::{
     env,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -21,6 +24,7 @@ pub(crate) struct Leaves<L> {
     is_next_list_failing: AtomicBool,
     is_next_load_failing: AtomicBool,
     is_next_end_unanswered: AtomicBool,
+    outdated_list: Mutex<Option<Vec<Head>>>,
 }
 
 impl<L> Leaves<L> {
@@ -31,6 +35,7 @@ impl<L> Leaves<L> {
             is_next_list_failing: AtomicBool::new(true),
             is_next_load_failing: AtomicBool::new(false),
             is_next_end_unanswered: AtomicBool::new(false),
+            outdated_list: Mutex::new(None),
         }
     }
 
@@ -45,6 +50,13 @@ impl<L> Leaves<L> {
     #[allow(dead_code, reason = "the tests on servers include this file too")]
     pub(crate) fn lose_response_to_end(self) -> Self {
         self.is_next_end_unanswered.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// Lets the first list that succeeds return `heads`, as if the sagas had changed right after it.
+    #[allow(dead_code, reason = "the tests on servers include this file too")]
+    pub(crate) fn list_first(self, heads: Vec<Head>) -> Self {
+        *self.outdated_list.lock().unwrap() = Some(heads);
         self
     }
 
@@ -97,6 +109,10 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
     async fn list(&self, which: ListFilter, after: Option<&SagaId>, most: usize) -> Result<Vec<Head>> {
         if self.is_next_list_failing.swap(false, Ordering::Relaxed) {
             return Err(timed_out("list"));
+        }
+
+        if let Some(heads) = self.outdated_list.lock().unwrap().take() {
+            return Ok(heads);
         }
 
         self.log.list(which, after, most).await

@@ -10,8 +10,8 @@ use std::{
 
 use clock::{Clock, ManualClock, Time};
 use saga::{
-    Barrier, Call, Engine, ErrorKind, Key, Memory, Phase, Recovered, Saga, SagaLog, SagaOutcome, StepResult,
-    no_undo, step,
+    Backoff, Barrier, Call, Engine, ErrorKind, Key, ListFilter, Memory, Phase, Recovered, Saga, SagaLog,
+    SagaOutcome, StepError, StepResult, no_undo, step,
 };
 use tokio::{
     sync::{Notify, Semaphore},
@@ -35,6 +35,30 @@ async fn all_that_was_left_on_disk_is_finished() {
     let took = leave_and_recover(log, unfinished()).await;
     println!("{} sagas on disk were recovered in {took:?}", unfinished());
     disk.close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saga_that_its_owner_parks_during_a_take_over_is_reported_once() {
+    async fn refuse(_: &mut u64, _: &Call) -> StepResult {
+        Err(StepError::refused("no"))
+    }
+
+    let saga = Saga::new([
+        step("a", act, undo).retry_undo(Backoff::times(1)),
+        step("b", refuse, no_undo),
+    ]);
+    let log = Memory::new();
+    let owner = Engine::new(saga.clone(), (), log.clone()).unwrap();
+    let outcome = owner.execute(100, 100).await.unwrap();
+    assert!(matches!(outcome, SagaOutcome::Parked { .. }), "{outcome:?}");
+
+    // The successor has listed the saga just before it was parked.
+    let mut heads = log.list(ListFilter::Parked, None, 1).await.unwrap();
+    heads[0].phase = Phase::Running;
+    let successor = Engine::new(saga, (), Leaves::new(log, u64::MAX).list_first(heads)).unwrap();
+
+    let recovered = successor.take_over().await.unwrap();
+    assert_eq!((recovered.parked, recovered.taken), (0, 1));
 }
 
 #[tokio::test(start_paused = true)]
