@@ -31,7 +31,7 @@ pub(crate) struct BenchArgs {
     /// Notifications per call
     #[arg(long, value_name = "N", default_value = "64", value_parser = count_in::<u64>(1..=MAX_COUNT))]
     batch: u64,
-    /// Limit of notifications in flight; callers wait until there is capacity
+    /// Limit of notifications in flight; callers wait until there is capacity. No limit with --reminders
     #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_COUNT))]
     max_in_flight: u64,
     /// Number of recipients, of which 64 opt out and in again all the time
@@ -112,6 +112,10 @@ impl BenchArgs {
             return Err(Usage(format!("--people takes more than {TOGGLING_RECIPIENTS}")));
         }
 
+        if self.load().batch > self.queue_settings().capacity {
+            return Err(Usage("--batch takes no more than --max-in-flight".to_owned()));
+        }
+
         let fits_into_queue = self.run.duration.is_none() && self.run.requests <= MAX_COUNT;
         if self.reminders && !fits_into_queue {
             return Err(Usage(
@@ -155,7 +159,7 @@ impl BenchArgs {
     fn queue_settings(&self) -> Settings {
         // All reminders wait in the queue at the same time.
         let in_flight = if self.reminders {
-            self.run.requests + self.batch
+            self.run.requests.saturating_add(self.batch)
         } else {
             self.max_in_flight
         };

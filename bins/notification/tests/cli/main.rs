@@ -41,6 +41,7 @@ fn main() -> ExitCode {
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("bench --backlog 0", "use 1 to"),
+        ("bench --max-in-flight 50", "no more than --max-in-flight"),
         ("bench --people 64", "more than 64"),
         ("bench --reminders --duration 1s", "no --duration"),
         ("bench --virtual-time", "leave it out"),
@@ -102,6 +103,7 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
         "--requests 5k --faults 'later 10%, unknown 2%, hang 1%, refused 1%'",
         "--requests 2k --backlog 10k",
         "--requests 20k --reminders",
+        "--requests 2k --max-in-flight 100 --concurrency 8",
     ] {
         let (code, report, said) = BINARY.report(&format!("bench {args}"));
         assert_eq!(code, 0, "{args}: {said} {report:#}");

@@ -97,9 +97,10 @@ impl Center {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for an unknown category, and for a notification of a
-    /// [digest](crate::Schedule::digest) that is not made by [`Content::message`];
-    /// [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the backend.
+    /// [`Invalid`](ErrorKind::Invalid) for an unknown category, for more notifications than the capacity
+    /// of the queue, and for a notification of a [digest](crate::Schedule::digest) that is not made by
+    /// [`Content::message`]; [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the
+    /// backend.
     ///
     /// # Cancel safety
     ///

@@ -24,6 +24,7 @@ use std::{
     mem,
 };
 
+use backends::{Error, ErrorKind, Result};
 use clock::Time;
 use hashbrown::HashMap;
 
@@ -146,9 +147,20 @@ impl DeliveryQueue {
         mem::take(&mut self.wakeups)
     }
 
-    /// Whether `count` more notifications fit.
-    pub(crate) const fn has_capacity_for(&self, count: usize) -> bool {
-        self.counts.open + count as u64 <= self.settings.capacity as u64
+    /// Checks that `count` more notifications fit. The error is permanent if they never will.
+    pub(crate) fn check_capacity(&self, backend: &'static str, count: usize) -> Result<()> {
+        let capacity = self.settings.capacity;
+        if count > capacity {
+            let message =
+                format!("{count} notifications exceed the capacity of {capacity}; send them in parts");
+            return Err(Error::new(ErrorKind::Invalid, backend, "put", message));
+        }
+
+        if self.counts.open + count as u64 > capacity as u64 {
+            let message = format!("the queue is full, with {capacity} notifications");
+            return Err(Error::new(ErrorKind::Overloaded, backend, "put", message));
+        }
+        Ok(())
     }
 
     /// Whether a caller that was refused may try again. If not, [`Wakeups::capacity`] is set once it may.

@@ -20,7 +20,7 @@ use crate::{
     delivery_queue::{Change, Delivery, DeliveryQueue, Entry, ProviderKind},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Verdict, full},
+    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Verdict},
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -220,10 +220,8 @@ impl<J: Journal> JournaledQueue<J> {
         // The check does not count the notifications that other calls are storing right now, so the capacity
         // can be exceeded for a moment.
         let (entries, now, settings) = self.queue.with(|queue, now| {
-            if !queue.has_capacity_for(notifications.len()) {
-                return Err(full(self.journal.backend(), queue.settings.capacity));
-            }
-            Ok((prepare_entries(queue, now, notifications), now, queue.settings))
+            queue.check_capacity(self.journal.backend(), notifications.len())?;
+            Ok::<_, Error>((prepare_entries(queue, now, notifications), now, queue.settings))
         })?;
 
         let Inserted { entries, receipts } = self.journal.insert(entries, now, &settings).await?;

@@ -12,7 +12,7 @@ use crate::{
     idempotency::IdempotencyKeys,
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, full},
+    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status},
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -62,9 +62,7 @@ impl Memory {
         let mut keys = has_keys.then(|| self.keys.lock());
 
         self.queue.with(|queue, now| {
-            if !queue.has_capacity_for(notifications.len()) {
-                return Err(full(BACKEND, queue.settings.capacity));
-            }
+            queue.check_capacity(BACKEND, notifications.len())?;
 
             // Each notification gets an id here. That of a repetition stays unused.
             let first_id = queue.reserve_ids(notifications.len());

@@ -30,6 +30,7 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// [`Overloaded`](backends::ErrorKind::Overloaded) if the queue is full;
+    /// [`Invalid`](backends::ErrorKind::Invalid) for more notifications than its capacity;
     /// [`Closed`](backends::ErrorKind::Closed); errors of the backend.
     ///
     /// # Cancel safety
@@ -398,11 +399,6 @@ impl Default for Settings {
             keys: 1_000_000,
         }
     }
-}
-
-pub(super) fn full(backend: &'static str, capacity: usize) -> Error {
-    let message = format!("the queue is full, with {capacity} notifications");
-    Error::new(backends::ErrorKind::Overloaded, backend, "put", message)
 }
 
 pub(super) fn closed(backend: &'static str, op: &'static str) -> Error {

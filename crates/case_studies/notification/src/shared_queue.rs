@@ -169,6 +169,10 @@ impl SharedQueue {
 
     /// Waits until a quarter of the capacity is free, or the queue is closed.
     pub(crate) async fn wait_for_capacity(&self) {
+        // A batch may need more than a quarter. Its caller then retries at once, and would starve the
+        // workers.
+        yield_now().await;
+
         loop {
             // Registered before the check, so that no wakeup is missed.
             let mut notified = std::pin::pin!(self.capacity_waiters.notified());

@@ -209,6 +209,9 @@ cases! {
     }
 
     async fn there_is_only_so_much_room(queue, _clock) with Settings { capacity: 4, ..Settings::default() } => {
+        // No wait would make room for five.
+        let error = queue.put(&vec![only(Email); 5]).await.unwrap_err();
+        assert_eq!(error.kind(), backends::ErrorKind::Invalid);
         let four = vec![only(Email); 4];
         queue.put(&four).await.unwrap();
         let error = queue.put(&four[..1]).await.unwrap_err();
@@ -221,6 +224,19 @@ cases! {
         };
         tokio::join!(queue.room(), settling);
         queue.put(&four).await.unwrap();
+    }
+
+    async fn a_caller_that_needs_more_than_a_quarter_lets_the_workers_make_room(queue, _clock) with Settings { capacity: 4, ..Settings::default() } => {
+        let four = vec![only(Email); 4];
+        queue.put(&four[..1]).await.unwrap();
+        let retrying = async {
+            while queue.put(&four).await.is_err() {
+                queue.room().await;
+            }
+        };
+        let settling = async { settle(queue, &take(queue, Email).await[0], SENT).await };
+        tokio::join!(retrying, settling);
+        assert_eq!(take(queue, Email).await.len(), 4);
     }
 
     async fn dead_letters_for_which_there_is_no_room_are_counted(queue, _clock) with Settings { dead_letters: 2, ..Settings::default() } => {
