@@ -31,7 +31,8 @@ use tokio::{task::JoinSet, time::sleep};
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Fleet")]
 pub(crate) struct FleetArgs {
-    /// Share the circuit among this many processes, and measure how soon all of them know of an outage
+    /// Share the circuit among this many processes, and measure how soon all of them know of an outage; the
+    /// flags under Circuit and Run do not apply
     #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
     pub(crate) fleet: Option<u32>,
     /// Number of processes that must see the outage before the circuit opens for all

@@ -38,7 +38,12 @@ enum Pace {
 /// The resolution, as that of a coarse clock: most calls do not have to write the time.
 const RESOLUTION_NANOS: u64 = 1_000_000;
 /// The runner numbers the calls of a warm-up from here.
-const FIRST_WARMUP_INDEX: u64 = 1 << 62;
+pub(crate) const FIRST_WARMUP_INDEX: u64 = 1 << 62;
+
+/// Whether call number `index` belongs to a warm-up.
+pub(crate) const fn is_warmup(index: u64) -> bool {
+    index >= FIRST_WARMUP_INDEX
+}
 
 impl Timeline {
     pub(crate) fn new(config: &Config) -> Self {
@@ -65,7 +70,7 @@ impl Timeline {
 
     /// Advances the time to that of call number `index`. The time does not advance during a warm-up.
     pub(crate) fn advance_to(&self, index: u64) {
-        if index >= FIRST_WARMUP_INDEX {
+        if is_warmup(index) {
             return;
         }
 

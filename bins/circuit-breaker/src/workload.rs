@@ -16,7 +16,7 @@ use clock::Clock;
 use crate::{
     call_stats::{CallOutcome, CallStats},
     script,
-    timeline::Timeline,
+    timeline::{Timeline, is_warmup},
 };
 
 /// Simulates calls that take as long as the script says, without waiting for them.
@@ -176,8 +176,14 @@ impl Workload for CallWorkload {
             Outcome::Success
         };
 
+        // Time stands still in a warm-up. Its calls end at once, or they would all end in the measurement.
+        let duration = if is_warmup(call.index) {
+            0
+        } else {
+            response.duration
+        };
         caller.in_flight.push(RunningCall {
-            ends_at: at + response.duration,
+            ends_at: at + duration,
             outcome,
             permit,
         });
@@ -261,3 +267,28 @@ impl PartialEq for RunningCall {
 }
 
 impl Eq for RunningCall {}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::{Args, timeline::FIRST_WARMUP_INDEX};
+
+    #[tokio::test]
+    async fn the_calls_of_a_warm_up_do_not_pile_up_for_the_measurement() {
+        let args = Args::parse_from(["circuit-breaker"]);
+        let timeline = Timeline::new(&args.run.config(None));
+        let breaker = args.rules.build(timeline.clone()).unwrap();
+        let call_stats = Arc::new(CallStats::new(1, &args.rules).unwrap());
+        let workload = CallWorkload::new(breaker, timeline, call_stats);
+
+        let mut caller = workload.worker(0).await.unwrap();
+        let mut rng = Rng::new(1, 0);
+        for index in FIRST_WARMUP_INDEX..FIRST_WARMUP_INDEX + 100 {
+            workload.op(&mut caller, &workload.input(index, &mut rng)).await;
+        }
+
+        assert_eq!(caller.in_flight.len(), 1);
+    }
+}

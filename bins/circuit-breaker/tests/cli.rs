@@ -118,6 +118,7 @@ fn a_fleet_stops_together_and_probes_once() {
     }
 
     BINARY.refuses("--fleet 4 --json -", 2, "writes no report");
+    BINARY.refuses("--fleet 4 --fail-on p99<1ms", 2, "writes no report");
     BINARY.refuses("--fleet 2", 2, "less than --fleet");
     BINARY.refuses("--fleet 4 --backend kafka", 2, "redis-cluster");
 }
