@@ -70,6 +70,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--backend scylla", "--db scylla"),
         ("--db redis", "--bin cache-filter -- --backend redis"),
         ("--compare-filters --json a.json", "has no effect"),
+        ("--compare-filters --fail-on p99<1ms", "has no effect"),
         ("--compare-filters --writes 5%", "has no effect"),
     ] {
         BINARY.refuses(args, 2, why);

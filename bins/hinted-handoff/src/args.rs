@@ -103,6 +103,11 @@ impl Args {
         self.filter_plan()?;
         self.run.require_real_time("outages need a real clock")?;
 
+        // The requests are shared out among the keys beforehand, and a warm-up would use them up.
+        if self.run.warmup.is_some() && self.run.duration.is_none() {
+            return Err("--warmup needs --duration".to_owned());
+        }
+
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
             return Err(
                 "--targets takes up to 1,000 and no more than --keys, --outages up to 1,000".to_owned(),

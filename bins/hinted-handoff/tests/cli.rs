@@ -33,6 +33,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--keys 0", "use 1 to"),
         ("--keys 10 --targets 11", "no more than --keys"),
         ("--keys 10 --concurrency 11", "at least --concurrency"),
+        ("--warmup 1s", "needs --duration"),
         ("--bits 0.5", "1 to 64 bits"),
         ("--positions 40", "1 to 32 positions"),
         ("--payload 8", "from 16 bytes"),

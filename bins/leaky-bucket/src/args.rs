@@ -67,7 +67,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) flood: Option<u64>,
     /// Kill a consumer when half of the entries have departed
-    #[arg(long)]
+    #[arg(long, conflicts_with = "compare")]
     pub(crate) kill_consumer: bool,
     /// Measure taking and acknowledging without a rate, next to a plain loop with the driver
     #[arg(long)]

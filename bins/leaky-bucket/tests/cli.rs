@@ -13,6 +13,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--consumers 100", "1 to 64"),
         ("--consumers 1 --kill-consumer", "needs a second consumer"),
         ("--compare --json -", "writes no report"),
+        ("--compare --kill-consumer", "cannot be used with"),
         ("--payload 4", "from 8 bytes"),
         ("--url redis://127.0.0.1", "does not go with --backend memory"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),

@@ -102,7 +102,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 .map_err(anyhow::Error::from_boxed)?;
             Ok(status)
         }
-        Algorithms::All if args.run.output.is_file() => {
+        Algorithms::All if args.run.output.is_file() || args.server.tally.is_some() => {
             bail!(Usage(
                 "a file holds one report: choose one algorithm, not all".to_owned()
             ))

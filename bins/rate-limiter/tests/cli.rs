@@ -70,6 +70,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--algorithm fixed-window --quota '10/s burst 5'",
             "leave the burst out",
         ),
+        (
+            "--algorithm all --backend redis --tally out.csv",
+            "choose one algorithm",
+        ),
         ("--algorithm all --json out.json", "choose one algorithm"),
         (
             "--backend mysql",

@@ -134,7 +134,7 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
         held: mismatch.is_none(),
         detail: format!(
             "{compared} of {} compared{}",
-            grouped(expected_ranked),
+            grouped(participants.into()),
             mismatch.unwrap_or_default()
         ),
     })

@@ -64,7 +64,7 @@ pub struct Args {
     /// Keep the journal in this file, and continue it if it exists [default: a temporary file]
     #[arg(long, value_name = "FILE")]
     pub(crate) journal: Option<PathBuf>,
-    /// Stop the engine after this time, and restore it from its journal
+    /// Stop the engine after this time, if the run lasts that long, and restore it from its journal
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) restart: Option<Duration>,
     /// Serve the live page at this address, until Ctrl-C or for --duration

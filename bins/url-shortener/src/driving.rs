@@ -44,7 +44,7 @@ pub(crate) struct Args {
     /// Distribution of requests over links: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "uniform")]
     distribution: KeyDistribution,
-    /// Search among this many links of one owner
+    /// Search among this many links of one owner, with --work search
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     links: u64,
     /// Follow this many links at once, so that memory accesses overlap
