@@ -24,13 +24,20 @@ pub(crate) fn drive(
     // The connections outlive the run.
     let runtime = Runtime::with_threads(1)?;
     let server = servers::config("--url", &args.server.url(args.backend))?;
-    let strategy = runtime.block_on(connect(args, &server))?;
+    let name = name_of_quotas(args);
+    let strategy = runtime.block_on(connect(args, &server, &name))?;
     let batch = args.server.batch_size();
     let ceiling = measure_ceiling(args, config, &server, &runtime)?;
 
+    // In CQL, all runs use one table, so the name of the limit keeps them apart.
+    let stored_limit = match args.backend {
+        Backend::Scylla => limit.clone().named(&name),
+        _ => limit.clone(),
+    };
+
     // With `--share`, other processes take tokens from the same quotas.
     let is_shared = args.server.share.is_some();
-    let workload = ServerWorkload::new(strategy, limit.clone(), keys.clone(), batch, is_shared);
+    let workload = ServerWorkload::new(strategy, stored_limit, keys.clone(), batch, is_shared);
     // The run consumes the workload. This handle keeps its counts for the report and for `--tally`.
     let state = workload.state();
 
@@ -54,6 +61,14 @@ pub(crate) fn drive(
     measured
 }
 
+/// Processes share their quotas by using the same name. Without `--share`, the run has a name of its own.
+fn name_of_quotas(args: &Args) -> String {
+    match &args.server.share {
+        Some(name) => format!("rate-limiter:{name}"),
+        None => servers::run_name("rate-limiter"),
+    }
+}
+
 /// Measures the throughput of bare requests to the server, for comparison. Returns `None` with `--lease`,
 /// since most decisions then do not reach the server.
 fn measure_ceiling(
@@ -70,16 +85,10 @@ fn measure_ceiling(
 }
 
 /// Connects to the server, and returns the strategy that the flags select.
-async fn connect(args: &Args, config: &Config) -> anyhow::Result<Strategy> {
-    // Processes share their quotas by using the same name. Without `--share`, the run has a name of its own.
-    let name = match &args.server.share {
-        Some(name) => format!("rate-limiter:{name}"),
-        None => servers::run_name("rate-limiter"),
-    };
-
+async fn connect(args: &Args, config: &Config, name: &str) -> anyhow::Result<Strategy> {
     let store: Arc<dyn DynStore> = match args.backend {
         Backend::Scylla => scylla(&args.server.url(args.backend), config).await?,
-        Backend::Postgres => postgres(config, &name).await?,
+        Backend::Postgres => postgres(config, name).await?,
         _ => {
             // `Redis` and `RedisCluster`.
             let store = RedisStore::builder()

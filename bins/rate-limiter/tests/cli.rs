@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     ];
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
-    let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created];
+    let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created_and_each_run_has_its_own_quotas];
     let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions];
     suite
         .and(on_redis.on(Backend::Redis, Test::setup()))
@@ -137,15 +137,18 @@ fn has_server_ceiling(report: &Value) -> bool {
     ceiling["id"] == "server" && ceiling["per_s"].as_f64() > Some(0.0)
 }
 
-fn a_missing_keyspace_is_created(url: &str) {
+fn a_missing_keyspace_is_created_and_each_run_has_its_own_quotas(url: &str) {
     let keyspace = testkit::unique("limits");
-    let (code, report, said) = BINARY.report(&format!(
-        "--backend scylla --url {url}/{keyspace} --requests 20 --keys 20 --concurrency 2"
-    ));
+    let flags = format!(
+        "--backend scylla --url {url}/{keyspace} --requests 20 --keys 20 --concurrency 2 --quota 1/h"
+    );
+    let (code, report, said) = BINARY.report(&flags);
+    let (second_code, second_report, _) = BINARY.report(&flags);
     #[cfg(feature = "scylla")]
     drop_keyspace(url, &keyspace);
 
     assert_eq!(code, 0, "{said}{report:#}");
+    assert_eq!(second_code, 0, "{second_report:#}");
     assert!(has_server_ceiling(&report), "{report:#}");
     assert!(
         said.contains(&format!("created the keyspace {keyspace}")),
