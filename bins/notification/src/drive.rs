@@ -19,7 +19,7 @@ use notification::{Disk, Faults, Memory, Queue, ServerQueue, Settings};
 use crate::{
     ledger::{Ledger, TOGGLING_RECIPIENTS},
     remote_queue::RemoteQueue,
-    workload::{FinalState, Load, NotifyWorkload, RunState},
+    workload::{BACKLOG_BATCH, FinalState, Load, NotifyWorkload, RunState},
 };
 
 /// The upper limit of the flags that count notifications or recipients.
@@ -164,9 +164,11 @@ impl BenchArgs {
             self.max_in_flight
         };
 
+        // A full backlog leaves room for as many notifications again, and for the batch that refills it.
+        let for_backlog = self.backlog.map_or(0, |backlog| 2 * backlog + BACKLOG_BATCH);
+
         Settings {
-            // Twice the backlog, so that a full backlog leaves room for more notifications.
-            capacity: in_flight.max(2 * self.backlog.unwrap_or_default()) as usize,
+            capacity: in_flight.max(for_backlog) as usize,
             // The status of notifications that have ended is not kept.
             remembered: 0,
             ..Settings::default()

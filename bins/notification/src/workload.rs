@@ -25,6 +25,9 @@ use tokio::{task::yield_now, time::sleep};
 
 use crate::ledger::{Ledger, TOGGLING_RECIPIENTS};
 
+/// A backlog is filled in small batches, since no other task can use the queue while it is changed.
+pub(crate) const BACKLOG_BATCH: u64 = 128;
+
 /// The index of the only category of notifications.
 const CATEGORY: u8 = 0;
 
@@ -172,18 +175,16 @@ impl RunState {
     /// Replaces the notifications that leave the backlog, until the run is over or the queue fails.
     async fn keep_backlog_filled(self: Arc<Self>, backlog: u64) {
         while !self.is_over.load(Ordering::Relaxed) {
-            if self.fill_backlog(backlog).await.is_err() {
-                return;
+            match self.fill_backlog(backlog).await {
+                // Critical notifications may fill a small queue for a moment.
+                Err(error) if error.kind() != ErrorKind::Overloaded => return,
+                _ => yield_now().await,
             }
-            yield_now().await;
         }
     }
 
     /// Adds NORMAL notifications until `backlog` are in progress.
     async fn fill_backlog(&self, backlog: u64) -> Result<(), backends::Error> {
-        /// Small batches, since no other task can use the queue while it is changed.
-        const BATCH: u64 = 128;
-
         let Some(center) = self.center.get() else {
             return Ok(());
         };
@@ -196,7 +197,7 @@ impl RunState {
             }
 
             // The backlog goes to recipients who never opt out.
-            let notifications: Vec<Notification> = (in_progress..in_progress + BATCH)
+            let notifications: Vec<Notification> = (in_progress..in_progress + BACKLOG_BATCH)
                 .map(|number| TOGGLING_RECIPIENTS as u64 + number % self.load.people)
                 .map(|to| Notification::new(RecipientId(to as u32)))
                 .collect();

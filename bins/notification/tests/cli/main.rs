@@ -102,6 +102,7 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
         "--requests 30k",
         "--requests 5k --faults 'later 10%, unknown 2%, hang 1%, refused 1%'",
         "--requests 2k --backlog 10k",
+        "--requests 200 --backlog 50 --max-in-flight 100",
         "--requests 20k --reminders",
         "--requests 2k --max-in-flight 100 --concurrency 8",
     ] {
