@@ -147,7 +147,8 @@ impl DeliveryCheck {
                 self.tally.gaps += 1;
                 self.loss_reports += 1;
             }
-            Event::Closed if is_closing => {}
+            // A subscription that ends without a reason is still expected to have all messages.
+            Event::Closed if is_closing || !self.disconnects_when_full => {}
             // The subscription was disconnected during the run, so it cannot be expected to have all
             // messages.
             Event::Closed => {

@@ -237,3 +237,14 @@ fn a_disconnected_subscription_must_account_for_the_messages_until_then() {
         assert_eq!(tally.is_complete(), complete, "{told}: {tally:?}");
     }
 }
+
+#[test]
+fn a_subscription_that_ends_without_a_reason_lacks_the_later_messages() {
+    let published = published();
+    let mut check = DeliveryCheck::new(0, false, Overflow::DropOldest, &published);
+
+    check.record(&Event::Closed, &published, false);
+    publish(&published, 0);
+
+    assert!(!check.close(&published, false).is_complete());
+}
