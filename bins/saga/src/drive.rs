@@ -5,7 +5,7 @@
 use std::{path::Path, sync::Arc};
 
 use backends::Disk;
-use bench::ExitStatus;
+use bench::{ExitStatus, Usage};
 use binkit::{Backend, Runtime};
 use clock::{Clock, WallClock};
 use saga::{Memory, SagaLog};
@@ -49,7 +49,15 @@ fn drive_on_disk(args: &Args, runtime: &Runtime, directory: &Path) -> anyhow::Re
     let log = runtime.block_on(open(LOG))?;
     // A second log, on which bare writes are measured for comparison.
     let ceiling_log = runtime.block_on(open("floor"))?;
-    let ledger = Arc::new(Ledger::Disk(runtime.block_on(OnDisk::open(&disk, &args.shop))?));
+
+    let shop = runtime.block_on(OnDisk::open(&disk, &args.shop))?;
+    let sold = runtime.block_on(shop.max_sold())?;
+    if sold > args.shop.pieces {
+        let text =
+            format!("--pieces: this directory has sold {sold} pieces of an item; use at least as many");
+        return Err(Usage(text).into());
+    }
+    let ledger = Arc::new(Ledger::Disk(shop));
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);

@@ -84,6 +84,15 @@ fn runs_that_begin_together_in_a_new_folder_both_hold() {
 }
 
 #[test]
+fn a_stock_below_the_sales_of_the_directory_is_refused() {
+    let scratch = Scratch::new().unwrap();
+    let flags = format!("--folder {} --requests 30 --items 1", scratch.path().display());
+    assert_eq!(BINARY.report(&flags).0, 0);
+
+    BINARY.refuses(&format!("{flags} --pieces 3"), 2, "use at least as many");
+}
+
+#[test]
 fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest() {
     let scratch = Scratch::new().unwrap();
     let folder = format!("--folder {}", scratch.path().display());

@@ -110,6 +110,13 @@ impl OnDisk {
         self.bank.undo(key, refund).await
     }
 
+    /// The pieces of the item that earlier runs have sold most often.
+    pub(crate) async fn max_sold(&self) -> saga::Result<u64> {
+        let sql = "SELECT coalesce(max(pieces), 0) FROM shop_sold";
+        let read = |connection: &Connection| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+        Ok(self.disk.read("sums", read).await?.unsigned_abs())
+    }
+
     pub(super) async fn totals(&self) -> saga::Result<Totals> {
         let customers = self.customers;
         let initial_stock = self.initial_stock;
