@@ -44,7 +44,8 @@ pub(crate) struct Args {
     /// Distribution of requests over links: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "uniform")]
     distribution: KeyDistribution,
-    /// Search among this many links of one owner, with --work search
+    /// Search among this many links of one owner; outside of memory, --work resolve --duration follows this
+    /// many
     #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
     links: u64,
     /// Follow this many links at once, so that memory accesses overlap
@@ -214,16 +215,22 @@ impl<'a> Server<'a> {
     }
 }
 
-/// Creates `--requests` links at full speed and without a report, so that they can be followed.
+/// Creates links at full speed and without a report, so that they can be followed.
 fn create_unmeasured(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<()> {
+    // With `--duration`, `--requests` has its default, which takes minutes to hours outside of memory.
+    let is_in_memory = args.data.is_none() && args.url.is_none();
+    let links = if args.run.duration.is_some() && !is_in_memory {
+        args.links
+    } else {
+        args.run.requests
+    };
+
     let unpaced = RunArgs {
         rate: None,
         duration: None,
         ..args.run.clone()
     };
-    let mut config = unpaced
-        .config(None)
-        .alone(bench::Amount::Requests(args.run.requests));
+    let mut config = unpaced.config(None).alone(bench::Amount::Requests(links));
     config.warmup = None;
 
     bench::run(create_workload(args, store, ledger), &config).map_err(anyhow::Error::from_boxed)?;
