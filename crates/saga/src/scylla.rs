@@ -66,11 +66,14 @@ mod rows;
 mod statements;
 
 use index::ActiveParts;
+use rows::StoredHead;
 use statements::Statements;
 
 const BACKEND: &str = "scylla";
 /// How often a call is repeated because another change came first.
 const MAX_ATTEMPTS: usize = 16;
+/// How often the outcome of a claim is read while other claims compete with it.
+const MAX_SERIAL_READS: usize = 4;
 
 /// A log in ScyllaDB or Cassandra, shared by all processes that connect to it. Clones share the log.
 ///
@@ -193,6 +196,30 @@ impl Inner {
             .execute_unpaged(&context.statements.claim, values)
             .await;
         was_applied(context.op, response)
+    }
+
+    /// Reads the head that decides a claim of `seen` whose outcome is unknown.
+    async fn read_head_after_claim(
+        &self,
+        context: &CallContext<'_>,
+        seen: &Head,
+    ) -> Result<Option<StoredHead>> {
+        let statements = context.statements;
+
+        for _ in 1..MAX_SERIAL_READS {
+            if let Ok(found) = self.read_head(context, &statements.head_serial, &seen.saga).await {
+                return Ok(found);
+            }
+
+            // A serial read competes with the other claims, and can fail as they do. A plain read does not
+            // compete. If it finds another epoch, the claim is decided.
+            let found = self.read_head(context, &statements.head, &seen.saga).await?;
+            if found.as_ref().is_none_or(|found| found.head.epoch != seen.epoch) {
+                return Ok(found);
+            }
+        }
+
+        self.read_head(context, &statements.head_serial, &seen.saga).await
     }
 
     /// Tries an append once. It succeeds only if `is_cancelled` is what the table has.
@@ -371,10 +398,7 @@ impl SagaLog for CqlLog {
                 // Concurrent transactions can end without a definite response. The random number shows
                 // whether this claim succeeded.
                 Err(error) if error.retry() == Retry::Ambiguous => {
-                    match inner
-                        .read_head(&context, &context.statements.head_serial, saga)
-                        .await
-                    {
+                    match inner.read_head_after_claim(&context, &stored.head).await {
                         Ok(Some(current)) if current.claim == Some(claim_id) => true,
                         // The claim was not applied. The next turn finds out whether the saga can still be
                         // claimed.
