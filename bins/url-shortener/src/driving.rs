@@ -127,10 +127,15 @@ impl Args {
         Ok(())
     }
 
+    /// Whether the links are neither on a disk nor on a server.
+    fn is_in_memory(&self) -> bool {
+        self.data.is_none() && self.url.is_none()
+    }
+
     /// Returns these flags with a higher default concurrency if the links are on a disk or a server.
     fn with_defaults(&self) -> Self {
         let mut args = self.clone();
-        if self.data.is_some() || self.url.is_some() {
+        if !self.is_in_memory() {
             args.run = binkit::defaults::concurrency_on_disk("url-shortener", &self.run);
         }
 
@@ -218,8 +223,7 @@ impl<'a> Server<'a> {
 /// Creates links at full speed and without a report, so that they can be followed.
 fn create_unmeasured(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyhow::Result<()> {
     // With `--duration`, `--requests` has its default, which takes minutes to hours outside of memory.
-    let is_in_memory = args.data.is_none() && args.url.is_none();
-    let links = if args.run.duration.is_some() && !is_in_memory {
+    let links = if args.run.duration.is_some() && !args.is_in_memory() {
         args.links
     } else {
         args.run.requests
