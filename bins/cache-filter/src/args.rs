@@ -237,9 +237,9 @@ impl crate::Args {
 
     /// Refuses flags that have no effect with `--compare-filters`.
     fn check_comparison_flags(&self) -> Result<(), String> {
+        self.run.refuse_report_flags("--compare-filters")?;
+
         let ineffective_flags = [
-            ("--json, --report and --hgrm", self.run.output.is_file()),
-            ("--fail-on", !self.run.fail_on.is_empty()),
             ("--rebuild-every", self.filter.rebuild_every.is_some()),
             ("--folder", self.filter.folder.is_some()),
             ("--lose-keys", self.faults.lose_keys.is_some()),

@@ -112,6 +112,22 @@ impl RunArgs {
         }
     }
 
+    /// Refuses `--json`, `--report`, `--hgrm` and `--fail-on`, for a `mode` that writes no report, such as
+    /// `--fleet`.
+    ///
+    /// # Errors
+    ///
+    /// One line for the user, which names `mode` and the first of these flags that is given.
+    pub fn refuse_report_flags(&self, mode: &str) -> Result<(), String> {
+        let flag = match self.output.files().next() {
+            Some((flag, _)) => flag,
+            None if self.fail_on.is_empty() => return Ok(()),
+            None => "--fail-on",
+        };
+
+        Err(format!("{mode} writes no report, so {flag} has no effect"))
+    }
+
     /// The configuration of the run. `virtual_clock` is the result of [`RunArgs::virtual_clock`].
     #[must_use]
     pub fn config(&self, virtual_clock: Option<ManualClock>) -> Config {

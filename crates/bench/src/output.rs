@@ -36,7 +36,7 @@ impl Output {
     }
 
     /// The requested files, each with its flag.
-    fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
         let flags = [
             ("--json", &self.json),
             ("--report", &self.report),
