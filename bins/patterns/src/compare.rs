@@ -91,9 +91,9 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     Ok(results.exit_status())
 }
 
-/// Pipes and standard output cannot, so they are written once, at the end.
+/// Pipes and the standard streams cannot, so they are written once, at the end.
 fn can_be_overwritten(path: &Path) -> bool {
-    path.is_file() && !bench::is_stdout(path)
+    path.is_file() && !bench::is_stdout(path) && !bench::is_stderr(path)
 }
 
 /// Writes the results to those paths of `--json` and `--report` that `is_selected` accepts.

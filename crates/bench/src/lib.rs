@@ -44,7 +44,7 @@ pub use extended::ExtendedReport;
 pub use keys::{KeyDistribution, Keys, KeysError};
 pub use label::Label;
 pub use origin::Origin;
-pub use output::{Output, check_writable, is_stdout, print, print_error, write_file};
+pub use output::{Output, check_writable, is_stderr, is_stdout, print, print_error, write_file};
 pub use plan::{Arrivals, Plan, PlanError, Schedule, Shape};
 pub use process::{Machine, cpus, resident_bytes};
 pub use report::{

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, Write},
+    io::{self, Write},
     path::{self, Component, Path, PathBuf},
 };
 
@@ -147,11 +147,7 @@ const NANOS_PER_MICRO: f64 = 1_000.0;
 ///
 /// Returns an error if standard output cannot be written for another reason.
 pub fn print(text: &str) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
-    }
+    write_stream(io::stdout().lock(), text.as_bytes())
 }
 
 /// Prints an error message as one line on standard error. Ignores a closed standard error.
@@ -167,7 +163,7 @@ pub fn print_error(message: &str) {
 pub fn check_writable(path: &Path) -> io::Result<()> {
     // Opening and closing a named pipe would tell its reader that the content has ended.
     let is_special = |metadata: fs::Metadata| !metadata.is_file() && !metadata.is_dir();
-    if is_stdout(path) || fs::metadata(path).is_ok_and(is_special) {
+    if is_stdout(path) || is_stderr(path) || fs::metadata(path).is_ok_and(is_special) {
         return Ok(());
     }
 
@@ -179,8 +175,8 @@ pub fn check_writable(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the content of a file, and creates it and its directory if they are missing. Standard output is
-/// written where it stands, so that `/dev/stdout >> log` appends.
+/// Replaces the content of a file, and creates it and its directory if they are missing. Standard output
+/// and standard error are written where they stand, so that `/dev/stdout >> log` appends.
 ///
 /// # Errors
 ///
@@ -190,43 +186,55 @@ pub fn write_file(path: &Path, content: &str) -> Result<(), BoxError> {
 }
 
 /// The variant of [`write_file`] whose content comes from `write`.
-fn write_with(path: &Path, write: impl FnOnce(&mut Writer) -> io::Result<()>) -> Result<(), BoxError> {
-    let written = open(path).and_then(|mut out| {
-        write(&mut out)?;
-        out.flush()
-    });
-
-    match written {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe && is_stdout(path) => Ok(()),
-        result => result.map_err(|error| format!("{}: {error}", path.display()).into()),
-    }
+fn write_with(path: &Path, write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), BoxError> {
+    let mut content = Vec::new();
+    write(&mut content)
+        .and_then(|()| write_bytes(path, &content))
+        .map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
-type Writer = BufWriter<Box<dyn Write>>;
-
-fn open(path: &Path) -> io::Result<Writer> {
+fn write_bytes(path: &Path, content: &[u8]) -> io::Result<()> {
     if is_stdout(path) {
-        return Ok(BufWriter::new(Box::new(io::stdout())));
+        return write_stream(io::stdout().lock(), content);
+    }
+    if is_stderr(path) {
+        return write_stream(io::stderr().lock(), content);
     }
 
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    Ok(BufWriter::new(Box::new(File::create(path)?)))
+    fs::write(path, content)
+}
+
+/// Writes to a standard stream, whose reader may leave early.
+fn write_stream(mut stream: impl Write, content: &[u8]) -> io::Result<()> {
+    match stream.write_all(content).and_then(|()| stream.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
 }
 
 /// Whether `path` is `-`, or names the pipe or the file to which standard output is redirected. The name of a
 /// device, such as a terminal, does not count.
 #[must_use]
 pub fn is_stdout(path: &Path) -> bool {
-    if path == Path::new(STDOUT) {
-        return true;
-    }
+    path == Path::new(STDOUT) || is_target_of("/dev/stdout", path)
+}
 
+/// Whether `path` names the pipe or the file to which standard error is redirected. The name of a device, such
+/// as a terminal, does not count.
+#[must_use]
+pub fn is_stderr(path: &Path) -> bool {
+    is_target_of("/dev/stderr", path)
+}
+
+#[cfg_attr(not(unix), expect(unused_variables, reason = "streams have no path"))]
+fn is_target_of(stream: &str, path: &Path) -> bool {
     #[cfg(unix)]
-    if let (Ok(file), Ok(stdout)) = (fs::metadata(path), fs::metadata("/dev/stdout")) {
+    if let (Ok(file), Ok(stream)) = (fs::metadata(path), fs::metadata(stream)) {
         use std::os::unix::fs::FileTypeExt;
-        return !file.file_type().is_char_device() && is_same_inode(&file, &stdout);
+        return !file.file_type().is_char_device() && is_same_inode(&file, &stream);
     }
 
     false

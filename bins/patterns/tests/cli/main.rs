@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         flags_exit_codes_and_reports_are_those_of_the_binaries,
         two_reports_cannot_go_to_one_file_by_any_path,
         json_on_standard_output_stands_alone_and_erases_nothing,
+        json_on_standard_error_is_appended_to_a_log_once,
         a_file_is_written_although_another_output_fails,
         equal_requests_in_other_batches_do_not_differ,
         the_demonstration_shows_four_patterns_in_two_lines_each,
@@ -204,6 +205,26 @@ fn json_on_standard_output_stands_alone_and_erases_nothing() {
     }
 
     PATTERNS.refuses("bench noop --json - --hgrm /dev/stdout", 2, "cannot both go to");
+}
+
+fn json_on_standard_error_is_appended_to_a_log_once() {
+    const EARLIER: &str = "earlier line\n";
+    let scratch = Scratch::new().unwrap();
+    let log = scratch.path().join("log");
+
+    for command in [
+        "bench noop",
+        "compare rate-limiter cache-filter --only gcra,bloom --backend memory --rounds 1",
+    ] {
+        fs::write(&log, EARLIER).unwrap();
+        let appending = fs::File::options().append(true).open(&log).unwrap();
+        let line = format!("{command} --requests 5k --quiet --json /dev/stderr");
+        let ended = PATTERNS.command(&line).stderr(appending).output().unwrap();
+
+        let content = fs::read_to_string(&log).unwrap();
+        assert!(ended.status.success(), "{content}");
+        serde_json::from_str::<serde_json::Value>(content.strip_prefix(EARLIER).unwrap()).unwrap();
+    }
 }
 
 fn a_file_is_written_although_another_output_fails() {
