@@ -53,6 +53,10 @@ impl ServerArgs {
             return Err(format!("{flag} does not go with --backend {backend}"));
         }
 
+        if self.tally.as_ref().is_some_and(|path| path.as_os_str() == "-") {
+            return Err("--tally -: standard output has the report; name a file".to_owned());
+        }
+
         let groups_decisions = self.lease.is_some() || self.batch_size() > 1;
         if self.wait.is_some() && groups_decisions {
             return Err("--wait goes with neither --lease nor --batch".to_owned());

@@ -4,7 +4,6 @@
 //! recorded (`settle`). After the run, `verify` compares the grants of each key ([`Tally`]) with its quota.
 
 use std::{
-    fs,
     path::Path,
     sync::{
         Arc,
@@ -13,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
 use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
 use rate_limiter::{BatchStore, Decision, DynStore, Limit, RedisStore, Request, Result, lease::Leased};
@@ -188,7 +186,7 @@ impl RunState {
 
     /// Writes the number of grants of each key to a file, so that those of several processes can be added.
     pub(crate) fn write_tally(&self, path: &Path) -> anyhow::Result<()> {
-        fs::write(path, self.tally.to_csv()).with_context(|| format!("cannot write {}", path.display()))
+        bench::write_file(path, &self.tally.to_csv()).map_err(anyhow::Error::from_boxed)
     }
 }
 

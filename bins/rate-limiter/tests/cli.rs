@@ -74,6 +74,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--algorithm all --backend redis --tally out.csv",
             "choose one algorithm",
         ),
+        ("--backend redis --tally -", "standard output has the report"),
         ("--algorithm all --json out.json", "choose one algorithm"),
         (
             "--backend mysql",
