@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::Value;
-use testkit::{Backend, Browser, Ended, RedisServer, Scratch, Test, Trials, tests};
+use testkit::{Backend, Browser, Ended, RedisCluster, RedisServer, Scratch, Test, Trials, tests};
 
 use crate::{PATTERNS, interrupt};
 
@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Trials {
         |test, program| test(program);
         a_private_redis_and_a_named_one_are_measured,
         the_leaky_bucket_and_the_shortener_show_the_memory_of_redis,
+        a_stopped_replica_does_not_hide_the_memory_of_the_others,
         ctrl_c_ends_private_servers_and_shows_the_runs_so_far,
     ];
     let setup = Test::setup().at(RedisServer::find("redis"));
@@ -290,6 +291,23 @@ fn the_leaky_bucket_and_the_shortener_show_the_memory_of_redis(program: &str) {
         let memory = &rows(&result)[0]["figures"]["measures"]["server_memory"];
         assert!(memory.as_f64() > Some(0.0), "{}", ended.stdout);
     }
+}
+
+fn a_stopped_replica_does_not_hide_the_memory_of_the_others(program: &str) {
+    let mut cluster = RedisCluster::builder(program).replicas(1).start().unwrap();
+    // The three masters come first.
+    let replica = cluster.node(3).addr();
+    cluster.node_mut(3).kill().unwrap();
+
+    let url = cluster.url();
+    let (code, report, stderr) = PATTERNS.report(&format!(
+        "rate-limiter --backend redis-cluster --url {url} --requests 100 --keys 10 --concurrency 2"
+    ));
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
+    assert!(report.measure("server_memory") > Some(0.0), "{report:#}");
+
+    let fact = report.fact(&format!("memory of {replica}")).unwrap();
+    assert!(fact.starts_with("not counted"), "{fact}");
 }
 
 fn ctrl_c_ends_private_servers_and_shows_the_runs_so_far(program: &str) {

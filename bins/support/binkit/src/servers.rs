@@ -26,19 +26,22 @@ pub fn env(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// Asks each Redis node for its memory, and returns one fact for each. If that fails, the only fact has the
-/// error.
+/// Asks each Redis node for its memory, and returns one fact for each. The fact of a node that does not
+/// answer has the error. If the nodes cannot be found, the only fact has it.
 #[must_use]
 pub fn memory(config: &Config) -> BoxFuture<'_, Vec<Fact>> {
     Box::pin(query_memory(config))
 }
 
 async fn query_memory(config: &Config) -> Vec<Fact> {
-    let nodes = async { Redis::connect(config).await?.memory().await };
+    let nodes = async { Redis::connect(config).await?.memory_of_each().await };
     match nodes.await {
         Ok(nodes) => nodes
-            .iter()
-            .map(|node| memory_fact(&node.node, node.used, node.resident))
+            .into_iter()
+            .map(|(node, memory)| match memory {
+                Ok(memory) => memory_fact(&node, memory.used, memory.resident),
+                Err(error) => Fact::new(&format!("memory of {node}"), format!("not counted: {error}")),
+            })
             .collect(),
         Err(error) => vec![Fact::new("memory of the servers", error)],
     }
@@ -56,7 +59,7 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
     )
 }
 
-/// Adds up the used memory of all nodes; `None` if no fact comes from [`memory`].
+/// Adds up the used memory of the nodes that answered; `None` if no fact comes from [`memory`].
 ///
 /// A report keeps facts only as text, so this parses the number before `USED_UNIT` in each.
 /// The sum is therefore exact to a tenth of a megabyte for each node.

@@ -29,28 +29,49 @@ impl Redis {
     /// figures. On a cluster, also [`Config`](crate::ErrorKind::Config) if a server refuses the login,
     /// because each one needs a separate connection.
     pub async fn memory(&self) -> Result<Vec<NodeMemory>> {
+        let nodes = self.memory_of_each().await?;
+        nodes.into_iter().map(|(_, memory)| memory).collect()
+    }
+
+    /// Like [`memory`](Self::memory), but with a result for each `host:port`, so that a server that is down
+    /// does not hide the others.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`memory`](Self::memory), if a cluster does not list its servers.
+    pub async fn memory_of_each(&self) -> Result<Vec<(String, Result<NodeMemory>)>> {
         if self.config.scheme() != Scheme::RedisCluster {
             let node = super::addresses(&self.config).swap_remove(0).to_string();
-            return Ok(vec![self.node_memory(node).await?]);
+            let memory = self.node_memory(node.clone()).await;
+            return Ok(vec![(node, memory)]);
         }
 
         let node_list = self.query_text(cmd("CLUSTER").arg("NODES")).await?;
         let mut addresses: Vec<String> = node_list.lines().filter_map(parse_node_address).collect();
         addresses.sort();
 
-        // Commands on a cluster go only to masters, so each node is queried over a connection of its own.
         let mut nodes = Vec::with_capacity(addresses.len());
         for node in addresses {
-            let config_of_node = self
-                .config
-                .for_node(&node)
-                .ok_or_else(|| self.missing_in_reply("an address"))?;
-            let redis = Box::pin(Self::connect(&config_of_node)).await?;
-            nodes.push(redis.node_memory(node).await?);
-            redis.close().await;
+            let memory = self.cluster_node_memory(&node).await;
+            nodes.push((node, memory));
         }
 
         Ok(nodes)
+    }
+
+    /// Commands on a cluster go only to masters, so each node is queried over a connection of its own.
+    async fn cluster_node_memory(&self, node: &str) -> Result<NodeMemory> {
+        let config = self
+            .config
+            .for_node(node)
+            .ok_or_else(|| self.missing_in_reply("an address"))?;
+
+        let redis = Box::pin(Self::connect(&config)).await?;
+        let memory = redis.node_memory(node.to_owned()).await?;
+        redis.close().await;
+        Ok(memory)
     }
 
     async fn node_memory(&self, node: String) -> Result<NodeMemory> {
