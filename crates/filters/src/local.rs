@@ -165,8 +165,11 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Further writes are refused. Each
-    /// key takes 8 bytes, and 16 more with a directory.
+    /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Each key takes 8 bytes, and 16
+    /// more with a directory.
+    ///
+    /// Further announcements fail with [`Overloaded`](ErrorKind::Overloaded). One that alone has more keys
+    /// fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: usize) -> Self {
         Self {

@@ -50,6 +50,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
+        /// [`Invalid`](crate::ErrorKind::Invalid) if `hashes` alone exceed the limit on unsettled writes, and
         /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes; otherwise the
         /// errors of the connection or the disk. Do not write the rows after an error, because the filter
         /// might deny them.

@@ -86,9 +86,20 @@ impl PendingWrites {
     ///
     /// # Errors
     ///
+    /// [`Invalid`](ErrorKind::Invalid) if this write alone exceeds the limit,
     /// [`Overloaded`](ErrorKind::Overloaded) if there are too many unsettled writes, and
     /// [`Unavailable`](ErrorKind::Unavailable) for errors of the file system.
     pub(super) fn register(self: &Arc<Self>, hashes: &[u64]) -> Result<RegisteredWrite> {
+        // `Overloaded` would invite retries that can never succeed.
+        if hashes.len() > self.max_keys {
+            let message = format!(
+                "{} keys exceed the max_unsettled of {}; announce them in parts",
+                hashes.len(),
+                self.max_keys
+            );
+            return Err(Error::new(ErrorKind::Invalid, "memory", "announce", message));
+        }
+
         let mut writes = self.writes.lock();
         writes.remove_expired(self.clock.now());
 

@@ -55,6 +55,7 @@ impl HostedBloom {
     /// Adds `hashes` to their segments, and repeats those whose cached head was outdated.
     pub(super) async fn add_hashes(&self, hashes: &[u64]) -> Result<()> {
         let (hashes, mut pending) = self.group_by_segment(hashes);
+        self.check_fit(&pending)?;
 
         for attempt in 0..MAX_ATTEMPTS {
             if attempt > 0 {
@@ -100,6 +101,27 @@ impl HostedBloom {
         }
 
         (sorted, parts)
+    }
+
+    /// Refuses parts that not even an empty window holds. The script would fill the window with their first
+    /// hashes, and then report an overload that no retry gets past.
+    fn check_fit(&self, parts: &[Part]) -> Result<()> {
+        // The header of a window takes 8 bytes, as does each hash.
+        let capacity = (self.window_bytes / 8).saturating_sub(1);
+        let largest = parts.iter().map(|part| part.range.len()).max().unwrap_or(0);
+        if largest as u64 <= capacity {
+            return Ok(());
+        }
+
+        let message = format!(
+            "{largest} keys of one segment exceed its share of max_unsettled, {capacity}; announce them in parts"
+        );
+        Err(Error::new(
+            ErrorKind::Invalid,
+            self.redis.backend(),
+            "announce",
+            message,
+        ))
     }
 
     /// Makes one attempt to add the `pending` parts. Returns the parts that must be repeated.

@@ -90,6 +90,9 @@ impl HostedBuilder {
 
     /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each.
     /// Further announcements within that time fail with [`Overloaded`](ErrorKind::Overloaded).
+    ///
+    /// One period of `in_doubt` has half of the room, divided among the segments. An announcement that alone
+    /// exceeds the share of a segment fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: u64) -> Self {
         Self {

@@ -167,6 +167,18 @@ async fn too_many_unsettled_writes_are_refused() {
     assert_eq!(filter.state().await.unwrap().unsettled, 0);
 }
 
+#[tokio::test]
+async fn an_announcement_that_can_never_fit_is_invalid() {
+    let filter = Local::builder().max_unsettled(10).build().unwrap();
+
+    let error = filter.announce(&hashes(0..11)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    assert!(error.to_string().contains("max_unsettled of 10"), "{error}");
+
+    // The refusal has taken no room.
+    filter.announce(&hashes(0..10)).await.unwrap().settle();
+}
+
 /// Returns a few keys, then fails.
 struct Broken;
 

@@ -27,7 +27,7 @@ const OWN: [&str; 11] = [
 ];
 
 /// Tests that use shared servers.
-const SHARED: [&str; 14] = [
+const SHARED: [&str; 15] = [
     "a_segment_without_a_head_is_unknown_alone",
     "a_table_that_is_lost_stays_lost",
     "a_table_lost_while_it_is_built_is_not_served",
@@ -38,6 +38,7 @@ const SHARED: [&str; 14] = [
     "keys_that_are_no_longer_in_doubt_are_not_carried_over",
     "keys_stay_in_doubt_for_all_of_their_time",
     "too_many_keys_in_doubt_are_overload",
+    "an_announcement_that_can_never_fit_is_invalid",
     "handles_of_another_shape_are_refused",
     "what_others_wrote_is_told_apart",
     "nothing_is_left_of_a_filter_that_was_removed",

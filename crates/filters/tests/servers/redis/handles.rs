@@ -111,6 +111,7 @@ pub(crate) async fn run(case: &str, url: &str) -> Result<(), Failed> {
         "keys_that_are_no_longer_in_doubt_are_not_carried_over" => forgotten(&own).await?,
         "keys_stay_in_doubt_for_all_of_their_time" => remembered(&own).await?,
         "too_many_keys_in_doubt_are_overload" => overloaded(&own).await?,
+        "an_announcement_that_can_never_fit_is_invalid" => oversized(&own).await?,
         "handles_of_another_shape_are_refused" => misshapen(&own).await?,
         "what_others_wrote_is_told_apart" => foreign(&own).await?,
         "nothing_is_left_of_a_filter_that_was_removed" => removed(&own).await?,
@@ -548,6 +549,19 @@ async fn overloaded(own: &Own) -> Result<(), Failed> {
         assert_eq!(found(&filter, &keys(kind, 100)).await?, 100);
     }
     Ok(())
+}
+
+async fn oversized(own: &Own) -> Result<(), Failed> {
+    // A window has half of the room, and a sixteenth more.
+    let filter = own.with(|builder| builder.segments(1).max_unsettled(32)).await?;
+
+    let error = filter.announce(&keys(1, 18)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    assert!(error.to_string().contains("max_unsettled, 17"), "{error}");
+
+    // The refusal has taken no room.
+    filter.announce(&keys(1, 17)).await?.settle();
+    Ok(filter.remove().await?)
 }
 
 async fn misshapen(own: &Own) -> Result<(), Failed> {
