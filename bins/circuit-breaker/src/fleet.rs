@@ -28,11 +28,13 @@ use clap::Args;
 use clock::{Clock as _, PreciseClock, Time};
 use tokio::{task::JoinSet, time::sleep};
 
+use crate::unused_flags::UnusedFlags;
+
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Fleet")]
 pub(crate) struct FleetArgs {
     /// Share the circuit among this many processes, and measure how soon all of them know of an outage; the
-    /// flags under Circuit and Run do not apply
+    /// flags under Circuit and Run have no effect, and a note names those that were given
     #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
     pub(crate) fleet: Option<u32>,
     /// Number of processes that must see the outage before the circuit opens for all
@@ -104,8 +106,10 @@ impl Dependency {
 }
 
 /// Runs the outages.
-pub(crate) fn drive(args: &FleetArgs, processes: u32) -> anyhow::Result<ExitStatus> {
+pub(crate) fn drive(args: &FleetArgs, processes: u32, unused: &UnusedFlags) -> anyhow::Result<ExitStatus> {
     args.check(processes).map_err(Usage)?;
+    unused.print_note();
+
     let runtime = Runtime::new()?;
     runtime.block_on(measure(args, processes))
 }

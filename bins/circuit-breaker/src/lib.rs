@@ -13,12 +13,14 @@ mod report;
 mod rules;
 mod script;
 mod timeline;
+mod unused_flags;
 mod workload;
 
 use call_stats::CallStats;
 use fleet::FleetArgs;
 use rules::RuleArgs;
 use timeline::Timeline;
+use unused_flags::UnusedFlags;
 use workload::CallWorkload;
 
 /// The name of the command. It also selects the labels of its report.
@@ -45,6 +47,9 @@ recovery. Rejected calls are judged, too: a bad call would have been slow or fai
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
+    // This field must come first, because parsing the others removes their flags from clap's matches.
+    #[command(flatten)]
+    unused: UnusedFlags,
     #[command(flatten)]
     rules: RuleArgs,
     #[command(flatten)]
@@ -65,7 +70,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             let text = "--fleet writes no report, so --json, --report, --hgrm and --fail-on have no effect";
             return Err(Usage(text.to_owned()).into());
         }
-        return fleet::drive(&args.fleet, processes);
+        return fleet::drive(&args.fleet, processes, &args.unused);
     }
 
     let config = args.run.config(args.run.virtual_clock());

@@ -112,6 +112,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 fn a_fleet_stops_together_and_probes_once() {
     let ended = BINARY.run("--fleet 4 --outages 1");
     assert_eq!(ended.code, Some(0), "{ended:?}");
+    assert!(!ended.stderr.contains("no effect"), "{ended:?}");
 
     for line in ["calls at a time while it lasts: 1,", "stopped by too few: 0"] {
         assert!(ended.stdout.contains(line), "{}", ended.stdout);
@@ -121,6 +122,18 @@ fn a_fleet_stops_together_and_probes_once() {
     BINARY.refuses("--fleet 4 --fail-on p99<1ms", 2, "writes no report");
     BINARY.refuses("--fleet 2", 2, "less than --fleet");
     BINARY.refuses("--fleet 4 --backend kafka", 2, "redis-cluster");
+}
+
+#[test]
+fn a_fleet_names_the_flags_that_have_no_effect() {
+    // 10 is the default of `--probes`, but a fleet sends one probe.
+    let ended = BINARY.run("--fleet 3 --outages 1 --probes 10 --duration 1h --quiet");
+
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    assert_eq!(
+        ended.stderr,
+        "note: no effect with --fleet: --probes, --duration\n"
+    );
 }
 
 #[test]
