@@ -9,7 +9,7 @@ use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_
 use binkit::{Backend, positive};
 use clap::Parser;
 
-use crate::payload;
+use crate::{payload, unused_flags::UnusedFlags};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,6 +41,9 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
+    // This field must come first, because parsing the others removes their flags from clap's matches.
+    #[command(flatten)]
+    pub(crate) unused: UnusedFlags,
     /// Where entries wait
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
@@ -69,7 +72,9 @@ pub struct Args {
     /// Kill a consumer when half of the entries have departed
     #[arg(long, conflicts_with = "compare")]
     pub(crate) kill_consumer: bool,
-    /// Measure taking and acknowledging without a rate, next to a plain loop with the driver
+    /// Measure taking and acknowledging without a rate, next to a plain loop with the driver. Each publisher
+    /// sends one entry; --burst, --rate, --consumers, --flood and --concurrency have no effect, and a note
+    /// names those that were given
     #[arg(long)]
     pub(crate) compare: bool,
     /// Entries to prefetch, with --compare
@@ -93,7 +98,8 @@ impl Args {
     pub(crate) fn with_requests_as_publishers(&self) -> Self {
         let mut args = self.clone();
         if let Some(entries) = self.requests {
-            args.publishers = entries.div_ceil(self.burst);
+            let entries_per_publisher = if self.compare { 1 } else { self.burst };
+            args.publishers = entries.div_ceil(entries_per_publisher);
         }
         args
     }
@@ -213,4 +219,10 @@ fn is_feature_enabled(feature: &str) -> bool {
         ("postgres", cfg!(feature = "postgres")),
     ];
     features.contains(&(feature, true))
+}
+
+#[test]
+fn a_comparison_has_as_many_entries_as_requested() {
+    let args = Args::parse_from(["leaky-bucket", "--compare", "--requests", "200"]);
+    assert_eq!(args.with_requests_as_publishers().publishers, 200);
 }

@@ -17,6 +17,10 @@ use crate::{
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_requests_as_publishers();
     args.check().map_err(Usage)?;
+    if args.compare {
+        args.unused.print_note();
+    }
+
     // The consumers outlive the run, so they need a runtime of their own.
     let runtime = Runtime::with_threads(1)?;
 

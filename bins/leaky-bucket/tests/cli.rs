@@ -61,6 +61,22 @@ fn bursts_come_in_and_a_constant_rate_goes_out() {
 }
 
 #[test]
+fn a_comparison_names_the_flags_that_have_no_effect() {
+    for (flags, note) in [
+        ("--payload 16 --ahead 64 --quiet", ""),
+        // 2 is the default of `--consumers`, but a comparison has one consumer.
+        (
+            "--burst 8 --rate 5 --consumers 2 --flood 0 --concurrency 3",
+            "note: no effect with --compare: --burst, --rate, --consumers, --flood, --concurrency\n",
+        ),
+    ] {
+        let ended = BINARY.run(&format!("--compare --publishers 100 {flags}"));
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        assert_eq!(ended.stderr, note);
+    }
+}
+
+#[test]
 fn the_report_has_ids_and_the_numbers_of_the_pattern() {
     let (code, report, stderr) = BINARY.report("--requests 200 --flood 0");
     assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
