@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, panic::resume_unwind, sync::atomic::Ordering, time::Duration};
 
+use bench::RunFacts;
 use clock::{Clock, PreciseClock};
 use pubsub::Bus;
 use tokio::time::{sleep, timeout};
@@ -19,8 +20,9 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<B: Bus> RunState<B> {
-    /// Ends the run, once all publishers have stopped after `publishing_time`.
-    pub(crate) async fn finish(&self, publishing_time: Duration) -> FinalState {
+    /// Ends the run, once all publishers have stopped. After Ctrl-C, `notify` gets a line for the user
+    /// before any wait for a server.
+    pub(crate) async fn finish(&self, run: &RunFacts, notify: impl FnOnce(&str)) -> FinalState {
         let clock = PreciseClock::new();
         let start = clock.now();
         let capability = self.buses[0].capability();
@@ -28,8 +30,16 @@ impl<B: Bus> RunState<B> {
         // Tells the subscribers that publishing has ended.
         self.reading.is_over.send_replace(true);
 
-        // A shared bus is on a server. There, messages may still be in flight, and closing would lose them.
-        let drain_time = if capability.shared {
+        // On a server, messages may still be in flight, and closing would lose them.
+        let drain_time = if self.published().may_be_in_flight {
+            // A shorter wait would report the messages of a slow server as silent losses.
+            if run.interrupted {
+                notify(&format!(
+                    "waiting for the last messages, until none has come for {DELIVERY_TIMEOUT:?}; a second \
+                     Ctrl-C ends the process at once"
+                ));
+            }
+
             // If messages are still missing after this, the checks below report them.
             self.drain().await;
             // The time is taken before closing, which takes a while in which nothing is read.
@@ -52,7 +62,7 @@ impl<B: Bus> RunState<B> {
         FinalState {
             published: confirmed,
             drain_time,
-            run_time: publishing_time + drain_time,
+            run_time: run.elapsed + drain_time,
             tallies,
         }
     }
@@ -140,6 +150,8 @@ impl<B: Bus> RunState<B> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use clap::Parser;
     use pubsub::Memory;
     use tokio::time::Instant;
@@ -188,5 +200,31 @@ mod tests {
         state.drain().await;
 
         assert_eq!(start.elapsed(), DELIVERY_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_ctrl_c_the_wait_for_a_server_is_explained_at_once() {
+        for interrupted in [true, false] {
+            // As with a dead server, the messages count as in flight and never arrive.
+            let mut state = with_backlog().await;
+            let reading = Arc::get_mut(&mut state.reading).unwrap();
+            reading.published.may_be_in_flight = true;
+            let run = RunFacts {
+                operations: BACKLOG,
+                elapsed: Duration::ZERO,
+                interrupted,
+            };
+
+            let start = Instant::now();
+            let mut noted_after = None;
+            let notify = |note: &str| {
+                assert!(note.contains("a second Ctrl-C"), "{note}");
+                noted_after = Some(start.elapsed());
+            };
+            state.finish(&run, notify).await;
+
+            assert_eq!(noted_after, interrupted.then_some(Duration::ZERO));
+            assert!(start.elapsed() >= DELIVERY_TIMEOUT);
+        }
     }
 }

@@ -99,7 +99,8 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let final_state = binkit::wait(self.state.finish(run.elapsed));
+        let finish = self.state.finish(run, bench::print_error);
+        let final_state = binkit::wait(finish);
         let invariants = final_state.invariants();
         *self.state.final_state.lock() = final_state;
         invariants
