@@ -69,7 +69,8 @@ impl Subscriber {
         let mut check = check.lock();
         for remaining in (0..MAX_EVENTS_PER_TURN).rev() {
             if !self.count_down_to_loss(&event) {
-                let is_closing = reading.is_closing.load(Ordering::Acquire);
+                // Loaded after the event was received: a `Closed` that closing has caused must see the flag.
+                let is_closing = matches!(event, Event::Closed) && reading.is_closing.load(Ordering::Acquire);
                 if let Some(times) = check.record(&event, &reading.published, is_closing) {
                     reading.record_latency(times);
                 }
