@@ -1,16 +1,11 @@
 //! Runs orders on a saga log, and writes the report.
 
-use std::{
-    fs,
-    path::Path,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
-use anyhow::Context;
 use bench::{ExitStatus, Fact, Report, format::grouped};
 use binkit::Runtime;
 use parking_lot::Mutex;
-use saga::{History, Recovered, SagaLog, Stored};
+use saga::{History, Recovered, SagaLog};
 
 use crate::{
     Args, ceilings::Writes, coordinator::Coordinator, shop::Ledger, state::RunState, timeline,
@@ -67,21 +62,22 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         add_recovery_facts(report, &state, left_over, operator_flags);
     };
 
-    let status = binkit::drive("saga", &args.run, &config, workload, complete_report)?;
+    let (report, run, status) = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
 
-    // The HTML report is written by now. It gets the history of one saga that the workload has picked as an
-    // example.
-    let sample_saga = state.sample_saga.lock().clone();
-    if let Some(page) = &args.run.output.report
-        && let Some(id) = sample_saga
-    {
-        let log = state.coordinator.log();
-        if let Some(stored) = runtime.block_on(log.load(&id))? {
-            add_timeline(page, &stored, log.capability().backend)?;
-        }
-    }
+    let output = &args.run.output;
+    let section = if output.report.is_some() {
+        sample_timeline(runtime, &state)
+    } else {
+        Ok(String::new())
+    };
 
-    Ok(status)
+    // The report is written even if the timeline cannot be read.
+    let add_section = |page: String| with_section(&page, section.as_deref().unwrap_or_default());
+    output
+        .write_with_page(&report, &run, add_section)
+        .map_err(anyhow::Error::from_boxed)?;
+
+    section.map(|_| status)
 }
 
 /// Reports the sagas that an earlier run has `left_over`, the crashes of this run, and how an operator finds
@@ -125,14 +121,23 @@ const fn finished_count(recovered: Recovered) -> u64 {
     recovered.completed + recovered.undone + recovered.parked
 }
 
-/// Adds the timeline of a saga to the report, before the glossary.
-fn add_timeline(page: &Path, stored: &Stored, backend: &'static str) -> anyhow::Result<()> {
+/// The history of the saga that the workload has picked as an example, as HTML; empty if there is none.
+fn sample_timeline<L: SagaLog + Clone>(runtime: &Runtime, state: &RunState<L>) -> anyhow::Result<String> {
+    let sample_saga = state.sample_saga.lock().clone();
+    let Some(id) = sample_saga else {
+        return Ok(String::new());
+    };
+
+    let log = state.coordinator.log();
+    let Some(stored) = runtime.block_on(log.load(&id))? else {
+        return Ok(String::new());
+    };
+
+    Ok(timeline::html(&History::read(&stored, log.capability().backend)?))
+}
+
+/// Adds a section to the HTML report, before the glossary.
+fn with_section(page: &str, section: &str) -> String {
     const GLOSSARY_START: &str = "<section class=\"glossary\">";
-    let section = timeline::html(&History::read(stored, backend)?);
-    let html = fs::read_to_string(page).with_context(|| page.display().to_string())?;
-    fs::write(
-        page,
-        html.replacen(GLOSSARY_START, &(section + GLOSSARY_START), 1),
-    )
-    .with_context(|| page.display().to_string())
+    page.replacen(GLOSSARY_START, &format!("{section}{GLOSSARY_START}"), 1)
 }

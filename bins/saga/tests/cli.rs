@@ -7,6 +7,13 @@ use testkit::{Binary, Scratch};
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_saga"));
 
 #[test]
+fn a_page_on_standard_output_has_the_timeline() {
+    let ended = BINARY.run("--requests 300 --concurrency 32 --stuck 10% --quiet --report -");
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    assert_eq!(ended.stdout.matches("<h2>One saga</h2>").count(), 1);
+}
+
+#[test]
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
         ("--refused 2", "is not a share"),

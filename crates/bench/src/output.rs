@@ -101,6 +101,21 @@ impl Output {
     ///
     /// Returns the first error of printing or of writing a file; the latter names the file.
     pub fn write_extended(&self, report: &ExtendedReport, run: &Run) -> Result<(), BoxError> {
+        self.write_with_page(report, run, |page| page)
+    }
+
+    /// Like [`write_extended`](Self::write_extended), but `edit_page` changes the HTML page before it is
+    /// written.
+    ///
+    /// # Errors
+    ///
+    /// As for [`write_extended`](Self::write_extended).
+    pub fn write_with_page(
+        &self,
+        report: &ExtendedReport,
+        run: &Run,
+        edit_page: impl FnOnce(String) -> String,
+    ) -> Result<(), BoxError> {
         // Every output is attempted, so that the result is not lost if one of them fails.
         let mut results = vec![self.print(&format!("{report}\n")).map_err(Into::into)];
 
@@ -111,7 +126,7 @@ impl Output {
         }
 
         if let Some(path) = &self.report {
-            results.push(write_file(path, &html::render_extended(report)));
+            results.push(write_file(path, &edit_page(html::render_extended(report))));
         }
 
         if let Some(path) = &self.hgrm {
