@@ -10,6 +10,8 @@ use clap::Args;
 
 use crate::{BoxError, ExtendedReport, Report, Run, hgrm::write_hgrm, html};
 
+mod replace;
+
 /// The path that stands for standard output.
 const STDOUT: &str = "-";
 
@@ -193,6 +195,9 @@ pub fn check_writable(path: &Path) -> io::Result<()> {
 /// Replaces the content of a file, and creates it and its directory if they are missing. Standard output
 /// and standard error are written where they stand, so that `/dev/stdout >> log` appends.
 ///
+/// If the write fails, a regular file keeps its content, unless it cannot be replaced by a rename: it has hard
+/// links, or its directory is not writable, for example.
+///
 /// # Errors
 ///
 /// Returns an error if the file cannot be written; the error names the file.
@@ -219,7 +224,7 @@ fn write_bytes(path: &Path, content: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    fs::write(path, content)
+    replace::replace(path, content)
 }
 
 /// Writes to a standard stream, whose reader may leave early.

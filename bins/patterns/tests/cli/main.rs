@@ -28,6 +28,7 @@ fn main() -> ExitCode {
         two_reports_cannot_go_to_one_file_by_any_path,
         json_on_standard_output_stands_alone_and_erases_nothing,
         json_on_standard_error_is_appended_to_a_log_once,
+        a_failed_write_leaves_the_previous_report,
         a_file_is_written_although_another_output_fails,
         equal_requests_in_other_batches_do_not_differ,
         the_demonstration_shows_four_patterns_in_two_lines_each,
@@ -225,6 +226,24 @@ fn json_on_standard_error_is_appended_to_a_log_once() {
         assert!(ended.status.success(), "{content}");
         serde_json::from_str::<serde_json::Value>(content.strip_prefix(EARLIER).unwrap()).unwrap();
     }
+}
+
+fn a_failed_write_leaves_the_previous_report() {
+    let scratch = Scratch::new().unwrap();
+    let report = scratch.path().join("report.json");
+    fs::write(&report, "earlier report").unwrap();
+
+    // A limit on the size of files stands in for a full disk.
+    let script = r#"trap '' XFSZ; ulimit -f 1; exec "$0" bench noop --requests 4 --json "$1""#;
+    let ended = Command::new("sh")
+        .args(["-c", script, env!("CARGO_BIN_EXE_patterns")])
+        .arg(&report)
+        .output()
+        .unwrap();
+
+    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+    assert_eq!(fs::read_to_string(&report).unwrap(), "earlier report");
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 1);
 }
 
 fn a_file_is_written_although_another_output_fails() {
