@@ -390,9 +390,19 @@ impl SagaLog for CqlLog {
             // Reads before the transaction. If another claim has succeeded, this one ends here without a
             // transaction.
             let stored = inner.read_saga(&context, &context.statements.load, saga).await?;
-            let Some(mut stored) = stored.filter(|stored| is_claimable(&stored.head, head)) else {
+            let Some(mut stored) = stored else { return Ok(None) };
+
+            // An earlier attempt may have succeeded after all: a node can apply it after its timeout, and the
+            // driver's repetition of an applied transaction is refused.
+            if attempt > 1 && stored.head.epoch == head.epoch + 1 && stored.head.lease == *lease {
+                let current = inner.read_head(&context, &context.statements.head, saga).await?;
+                let is_own = current.is_some_and(|current| current.claim == Some(claim_id));
+                return Ok(is_own.then_some(stored));
+            }
+
+            if !is_claimable(&stored.head, head) {
                 return Ok(None);
-            };
+            }
 
             let is_claimed = match inner.try_claim(&context, &stored.head, lease, claim_id).await {
                 // Concurrent transactions can end without a definite response. The random number shows
@@ -400,8 +410,8 @@ impl SagaLog for CqlLog {
                 Err(error) if error.retry() == Retry::Ambiguous => {
                     match inner.read_head_after_claim(&context, &stored.head).await {
                         Ok(Some(current)) if current.claim == Some(claim_id) => true,
-                        // The claim was not applied. The next turn finds out whether the saga can still be
-                        // claimed.
+                        // The claim was not applied so far. The next turn finds out whether the saga can
+                        // still be claimed.
                         Ok(_) if attempt < MAX_ATTEMPTS => false,
                         _ => return Err(error),
                     }

@@ -23,7 +23,10 @@ pub(crate) fn trials() -> Trials {
         }),
     ];
 
-    let single: [Case; 6] = [
+    let single: [Case; 7] = [
+        ("a_claim_that_is_executed_twice_wins", |url| {
+            Box::pin(restarts::claimed_twice(url))
+        }),
         ("ids_may_be_taken_again_at_any_time", |url| {
             Box::pin(restarts::reused(url))
         }),

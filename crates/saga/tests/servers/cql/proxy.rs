@@ -1,4 +1,5 @@
-//! A proxy that cuts off a client after some requests, and refuses it the right to create tables.
+//! A proxy that cuts off a client after some requests, refuses it the right to create tables, and has some
+//! statements executed twice.
 
 use std::{
     io,
@@ -11,7 +12,7 @@ use std::{
 
 use testkit::Failed;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     sync::mpsc,
     task::JoinSet,
@@ -19,6 +20,13 @@ use tokio::{
 
 /// The opcodes of `EXECUTE` and `BATCH`.
 const WORK: [u8; 2] = [0x0a, 0x0d];
+/// The opcode of the request that opens a connection.
+const STARTUP: u8 = 0x01;
+/// The opcode of the response to a statement that has not failed.
+const RESULT: u8 = 0x08;
+
+/// A statement with this text in its values is executed twice. The client gets the second response.
+pub(crate) const TWICE: &str = "executed-twice";
 
 /// A proxy between clients and one node.
 pub(crate) struct Proxy {
@@ -66,7 +74,7 @@ impl Proxy {
 /// Forwards in both directions until the client is cut off.
 async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::Result<()> {
     let (mut asks, mut hears) = client.into_split();
-    let (mut answers, mut gets) = TcpStream::connect(server).await?.into_split();
+    let (mut answers, mut gets) = TcpStream::connect(&server).await?.into_split();
     let (says, mut said) = mpsc::channel::<Vec<u8>>(16);
     let node = says.clone();
 
@@ -84,19 +92,19 @@ async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::R
         }
     });
 
+    let mut startup = Vec::new();
     loop {
-        // The last four bytes of the header are the length of the frame.
-        let mut frame = vec![0; 9];
-        asks.read_exact(&mut frame).await?;
-        let length = frame[5..]
-            .iter()
-            .fold(0, |length, byte| length << 8 | usize::from(*byte));
-
-        frame.resize(9 + length, 0);
-        asks.read_exact(&mut frame[9..]).await?;
+        let frame = read_frame(&mut asks).await?;
+        if frame[4] == STARTUP {
+            startup.clone_from(&frame);
+        }
 
         if WORK.contains(&frame[4]) && left.fetch_sub(1, Ordering::SeqCst) <= 0 {
             return Ok(());
+        }
+
+        if frame.windows(TWICE.len()).any(|part| part == TWICE.as_bytes()) {
+            execute_aside(&server, &startup, &frame).await?;
         }
 
         if frame.windows(12).any(|part| part == b"CREATE TABLE") {
@@ -109,4 +117,29 @@ async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::R
             gets.write_all(&frame).await?;
         }
     }
+}
+
+/// Executes a statement on a connection of its own, and discards the response.
+async fn execute_aside(server: &str, startup: &[u8], statement: &[u8]) -> io::Result<()> {
+    let mut node = TcpStream::connect(server).await?;
+    node.write_all(startup).await?;
+    read_frame(&mut node).await?;
+
+    node.write_all(statement).await?;
+    let response = read_frame(&mut node).await?;
+    assert_eq!(response[4], RESULT, "the first execution failed");
+    Ok(())
+}
+
+async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    // The last four bytes of the header are the length of the frame.
+    let mut frame = vec![0; 9];
+    from.read_exact(&mut frame).await?;
+    let length = frame[5..]
+        .iter()
+        .fold(0, |length, byte| length << 8 | usize::from(*byte));
+
+    frame.resize(9 + length, 0);
+    from.read_exact(&mut frame[9..]).await?;
+    Ok(frame)
 }

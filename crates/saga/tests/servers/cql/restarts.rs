@@ -6,7 +6,7 @@ use saga::{Append, CqlLog, Engine, Lease, ListFilter, Operator, Phase, Result, S
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;
 
-use super::proxy::Proxy;
+use super::proxy::{Proxy, TWICE};
 use crate::{
     keyspace::{self, connect},
     left,
@@ -112,6 +112,34 @@ pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?.len(), parked);
     log.remove().await?;
     assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?, []);
+    Ok(())
+}
+
+/// The driver repeats a transaction that lacked replicas in its last phase, although it may be applied. The
+/// repetition is then refused.
+pub(crate) async fn claimed_twice(url: String) -> std::result::Result<(), Failed> {
+    let url = keyspace::shared(&url).await?;
+    let proxy = Proxy::start(&url, i64::MAX).await?;
+    let log = CqlLog::open(connect(&proxy.url(&url)).await?, &unique("saga"))?;
+    let id = SagaId::from("a");
+
+    let first = Lease {
+        owner: "first".into(),
+        until: 100,
+    };
+    assert!(log.begin(&id, &first, b"begun", 1).await?);
+    let seen = log.load(&id).await?.ok_or("the saga is missing")?.head;
+
+    let second = Lease {
+        owner: TWICE.into(),
+        until: 200,
+    };
+    let claimed = log.claim(&seen, &second).await?.ok_or("nobody has won")?;
+    assert_eq!((claimed.head.epoch, &claimed.head.lease), (2, &second));
+    assert_eq!(log.load(&id).await?, Some(claimed));
+
+    // Another call does not win, even with the same lease.
+    assert_eq!(log.claim(&seen, &second).await?, None);
     Ok(())
 }
 
