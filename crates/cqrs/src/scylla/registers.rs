@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use ::scylla::statement::prepared::PreparedStatement;
 use backends::{Error, ErrorKind, Result, Retry};
 
 use super::{BACKEND, tables::Tables};
@@ -21,22 +22,7 @@ pub(super) struct RegisterRow {
 }
 
 pub(super) async fn load(tables: &Tables, name: &str) -> Result<Option<RegisterRow>> {
-    type Columns = (i64, Vec<u8>, Vec<u8>);
-
-    let found: Option<Columns> = tables
-        .cql
-        .row("load", &tables.statements.read_register, (tables.store, name))
-        .await?;
-
-    let Some((revision, write_id, value)) = found else {
-        return Ok(None);
-    };
-
-    let register = Register {
-        revision: revision.cast_unsigned(),
-        value: Arc::from(value),
-    };
-    Ok(Some(RegisterRow { register, write_id }))
+    read(tables, &tables.statements.read_register, name).await
 }
 
 /// Writes the register if it is at `revision`, which is 0 if it does not exist. Returns the new revision.
@@ -57,7 +43,7 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
         }
 
         // Not applied, or unknown. A read shows whether an attempt of this call has succeeded.
-        let (stored_revision, stored_write_id) = match load(tables, name).await {
+        let (stored_revision, stored_write_id) = match read_after_write(tables, name, revision).await {
             Ok(Some(row)) => (row.register.revision, row.write_id),
             Ok(None) => (0, Vec::new()),
             Err(error) => {
@@ -112,4 +98,31 @@ async fn compare_and_set(
         );
         cql.transact("save", &statements.update_register, values).await
     }
+}
+
+/// Reads the row that decides a write at `revision`.
+async fn read_after_write(tables: &Tables, name: &str, revision: u64) -> Result<Option<RegisterRow>> {
+    // A serial read competes with the other writers, and can fail as they do. A plain read does not compete.
+    // If it finds a later revision, the write is decided.
+    let found = read(tables, &tables.statements.read_register_plain, name).await?;
+    if found.as_ref().is_some_and(|row| row.register.revision > revision) {
+        return Ok(found);
+    }
+
+    load(tables, name).await
+}
+
+async fn read(tables: &Tables, statement: &PreparedStatement, name: &str) -> Result<Option<RegisterRow>> {
+    type Columns = (i64, Vec<u8>, Vec<u8>);
+
+    let found: Option<Columns> = tables.cql.row("load", statement, (tables.store, name)).await?;
+    let Some((revision, write_id, value)) = found else {
+        return Ok(None);
+    };
+
+    let register = Register {
+        revision: revision.cast_unsigned(),
+        value: Arc::from(value),
+    };
+    Ok(Some(RegisterRow { register, write_id }))
 }

@@ -68,6 +68,8 @@ pub(super) struct Statements {
     pub(super) add_entry_with_timestamp: PreparedStatement,
     pub(super) drop_entries: PreparedStatement,
     pub(super) read_register: PreparedStatement,
+    /// The same read without serial consistency: it may miss a transaction in progress.
+    pub(super) read_register_plain: PreparedStatement,
     /// Creates a register if it does not exist.
     pub(super) create_register: PreparedStatement,
     /// Writes a register if it is at the expected revision.
@@ -139,17 +141,20 @@ impl Statements {
 
         let prepare = async |statement: String| {
             let mut prepared = scylla_1::prepare(session, "open", &*statement).await?;
-            // Only `read_register` begins like this. Serial consistency makes it see all completed
-            // lightweight transactions.
-            if statement.starts_with("SELECT revision") {
-                prepared.set_consistency(Consistency::Serial);
-            }
 
             // The driver may repeat idempotent statements on another node. A conditional write is not
             // idempotent: its repetition would report a conflict with the first attempt.
             prepared.set_is_idempotent(!statement.contains(" IF "));
             Ok::<_, Error>(prepared)
         };
+
+        let read_register_plain = prepare(format!(
+            "SELECT revision, writer, value FROM {registers} WHERE store = ? AND name = ?"
+        ))
+        .await?;
+        // Serial consistency makes the read see all completed lightweight transactions.
+        let mut read_register = read_register_plain.clone();
+        read_register.set_consistency(Consistency::Serial);
 
         Ok(Self {
             batches: prepare(format!("SELECT number, count, lot {log} >= ? LIMIT ?")).await?,
@@ -169,10 +174,8 @@ impl Statements {
             add_entry: prepare(add.to_owned()).await?,
             add_entry_with_timestamp: prepare(format!("{add} USING TIMESTAMP ?")).await?,
             drop_entries: prepare(format!("DELETE {index}")).await?,
-            read_register: prepare(format!(
-                "SELECT revision, writer, value FROM {registers} WHERE store = ? AND name = ?"
-            ))
-            .await?,
+            read_register,
+            read_register_plain,
             create_register: prepare(format!(
                 "INSERT INTO {registers} (revision, writer, value, store, name) VALUES (?, ?, ?, ?, ?) IF NOT EXISTS"
             ))
