@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use backends::{Config, Kafka, rdkafka_0_39::kit};
 use pubsub::{Bus, Compression, ErrorKind, Event, KafkaBus, Message, Options, Start, Topic};
 use rdkafka::{
     admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication},
@@ -276,8 +277,7 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
     all.iter_mut()
         .for_each(|subscription| assert!(subscription.try_next().is_none()));
 
-    clean(url, &prefix).await?;
-    create(url, &format!("{prefix}t"), ("retention.ms", "1000000")).await?;
+    recreate(url, &format!("{prefix}t")).await?;
 
     // The new topic has more messages than the old one from the start.
     let mut is_repeated = false;
@@ -313,6 +313,23 @@ pub(crate) async fn renewed(url: &str) -> Result<(), Failed> {
     bus.close().await?;
     other.close().await?;
     clean(url, &prefix).await
+}
+
+/// Replaces a topic by an empty one, and waits until all brokers know that. A leader that is behind would
+/// still accept messages for the old topic, and then delete them with it.
+async fn recreate(url: &str, name: &str) -> Result<(), Failed> {
+    let kafka = Kafka::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?;
+    let topic = kit::Topic {
+        kafka: &kafka,
+        op: "test",
+        name,
+    };
+
+    topic.remove().await?;
+    create(url, name, ("retention.ms", "1000000")).await?;
+    // A broker applies changes in order, so one that knows the new topic has dropped the old partition.
+    kafka.wait_for_brokers(vec![name.to_owned()], TIMEOUT).await;
+    Ok(())
 }
 
 /// A process that may describe a topic but not read it is told so. It reads the topic as soon as it has the
