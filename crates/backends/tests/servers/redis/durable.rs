@@ -11,6 +11,8 @@ use tokio::time::Instant;
 use super::{LONG, connect, get, increment};
 
 const SHORT: Duration = Duration::from_millis(50);
+/// For a wait that runs out, but within which a replica has to acknowledge.
+const ACK_TIME: Duration = Duration::from_secs(3);
 
 /// A master and its replica, which is synchronized.
 async fn pair(program: &str) -> Result<(RedisServer, RedisServer, Redis), Failed> {
@@ -55,7 +57,10 @@ pub(super) async fn a_durable_write_counts_replicas(program: &str) -> Result<(),
     );
 
     // Two replicas are not available, and with the only one frozen, one is not either.
-    assert_eq!(durably(&redis, "n", Wait::for_replicas(2, SHORT)).await?, (2, 1));
+    assert_eq!(
+        durably(&redis, "n", Wait::for_replicas(2, ACK_TIME)).await?,
+        (2, 1)
+    );
     replica.freeze()?;
     assert_eq!(durably(&redis, "n", Wait::for_replicas(1, SHORT)).await?, (3, 0));
     assert_eq!(
@@ -86,7 +91,7 @@ pub(super) async fn a_durable_write_does_not_delay_other_requests(program: &str)
     let (_master, replica, redis) = pair(program).await?;
     replica.freeze()?;
     let mut connection = redis.connection()?;
-    let wait = durably(&redis, "n", Wait::for_replicas(1, Duration::from_secs(1)));
+    let wait = durably(&redis, "n", Wait::for_replicas(1, LONG));
     tokio::pin!(wait);
 
     for n in 0..100 {
@@ -97,7 +102,8 @@ pub(super) async fn a_durable_write_does_not_delay_other_requests(program: &str)
         }
     }
 
-    assert_eq!(wait.await?, (1, 0));
+    replica.thaw()?;
+    assert_eq!(wait.await?, (1, 1));
     Ok(())
 }
 
