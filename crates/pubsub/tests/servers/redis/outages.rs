@@ -141,6 +141,10 @@ pub(crate) async fn tight(program: &str) -> Result<(), Failed> {
         let matched = publish_to_many(&direct, pattern).await?;
 
         until("they come", || watch.messages() == 200).await;
+        // The proxy counts bytes only after it has passed them on.
+        let is_counted = || proxy.traffic().to_client - before >= matched;
+        until("their bytes are counted", is_counted).await;
+
         let came = proxy.traffic().to_client - before;
         assert!(
             came >= matched && came * 2 <= matched * 3,
