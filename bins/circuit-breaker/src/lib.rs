@@ -66,10 +66,7 @@ pub struct Args {
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     if let Some(processes) = args.fleet.fleet {
-        if args.run.output.is_file() || !args.run.fail_on.is_empty() {
-            let text = "--fleet writes no report, so --json, --report, --hgrm and --fail-on have no effect";
-            return Err(Usage(text.to_owned()).into());
-        }
+        args.run.refuse_report_flags("--fleet").map_err(Usage)?;
         return fleet::drive(&args.fleet, processes, &args.unused);
     }
 

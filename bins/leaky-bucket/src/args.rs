@@ -115,10 +115,8 @@ impl Args {
             );
         }
 
-        if self.compare && self.output.is_file() {
-            return Err(
-                "--compare writes no report, so --json, --report and --hgrm have no effect".to_owned(),
-            );
+        if self.compare {
+            self.run_args().refuse_report_flags("--compare")?;
         }
 
         if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
