@@ -96,6 +96,8 @@ enum Flow {
     Pass,
     Delay(Duration),
     Drop,
+    /// Drops the bytes of a connection from the first chunk on that contains this text.
+    DropFrom(&'static str),
 }
 
 /// The treatment of new connections.
@@ -174,6 +176,15 @@ impl FaultProxy {
     pub fn drop_bytes(&self, direction: Direction) {
         self.shared
             .change(|state| state.flow[direction as usize] = Flow::Drop);
+    }
+
+    /// Drops the bytes of one direction on each connection that carries `text`, from that message on. Use it
+    /// to lose a certain message of a client that also sends others, such as heartbeats.
+    ///
+    /// The text is found only within one read, so the message must be shorter than a few kilobytes.
+    pub fn drop_from(&self, direction: Direction, text: &'static str) {
+        self.shared
+            .change(|state| state.flow[direction as usize] = Flow::DropFrom(text));
     }
 
     /// Resets all current connections. Later ones are not affected.
@@ -319,6 +330,16 @@ impl Shared {
         };
         if started.is_err() {
             connection.cut();
+        }
+    }
+}
+
+impl Flow {
+    fn drops(self, chunk: &[u8]) -> bool {
+        match self {
+            Self::Pass | Self::Delay(_) => false,
+            Self::Drop => true,
+            Self::DropFrom(text) => String::from_utf8_lossy(chunk).contains(text),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, TcpStream},
     sync::{
-        Arc, OnceLock, PoisonError,
+        Arc, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
@@ -19,7 +19,7 @@ use std::{
 
 use rustix::net::sockopt::set_socket_linger;
 
-use super::{CONNECT_TIMEOUT, Direction, Flow, Shared};
+use super::{CONNECT_TIMEOUT, Direction, Flow, Shared, State};
 use crate::wait::now;
 
 /// The number of chunks in the queue of one direction. Together they hold at most 1 MiB.
@@ -174,13 +174,19 @@ impl ProxiedConnection {
         let has_lost_bytes = &self.has_lost_bytes[direction as usize];
 
         for Chunk { read_at, bytes } in queue {
-            let flow = self.wait_out_delay(direction, shared, read_at);
+            // The loss is marked under the lock. Otherwise, `heal` could miss it, and leave the connection
+            // silent.
+            let state = self.wait_out_delay(direction, shared, read_at);
+            if state.flow[direction as usize].drops(&bytes) {
+                has_lost_bytes.store(true, Ordering::SeqCst);
+            }
+            drop(state);
+
             if self.is_cut() {
                 return;
             }
 
-            if flow == Flow::Drop || has_lost_bytes.load(Ordering::SeqCst) {
-                has_lost_bytes.store(true, Ordering::SeqCst);
+            if has_lost_bytes.load(Ordering::SeqCst) {
                 shared.dropped.fetch_add(bytes.len() as u64, Ordering::SeqCst);
                 continue;
             }
@@ -198,19 +204,23 @@ impl ProxiedConnection {
         }
     }
 
-    /// Waits until the delay for bytes that were read at `read_at` has passed; returns the fault that applies
-    /// to them then.
-    fn wait_out_delay(&self, direction: Direction, shared: &Shared, read_at: Instant) -> Flow {
+    /// Waits until the delay for bytes that were read at `read_at` has passed; returns the state that
+    /// applies to them then.
+    fn wait_out_delay<'a>(
+        &self,
+        direction: Direction,
+        shared: &'a Shared,
+        read_at: Instant,
+    ) -> MutexGuard<'a, State> {
         let mut state = shared.state();
         loop {
-            let flow = state.flow[direction as usize];
-            let remaining = match flow {
+            let remaining = match state.flow[direction as usize] {
                 Flow::Delay(delay) if !self.is_cut() => delay.saturating_sub(read_at.elapsed()),
-                _ => return flow,
+                _ => return state,
             };
 
             if remaining.is_zero() {
-                return flow;
+                return state;
             }
 
             (state, _) = shared

@@ -139,7 +139,7 @@ fn lost_answers_leave_the_requests_carried_out_and_the_connection_dead() {
     eventually(LONG, "the request is carried out", || {
         proxy.traffic().dropped == 7
     });
-    assert_eq!(proxy.traffic().to_server, 7);
+    eventually(LONG, "the request is counted", || proxy.traffic().to_server == 7);
     client.gets_nothing();
     proxy.heal();
     client.is_reset();
@@ -147,6 +147,28 @@ fn lost_answers_leave_the_requests_carried_out_and_the_connection_dead() {
     let mut client = Client::of(proxy.addr());
     client.send("again");
     client.gets("again");
+}
+
+#[test]
+fn a_loss_from_a_text_on_spares_other_messages_and_connections() {
+    let proxy = echo();
+    proxy.drop_from(ToClient, "record");
+    let mut other = Client::of(proxy.addr());
+    let mut client = Client::of(proxy.addr());
+    client.send("heartbeat");
+    client.gets("heartbeat");
+
+    client.send("a record");
+    eventually(LONG, "the response is lost", || proxy.traffic().dropped == 8);
+    client.send("next");
+    eventually(LONG, "so is the next", || proxy.traffic().dropped == 12);
+    other.send("heartbeat");
+    other.gets("heartbeat");
+
+    proxy.heal();
+    client.is_reset();
+    other.send("a record");
+    other.gets("a record");
 }
 
 #[test]
@@ -184,6 +206,9 @@ fn a_cut_resets_what_is_there_and_nothing_later() {
 fn a_cut_ends_a_connection_whose_bytes_are_held() {
     let proxy = echo();
     let mut client = Client::of(proxy.addr());
+    client.send("x");
+    client.gets("x");
+
     proxy.delay(ToServer, Duration::from_secs(3_600));
     client.send("held");
     client.gets_nothing();

@@ -83,60 +83,41 @@ async fn lost_reply(program: String) -> Result<(), Failed> {
     let stream = open(&format!("redis://{}", proxy.addr()), Duration::from_secs(1)).await?;
     let consumer = Consumer::join(&stream, "billing", Options::new()).await?;
 
-    let mut came = Vec::new();
-    for round in 0..3 {
-        if round == 1 {
-            // The next request waits until there is a record for it.
-            proxy.delay(Direction::ToServer, TIMEOUT);
-        }
+    append(&publisher, ["ordered".to_owned()]).await?;
+    expect_first_attempt(&consumer, "ordered").await?;
 
-        append(&publisher, [round.to_string()]).await?;
+    proxy.drop_from(Direction::ToClient, "paid");
+    append(&publisher, ["paid".to_owned()]).await?;
+    eventually("the reply is lost", || proxy.traffic().dropped > 0);
+    append(&publisher, ["shipped".to_owned()]).await?;
+    proxy.heal();
 
-        if round == 1 {
-            proxy.drop_bytes(Direction::ToClient);
-            proxy.delay(Direction::ToServer, Duration::ZERO);
-            let pending = || server.command(&["XPENDING", "{orders:0}:streams1", "billing"]);
-            let count = || Some(pending().ok()?.items().first()?.integer()? == 1);
-            eventually("the record is given out", || count() == Some(true));
-
-            let dropped = proxy.traffic().dropped;
-            eventually("the reply is lost", || proxy.traffic().dropped > dropped);
-            proxy.heal();
-        }
-
-        while round != 1 && came.len() <= round {
-            for record in tokio::time::timeout(TIMEOUT, consumer.take(1)).await?? {
-                came.push((
-                    String::from_utf8_lossy(record.payload()).into_owned(),
-                    record.attempt(),
-                ));
-                assert!(consumer.ack(&record));
-                consumer.flush().await?;
-            }
-        }
-    }
-
-    assert_eq!(
-        came,
-        [("0".to_owned(), 1), ("1".to_owned(), 1), ("2".to_owned(), 1)]
-    );
+    expect_first_attempt(&consumer, "paid").await?;
+    expect_first_attempt(&consumer, "shipped").await?;
     assert_eq!(publisher.waiting("billing").await?, 0);
 
     // A group that was deleted by another program is created again.
     server.command(&["XGROUP", "DESTROY", "{orders:0}:streams1", "billing"])?;
-    append(&publisher, ["3".to_owned()]).await?;
+    append(&publisher, ["delivered".to_owned()]).await?;
 
-    while came.last().is_none_or(|last| last.0 != "3") {
-        for record in tokio::time::timeout(TIMEOUT, consumer.take(1)).await?? {
-            came.push((
-                String::from_utf8_lossy(record.payload()).into_owned(),
-                record.attempt(),
-            ));
-            consumer.ack(&record);
+    loop {
+        let record = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
+        consumer.ack(&record);
+        if record.payload() == "delivered" {
+            return Ok(());
         }
     }
+}
 
-    Ok(())
+/// Takes and acknowledges the next record, which must be this one.
+async fn expect_first_attempt(consumer: &Consumer, payload: &str) -> Result<(), Failed> {
+    let record = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
+    assert_eq!(
+        (&*String::from_utf8_lossy(record.payload()), record.attempt()),
+        (payload, 1)
+    );
+    assert!(consumer.ack(&record));
+    Ok(consumer.flush().await?)
 }
 
 /// The server is unavailable for longer than the lease, and no other member takes over.
