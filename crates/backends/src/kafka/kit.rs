@@ -10,5 +10,5 @@ pub use super::{
     position::{leader_epochs, low_watermark, set_leader_epochs},
     producer::flush,
     rebalance::{Rebalance, Rebalances, commit_offsets, refresh_topics},
-    topic::{Admin, Topic, TopicSpec, admin},
+    topic::{Admin, Topic, TopicSpec, admin, remove_topics},
 };

@@ -4,6 +4,7 @@
 //! All functions block. A producer serves only as the client that sends the requests.
 
 use std::{
+    collections::HashSet,
     ffi::{CString, NulError, c_int},
     ptr, slice,
     sync::atomic::{AtomicI32, Ordering},
@@ -40,7 +41,7 @@ const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Used in place of a broker's id: the driver chooses a broker, and keeps using it for minutes, whether it is
 /// available or not.
 pub(super) const ANY_BROKER: i32 = -1;
-/// The pause before brokers that do not know a topic yet are queried again.
+/// The pause before brokers with outdated metadata are queried again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reply to an admin request.
@@ -87,13 +88,33 @@ pub(super) fn topics(
     }
 }
 
-/// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`. The wait is
-/// best effort, so errors only end it early.
+/// Returns once all brokers know these topics, whose names must be unique, or after `max_wait`.
 ///
 /// The wait matters for consumer groups, whose leader asks a single broker which partitions there are. If
 /// this broker does not know a new topic yet, no member reads it, and nothing makes the driver assign it
 /// later.
 pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_wait: Duration) {
+    wait_while_outdated(producer, names, max_wait, |topic| topic.is_none());
+}
+
+/// Returns once no broker knows any of these deleted topics, or after `max_wait`. A new topic with the same
+/// name has another id, and is not waited for.
+pub(super) fn wait_for_deletion(producer: &FutureProducer, deleted: &[TopicInfo], max_wait: Duration) {
+    let names: Vec<String> = deleted.iter().map(|topic| topic.name.clone()).collect();
+    let ids: HashSet<u128> = deleted.iter().map(|topic| topic.id).collect();
+    wait_while_outdated(producer, &names, max_wait, |topic| {
+        topic.is_some_and(|topic| ids.contains(&topic.id))
+    });
+}
+
+/// Queries the brokers until none has an outdated description of one of these topics; `None` stands for a
+/// topic that it does not know. The wait is best effort, so errors only end it early.
+fn wait_while_outdated(
+    producer: &FutureProducer,
+    names: &[String],
+    max_wait: Duration,
+    is_outdated: impl Fn(Option<&TopicInfo>) -> bool,
+) {
     let deadline = Instant::now() + max_wait;
     let remaining = || deadline.saturating_duration_since(Instant::now());
     let Ok(mut brokers) = broker_ids(producer, remaining()) else {
@@ -105,24 +126,19 @@ pub(super) fn wait_for_brokers(producer: &FutureProducer, names: &[String], max_
     };
 
     loop {
-        // Only brokers that report a missing topic are queried again. One that fails is not waited for.
+        // Only brokers that are behind are queried again. One that fails is not waited for.
         brokers.retain(|&broker| {
             let reply = describe_topics(producer, broker, &c_names, remaining());
-            reply.is_ok_and(|reply| lacks_a_topic(&reply, names))
+            let topics = reply
+                .and_then(|reply| parse_topics(&reply, names))
+                .unwrap_or_default();
+            topics.iter().flatten().any(|topic| is_outdated(topic.as_ref()))
         });
         if brokers.is_empty() || remaining().is_zero() {
             return;
         }
         thread::sleep(POLL_INTERVAL);
     }
-}
-
-/// Whether the reply to a request for `names` says that one of these topics is unknown.
-fn lacks_a_topic(reply: &Reply, names: &[String]) -> bool {
-    let Ok(topics) = parse_topics(reply, names) else {
-        return false;
-    };
-    topics.iter().any(|topic| matches!(topic, Ok(None)))
 }
 
 fn c_strings(names: &[String]) -> Result<Vec<CString>, NulError> {

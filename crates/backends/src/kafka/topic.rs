@@ -11,15 +11,20 @@ use rdkafka::{
     topic_partition_list::TopicPartitionListElem,
     types::RDKafkaErrorCode as Code,
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
-use super::{BACKEND, Kafka, drop_later, kafka_error};
+use super::{BACKEND, Kafka, TopicInfo, drop_later, kafka_error, queries};
 use crate::{Error, ErrorKind, Result, Retry};
 
 /// Pause before the brokers are queried again for a new topic.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a partition may take to get a leader. Other partitions can be written to meanwhile.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a broker may take to learn that a topic was created or deleted.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stands for the number of replicas that the brokers are configured with.
 const DEFAULT_REPLICAS: i32 = -1;
@@ -59,7 +64,7 @@ pub struct TopicSpec<'a> {
 
 impl Topic<'_> {
     /// Creates the topic if it is missing; only that requires the permission to create topics. Then waits for
-    /// a few seconds at most until all partitions have a leader. Returns the number of partitions, and
+    /// a few seconds at most until all brokers know a new topic, and all partitions have a leader. Returns the number of partitions, and
     /// whether this call created the topic.
     ///
     /// A dropped call may have created the topic.
@@ -78,7 +83,14 @@ impl Topic<'_> {
             Some(partitions) => partitions,
             None => {
                 was_created = self.create(spec).await?;
-                self.wait_until_visible(deadline).await?
+                let partitions = self.wait_until_visible(deadline).await?;
+
+                // A reader may ask any broker for the topic.
+                let topics = vec![self.name.to_owned()];
+                self.kafka
+                    .wait_for_brokers(topics, timeout.min(PROPAGATION_TIMEOUT))
+                    .await;
+                partitions
             }
         };
 
@@ -270,7 +282,7 @@ impl Topic<'_> {
         Ok(settings)
     }
 
-    /// Deletes the topic. A missing topic is not an error. A dropped call may have deleted it.
+    /// Deletes the topic, as [`remove_topics`] does.
     ///
     /// # Errors
     ///
@@ -278,12 +290,7 @@ impl Topic<'_> {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
     /// brokers do not reply.
     pub async fn remove(&self) -> Result<()> {
-        let (admin, options) = self.admin()?;
-        let removed = admin.delete_topics(&[self.name], &options).await;
-        match removed.map_err(|error| kafka_error(self.op, error))?.pop() {
-            None | Some(Ok(_) | Err((_, Code::UnknownTopicOrPartition))) => Ok(()),
-            Some(Err((_, code))) => Err(kafka_error(self.op, KafkaError::AdminOp(code))),
-        }
+        remove_topics(self.kafka, self.op, &[self.name]).await
     }
 
     /// An admin client for other requests, with the timeout for them.
@@ -294,6 +301,46 @@ impl Topic<'_> {
     pub fn admin(&self) -> Result<(Admin, AdminOptions)> {
         admin(self.kafka, self.op)
     }
+}
+
+/// Deletes these topics, whose names must be unique. A missing topic is not an error. Then waits for a few
+/// seconds at most until all brokers know of the deletion: one that does not would keep a client from
+/// creating the topic again.
+///
+/// A dropped call may have deleted the topics.
+///
+/// # Errors
+///
+/// [`Config`](crate::ErrorKind::Config) without the permission;
+/// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the brokers do
+/// not reply.
+pub async fn remove_topics(kafka: &Kafka, op: &'static str, names: &[&str]) -> Result<()> {
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let described = kafka
+        .topics(op, names.iter().map(ToString::to_string).collect())
+        .await?;
+    let existing: Vec<TopicInfo> = described.into_iter().flatten().flatten().collect();
+
+    let (admin, options) = admin(kafka, op)?;
+    let results = admin.delete_topics(names, &options).await;
+    for result in results.map_err(|error| kafka_error(op, error))? {
+        match result {
+            Ok(_) | Err((_, Code::UnknownTopicOrPartition)) => {}
+            Err((_, code)) => return Err(kafka_error(op, KafkaError::AdminOp(code))),
+        }
+    }
+
+    if !existing.is_empty()
+        && let Ok(producer) = kafka.producer.driver(op)
+    {
+        let max_wait = kafka.request_timeout().min(PROPAGATION_TIMEOUT);
+        // The task ends early if the runtime does.
+        let _ = spawn_blocking(move || queries::wait_for_deletion(&producer, &existing, max_wait)).await;
+    }
+    Ok(())
 }
 
 /// An admin client, with the timeout for its requests.

@@ -1,10 +1,6 @@
 //! Deletes the Kafka topics of a bus.
 
-use backends::{
-    Error, ErrorKind, Result,
-    rdkafka_0_39::{kafka_error, kit::admin},
-};
-use rdkafka::{error::KafkaError, types::RDKafkaErrorCode};
+use backends::{Error, ErrorKind, Result, rdkafka_0_39::kit::remove_topics};
 
 use super::{BACKEND, KafkaBus};
 
@@ -38,23 +34,6 @@ impl KafkaBus {
             .filter(|name| name.starts_with(prefix))
             .collect();
 
-        if with_prefix.is_empty() {
-            return Ok(());
-        }
-
-        let (admin, options) = admin(&self.shared.kafka, OP)?;
-        let results = admin
-            .delete_topics(&with_prefix, &options)
-            .await
-            .map_err(|error| kafka_error(OP, error))?;
-
-        for result in results {
-            match result {
-                // A topic that no longer exists needs no deletion.
-                Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => {}
-                Err((_, code)) => return Err(kafka_error(OP, KafkaError::AdminOp(code))),
-            }
-        }
-        Ok(())
+        remove_topics(&self.shared.kafka, OP, &with_prefix).await
     }
 }

@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Trials {
         trial("records_of_others_are_named", topics::damaged),
         trial("a_topic_that_would_lose_sagas_is_refused", topics::foreign),
         trial("records_that_another_client_deletes_are_missed", topics::gone),
+        trial("a_removed_log_opens_again_empty", topics::reopened),
         trial("all_that_was_left_is_finished_and_forgotten", recovered),
     ];
 

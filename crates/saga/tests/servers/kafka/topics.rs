@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::ErrorKind;
+use backends::{ErrorKind, rdkafka_0_39::kit::Topic};
 use rdkafka::{
     Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
@@ -246,7 +246,8 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
     ] {
         let mut records = TopicPartitionList::new();
         records.add_partition_offset(&topic, 0, before)?;
-        admin.delete_records(&records, &options).await?;
+        let deleted = admin.delete_records(&records, &options).await?;
+        deleted.elements()[0].error()?;
 
         let refused = KafkaLog::open(kafka.clone(), &name).await.unwrap_err();
         assert!(
@@ -261,27 +262,51 @@ pub(crate) async fn gone(url: String) -> Result<(), Failed> {
         );
     }
 
-    admin.delete_topics(&[&topic], &options).await?;
-    let until = Instant::now() + TIMEOUT;
-
-    while kafka
-        .topics("test", vec![topic.clone()])
-        .await?
-        .remove(0)?
-        .is_some()
-    {
-        assert!(Instant::now() < until, "the topic is still there");
-    }
-
-    let refused = log.health().await.unwrap_err();
-    assert!(
-        refused.to_string().contains("the topic or partition is unknown"),
-        "{refused}"
-    );
+    let topic = Topic {
+        kafka: &kafka,
+        op: "test",
+        name: &topic,
+    };
+    topic.remove().await?;
+    wait_for_refusal(&log, "the topic or partition is unknown").await;
 
     let another = open(&url, &name).await?;
-    let refused = log.health().await.unwrap_err();
-    assert!(refused.to_string().contains("created again"), "{refused}");
+    wait_for_refusal(&log, "created again").await;
     assert_eq!(another.list(ListFilter::All, None, 100).await?, []);
     Ok(another.remove().await?)
+}
+
+/// Waits until the check of the log fails with this text. A broker updates its partitions only after its
+/// metadata, so no other request tells when the leader has followed a change.
+async fn wait_for_refusal(log: &KafkaLog, text: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let health = log.health().await;
+        if health
+            .as_ref()
+            .is_err_and(|error| error.to_string().contains(text))
+        {
+            return;
+        }
+        assert!(Instant::now() < deadline, "expected {text:?}, got {health:?}");
+    }
+}
+
+/// The brokers learn of a deletion one after another, and the next process may ask any of them.
+pub(crate) async fn reopened(url: String) -> Result<(), Failed> {
+    let name = testkit::unique("saga");
+    let lease = Lease {
+        owner: "me".into(),
+        until: 9,
+    };
+
+    for _ in 0..3 {
+        let log = open(&url, &name).await?;
+        assert!(
+            log.begin(&"a".into(), &lease, b"1st", 1).await?,
+            "the log is empty"
+        );
+        log.remove().await?;
+    }
+    Ok(())
 }
