@@ -19,16 +19,16 @@ use std::{
 };
 
 use backends::Redis;
-use bench::{ExitStatus, Usage};
-use binkit::{Backend, Runtime, count_in, servers};
+use bench::{ExitStatus, RunArgs, Usage};
+use binkit::{Backend, GivenFlags, Runtime, count_in, servers};
 use circuit_breaker::{
     Cause, CircuitBreaker, DynStore, Event, FleetMember, FleetRules, Memory, RedisStore, State,
 };
-use clap::Args;
+use clap::{Args, Command};
 use clock::{Clock as _, PreciseClock, Time};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::unused_flags::UnusedFlags;
+use crate::{NAME, rules::RuleArgs};
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Fleet")]
@@ -77,8 +77,7 @@ struct Process {
 impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
         let is_compiled = |feature: &str| feature == "redis";
-        self.backend
-            .check(self.url.as_deref(), crate::NAME, is_compiled)?;
+        self.backend.check(self.url.as_deref(), NAME, is_compiled)?;
 
         if self.agree >= processes {
             return Err(
@@ -106,9 +105,15 @@ impl Dependency {
 }
 
 /// Runs the outages.
-pub(crate) fn drive(args: &FleetArgs, processes: u32, unused: &UnusedFlags) -> anyhow::Result<ExitStatus> {
+pub(crate) fn drive(args: &FleetArgs, processes: u32, given: &GivenFlags) -> anyhow::Result<ExitStatus> {
     args.check(processes).map_err(Usage)?;
-    unused.print_note();
+
+    // A fleet shows no progress, which is what `--quiet` asks for.
+    let ignored = RunArgs::augment_args(RuleArgs::augment_args(Command::new(NAME)));
+    given.note_ignored(
+        "--fleet",
+        ignored.get_arguments().filter(|flag| flag.get_id() != "quiet"),
+    );
 
     let runtime = Runtime::new()?;
     runtime.block_on(measure(args, processes))

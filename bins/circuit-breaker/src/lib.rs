@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bench::{ExitStatus, Report, RunArgs, Usage};
+use binkit::GivenFlags;
 use clap::Parser;
 
 mod call_stats;
@@ -13,14 +14,12 @@ mod report;
 mod rules;
 mod script;
 mod timeline;
-mod unused_flags;
 mod workload;
 
 use call_stats::CallStats;
 use fleet::FleetArgs;
 use rules::RuleArgs;
 use timeline::Timeline;
-use unused_flags::UnusedFlags;
 use workload::CallWorkload;
 
 /// The name of the command. It also selects the labels of its report.
@@ -47,9 +46,9 @@ recovery. Rejected calls are judged, too: a bad call would have been slow or fai
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
-    // This field must come first, because parsing the others removes their flags from clap's matches.
+    // Must be the first field.
     #[command(flatten)]
-    unused: UnusedFlags,
+    given: GivenFlags,
     #[command(flatten)]
     rules: RuleArgs,
     #[command(flatten)]
@@ -67,7 +66,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     if let Some(processes) = args.fleet.fleet {
         args.run.refuse_report_flags("--fleet").map_err(Usage)?;
-        return fleet::drive(&args.fleet, processes, &args.unused);
+        return fleet::drive(&args.fleet, processes, &args.given);
     }
 
     let config = args.run.config(args.run.virtual_clock());

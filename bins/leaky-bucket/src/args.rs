@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, positive};
-use clap::Parser;
+use binkit::{Backend, GivenFlags, positive};
+use clap::{CommandFactory, Parser};
 
-use crate::{payload, unused_flags::UnusedFlags};
+use crate::payload;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,9 +41,9 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
-    // This field must come first, because parsing the others removes their flags from clap's matches.
+    // Must be the first field.
     #[command(flatten)]
-    pub(crate) unused: UnusedFlags,
+    given: GivenFlags,
     /// Where entries wait
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
@@ -194,6 +194,18 @@ impl Args {
             quiet: self.quiet,
             output: self.output.clone(),
         }
+    }
+
+    /// Names the given flags that `--compare` ignores. It fills the stream beforehand, and empties it with one
+    /// consumer as fast as it can.
+    pub(crate) fn note_ignored_by_comparison(&self) {
+        const IGNORED: [&str; 5] = ["burst", "rate", "consumers", "flood", "concurrency"];
+
+        let command = Self::command();
+        let ignored = command
+            .get_arguments()
+            .filter(|flag| IGNORED.contains(&flag.get_id().as_str()));
+        self.given.note_ignored("--compare", ignored);
     }
 
     /// Adds the flags that affect the measurement to the report.

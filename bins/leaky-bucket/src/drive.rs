@@ -18,7 +18,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_requests_as_publishers();
     args.check().map_err(Usage)?;
     if args.compare {
-        args.unused.print_note();
+        args.note_ignored_by_comparison();
     }
 
     // The consumers outlive the run, so they need a runtime of their own.

@@ -19,7 +19,6 @@ mod publishers;
 #[cfg(feature = "redis")]
 mod redis;
 mod timeline;
-mod unused_flags;
 mod warm_up;
 
 pub use args::Args;

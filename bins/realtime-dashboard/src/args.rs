@@ -6,8 +6,8 @@ use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, parse_share, seconds},
 };
-use binkit::{Backend, count_in};
-use clap::{ArgMatches, FromArgMatches, Parser, Subcommand, parser::ValueSource};
+use binkit::{Backend, GivenFlags, count_in};
+use clap::{Parser, Subcommand};
 
 use crate::{bench_service::BenchArgs, serve::ServeArgs};
 
@@ -72,7 +72,7 @@ pub struct Args {
     pub(crate) stall_page: bool,
     // This field must come before `run`, because parsing that removes `--requests` from clap's matches.
     #[command(flatten)]
-    requests_flag: RequestsFlag,
+    given: GivenFlags,
     /// How to run.
     #[command(flatten)]
     pub(crate) run: RunArgs,
@@ -107,7 +107,7 @@ impl Args {
     /// it.
     pub(crate) fn run(&self) -> RunArgs {
         let mut run = self.run.clone();
-        let has_limit = run.duration.is_some() || self.requests_flag.is_given;
+        let has_limit = run.duration.is_some() || self.given.contains("requests");
         if self.serve.is_some() && !has_limit {
             run.duration = Some(UNTIL_INTERRUPTED);
         }
@@ -132,35 +132,6 @@ impl Args {
         if self.pages > 0 {
             report.add_flag("pages", self.pages);
         }
-    }
-}
-
-/// Whether `--requests` is on the command line. Its value cannot tell, since a user may type the default.
-/// This type adds no flag of its own.
-#[derive(Debug)]
-struct RequestsFlag {
-    is_given: bool,
-}
-
-impl FromArgMatches for RequestsFlag {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is_given = matches.value_source("requests") == Some(ValueSource::CommandLine);
-        Ok(Self { is_given })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.is_given |= Self::from_arg_matches(matches)?.is_given;
-        Ok(())
-    }
-}
-
-impl clap::Args for RequestsFlag {
-    fn augment_args(command: clap::Command) -> clap::Command {
-        command
-    }
-
-    fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        command
     }
 }
 

@@ -9,6 +9,7 @@
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`folder`] | a directory that only one run uses at a time |
+//! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs and memory of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
@@ -21,6 +22,7 @@ mod ceiling;
 mod count;
 pub mod defaults;
 pub mod folder;
+mod given_flags;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 #[cfg(feature = "cql")]
@@ -35,5 +37,6 @@ pub use backend::Backend;
 pub use bare_requests::bare_requests;
 pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
+pub use given_flags::GivenFlags;
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};
