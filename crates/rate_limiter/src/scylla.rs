@@ -23,7 +23,7 @@ use ::scylla::{
 };
 use backends::{
     Cql, Error, ErrorKind, Result,
-    scylla_1::{cql_error, was_applied},
+    scylla_1::{self, cql_error, was_applied},
 };
 use tokio::{
     sync::{Mutex, MutexGuard, OnceCell},
@@ -227,10 +227,7 @@ impl Statements {
         };
 
         let prepare = async |statement: String, consistency| {
-            let mut prepared = session
-                .prepare(statement)
-                .await
-                .map_err(|error| cql_error(op, error))?;
+            let mut prepared = scylla_1::prepare(&session, op, statement).await?;
             prepared.set_consistency(consistency);
             prepared.set_serial_consistency(Some(serial));
             Ok::<_, Error>(prepared)

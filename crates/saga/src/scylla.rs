@@ -392,8 +392,7 @@ impl SagaLog for CqlLog {
             let stored = inner.read_saga(&context, &context.statements.load, saga).await?;
             let Some(mut stored) = stored else { return Ok(None) };
 
-            // An earlier attempt may have succeeded after all: a node can apply it after its timeout, and the
-            // driver's repetition of an applied transaction is refused.
+            // An earlier attempt may have succeeded after all: a node can apply it after its timeout.
             if attempt > 1 && stored.head.epoch == head.epoch + 1 && stored.head.lease == *lease {
                 let current = inner.read_head(&context, &context.statements.head, saga).await?;
                 let is_own = current.is_some_and(|current| current.claim == Some(claim_id));

@@ -1,10 +1,13 @@
 //! Prepares CQL statements, and evaluates their results. A lightweight transaction is a write with an `IF`
 //! condition; the first column of its result says whether it was applied.
 
+use std::sync::Arc;
+
 use scylla::{
     client::session::Session,
     deserialize::row::DeserializeRow,
     errors::ExecutionError,
+    policies::retry::FallthroughRetryPolicy,
     response::query_result::QueryResult,
     serialize::row::SerializeRow,
     statement::{Consistency, SerialConsistency, Statement, prepared::PreparedStatement},
@@ -15,7 +18,7 @@ use super::{BACKEND, Cql, cql_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
 /// Prepares a statement with `QUORUM` consistency: a majority of the replicas, counted over all datacentres.
-/// A statement with a condition runs as a lightweight transaction.
+/// A statement with a condition runs as a lightweight transaction, which the driver sends only once.
 ///
 /// # Errors
 ///
@@ -36,6 +39,13 @@ pub async fn prepare(
         .map_err(|error| cql_error(op, error))?;
     prepared.set_consistency(Consistency::Quorum);
     prepared.set_serial_consistency(Some(SerialConsistency::Serial));
+
+    // By default, the driver repeats a statement that lacked replicas. A transaction may have been applied by
+    // then. Its repetition would be refused, as if another client had come first.
+    let mut words = prepared.get_statement().split_whitespace();
+    if words.any(|word| word.eq_ignore_ascii_case("IF")) {
+        prepared.set_retry_policy(Some(Arc::new(FallthroughRetryPolicy)));
+    }
     Ok(prepared)
 }
 

@@ -23,7 +23,10 @@ pub(crate) fn trials() -> Trials {
         }),
     ];
 
-    let single: [Case; 7] = [
+    let single: [Case; 8] = [
+        ("a_transaction_with_an_unknown_outcome_is_sent_once", |url| {
+            Box::pin(restarts::undecided(url))
+        }),
         ("a_claim_that_is_executed_twice_wins", |url| {
             Box::pin(restarts::claimed_twice(url))
         }),

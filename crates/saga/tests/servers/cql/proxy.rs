@@ -1,12 +1,12 @@
-//! A proxy that cuts off a client after some requests, refuses it the right to create tables, and has some
-//! statements executed twice.
+//! A proxy that cuts off a client after some requests, refuses it the right to create tables, and repeats or
+//! times out some statements.
 
 use std::{
     io,
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicI64, AtomicU32, Ordering},
     },
 };
 
@@ -28,10 +28,20 @@ const RESULT: u8 = 0x08;
 /// A statement with this text in its values is executed twice. The client gets the second response.
 pub(crate) const TWICE: &str = "executed-twice";
 
+/// A statement with this text in its values is executed, and answered with an error after which the driver
+/// would repeat it.
+pub(crate) const UNDECIDED: &str = "outcome-unknown";
+
+/// The error for a missing right: its code and its message.
+const UNAUTHORIZED: &[u8] = b"\0\0\x21\0\0\x02no";
+/// A read timeout at `QUORUM`, in which the one required replica has replied without data.
+const READ_TIMEOUT: &[u8] = b"\0\0\x12\0\0\x02no\0\x04\0\0\0\x01\0\0\0\x01\0";
+
 /// A proxy between clients and one node.
 pub(crate) struct Proxy {
     addr: SocketAddr,
     left: Arc<AtomicI64>,
+    undecided: Arc<AtomicU32>,
 }
 
 impl Proxy {
@@ -48,20 +58,36 @@ impl Proxy {
         let addr = listener.local_addr()?;
         let left = Arc::new(AtomicI64::new(requests));
         let counter = Arc::clone(&left);
+        let undecided = Arc::new(AtomicU32::new(0));
+        let timeouts = Arc::clone(&undecided);
 
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 if counter.load(Ordering::SeqCst) >= 0 {
-                    tokio::spawn(serve(client, server.clone(), Arc::clone(&counter)));
+                    tokio::spawn(serve(
+                        client,
+                        server.clone(),
+                        Arc::clone(&counter),
+                        Arc::clone(&timeouts),
+                    ));
                 }
             }
         });
 
-        Ok(Self { addr, left })
+        Ok(Self {
+            addr,
+            left,
+            undecided,
+        })
     }
 
     pub(crate) fn is_over(&self) -> bool {
         self.left.load(Ordering::SeqCst) < 0
+    }
+
+    /// The number of statements with [`UNDECIDED`] so far.
+    pub(crate) fn undecided(&self) -> u32 {
+        self.undecided.load(Ordering::SeqCst)
     }
 
     /// Returns the URL of the same keyspace through the proxy.
@@ -72,7 +98,12 @@ impl Proxy {
 }
 
 /// Forwards in both directions until the client is cut off.
-async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::Result<()> {
+async fn serve(
+    client: TcpStream,
+    server: String,
+    left: Arc<AtomicI64>,
+    undecided: Arc<AtomicU32>,
+) -> io::Result<()> {
     let (mut asks, mut hears) = client.into_split();
     let (mut answers, mut gets) = TcpStream::connect(&server).await?.into_split();
     let (says, mut said) = mpsc::channel::<Vec<u8>>(16);
@@ -103,20 +134,30 @@ async fn serve(client: TcpStream, server: String, left: Arc<AtomicI64>) -> io::R
             return Ok(());
         }
 
-        if frame.windows(TWICE.len()).any(|part| part == TWICE.as_bytes()) {
+        if contains(&frame, TWICE) {
             execute_aside(&server, &startup, &frame).await?;
         }
 
-        if frame.windows(12).any(|part| part == b"CREATE TABLE") {
-            // The error for a missing right, as a response to this request.
-            let refusal = [
-                0x84, 0, frame[2], frame[3], 0, 0, 0, 0, 8, 0, 0, 0x21, 0, 0, 2, b'n', b'o',
-            ];
-            let _ = says.send(refusal.to_vec()).await;
+        if contains(&frame, "CREATE TABLE") {
+            let _ = says.send(error_frame(&frame, UNAUTHORIZED)).await;
+        } else if contains(&frame, UNDECIDED) {
+            execute_aside(&server, &startup, &frame).await?;
+            undecided.fetch_add(1, Ordering::SeqCst);
+            let _ = says.send(error_frame(&frame, READ_TIMEOUT)).await;
         } else {
             gets.write_all(&frame).await?;
         }
     }
+}
+
+fn contains(frame: &[u8], text: &str) -> bool {
+    frame.windows(text.len()).any(|part| part == text.as_bytes())
+}
+
+/// The response to `request` that has this error.
+fn error_frame(request: &[u8], error: &[u8]) -> Vec<u8> {
+    let header = [0x84, 0, request[2], request[3], 0, 0, 0, 0, error.len() as u8];
+    [&header, error].concat()
 }
 
 /// Executes a statement on a connection of its own, and discards the response.

@@ -6,7 +6,7 @@ use saga::{Append, CqlLog, Engine, Lease, ListFilter, Operator, Phase, Result, S
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;
 
-use super::proxy::{Proxy, TWICE};
+use super::proxy::{Proxy, TWICE, UNDECIDED};
 use crate::{
     keyspace::{self, connect},
     left,
@@ -115,12 +115,24 @@ pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     Ok(())
 }
 
-/// The driver repeats a transaction that lacked replicas in its last phase, although it may be applied. The
-/// repetition is then refused.
+/// A claim is applied, and yet the client learns that it was refused.
 pub(crate) async fn claimed_twice(url: String) -> std::result::Result<(), Failed> {
     let url = keyspace::shared(&url).await?;
     let proxy = Proxy::start(&url, i64::MAX).await?;
-    let log = CqlLog::open(connect(&proxy.url(&url)).await?, &unique("saga"))?;
+    claim_wins(&proxy.url(&url), TWICE).await
+}
+
+/// A claim is applied, and then fails with an error after which the driver repeats other statements.
+pub(crate) async fn undecided(url: String) -> std::result::Result<(), Failed> {
+    let url = keyspace::shared(&url).await?;
+    let proxy = Proxy::start(&url, i64::MAX).await?;
+    claim_wins(&proxy.url(&url), UNDECIDED).await?;
+    assert_eq!(proxy.undecided(), 1, "the transaction was repeated");
+    Ok(())
+}
+
+async fn claim_wins(url: &str, owner: &str) -> std::result::Result<(), Failed> {
+    let log = CqlLog::open(connect(url).await?, &unique("saga"))?;
     let id = SagaId::from("a");
 
     let first = Lease {
@@ -131,7 +143,7 @@ pub(crate) async fn claimed_twice(url: String) -> std::result::Result<(), Failed
     let seen = log.load(&id).await?.ok_or("the saga is missing")?.head;
 
     let second = Lease {
-        owner: TWICE.into(),
+        owner: owner.into(),
         until: 200,
     };
     let claimed = log.claim(&seen, &second).await?.ok_or("nobody has won")?;
