@@ -27,7 +27,7 @@ pub mod rdkafka_0_39 {
 /// For code that uses the `scylla` crate, version 1. Feature `scylla-1`.
 #[cfg(feature = "scylla-1")]
 pub mod scylla_1 {
-    pub use crate::scylla::{cql_error, prepare, rows, was_applied};
+    pub use crate::scylla::{TransactionRetryPolicy, cql_error, prepare, rows, was_applied};
 }
 
 /// For code that uses the `rusqlite` crate, version 0.39. Feature `rusqlite-0_39`.

@@ -9,6 +9,8 @@ use tokio::time::timeout;
 use crate::{Config, Error, ErrorKind, Result, Scheme};
 
 mod error;
+#[cfg(feature = "scylla-1")]
+mod retry;
 mod session;
 #[cfg(feature = "scylla-1")]
 mod statement;
@@ -16,6 +18,8 @@ mod statement;
 mod table;
 
 pub use error::cql_error;
+#[cfg(feature = "scylla-1")]
+pub use retry::TransactionRetryPolicy;
 use session::LazySession;
 #[cfg(feature = "scylla-1")]
 pub use statement::{prepare, rows, was_applied};

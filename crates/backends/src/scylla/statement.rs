@@ -7,18 +7,17 @@ use scylla::{
     client::session::Session,
     deserialize::row::DeserializeRow,
     errors::ExecutionError,
-    policies::retry::FallthroughRetryPolicy,
     response::query_result::QueryResult,
     serialize::row::SerializeRow,
     statement::{Consistency, SerialConsistency, Statement, prepared::PreparedStatement},
     value::Row,
 };
 
-use super::{BACKEND, Cql, cql_error};
+use super::{BACKEND, Cql, TransactionRetryPolicy, cql_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
 /// Prepares a statement with `QUORUM` consistency: a majority of the replicas, counted over all datacentres.
-/// A statement with a condition runs as a lightweight transaction, which the driver sends only once.
+/// A statement with a condition runs as a lightweight transaction, with the [`TransactionRetryPolicy`].
 ///
 /// # Errors
 ///
@@ -40,11 +39,9 @@ pub async fn prepare(
     prepared.set_consistency(Consistency::Quorum);
     prepared.set_serial_consistency(Some(SerialConsistency::Serial));
 
-    // By default, the driver repeats a statement that lacked replicas. A transaction may have been applied by
-    // then. Its repetition would be refused, as if another client had come first.
     let mut words = prepared.get_statement().split_whitespace();
     if words.any(|word| word.eq_ignore_ascii_case("IF")) {
-        prepared.set_retry_policy(Some(Arc::new(FallthroughRetryPolicy)));
+        prepared.set_retry_policy(Some(Arc::new(TransactionRetryPolicy)));
     }
     Ok(prepared)
 }

@@ -7,12 +7,17 @@
 //! `phase < 2` means not ended. `place` is the index of a record, from 0. The index table has an *entry* for
 //! each saga, in partitions called *parts*.
 
+use std::sync::Arc;
+
 use ::scylla::statement::{
     Consistency, SerialConsistency,
     batch::{Batch, BatchType},
     prepared::PreparedStatement,
 };
-use backends::{Cql, Result, scylla_1::prepare};
+use backends::{
+    Cql, Result,
+    scylla_1::{TransactionRetryPolicy, prepare},
+};
 
 const SAGAS_SCHEMA: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
     length bigint static, owner text static, until bigint static, cancelled boolean static, changed bigint static, \
@@ -87,6 +92,7 @@ impl Statements {
             Batch::new_with_statements(BatchType::Unlogged, vec![check_entry.into(), delete_saga.into()]);
         remove.set_consistency(Consistency::Quorum);
         remove.set_serial_consistency(Some(SerialConsistency::Serial));
+        remove.set_retry_policy(Some(Arc::new(TransactionRetryPolicy)));
 
         Ok(Self {
             begin: prepare(format!(
