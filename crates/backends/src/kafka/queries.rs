@@ -117,7 +117,9 @@ fn wait_while_outdated(
 ) {
     let deadline = Instant::now() + max_wait;
     let remaining = || deadline.saturating_duration_since(Instant::now());
-    let Ok(mut brokers) = broker_ids(producer, remaining()) else {
+    // A silent broker must leave time for the others.
+    let timeout = || remaining().min(BROKER_TIMEOUT);
+    let Ok(mut brokers) = broker_ids(producer, timeout()) else {
         return;
     };
 
@@ -128,7 +130,7 @@ fn wait_while_outdated(
     loop {
         // Only brokers that are behind are queried again. One that fails is not waited for.
         brokers.retain(|&broker| {
-            let reply = describe_topics(producer, broker, &c_names, remaining());
+            let reply = describe_topics(producer, broker, &c_names, timeout());
             let topics = reply
                 .and_then(|reply| parse_topics(&reply, names))
                 .unwrap_or_default();

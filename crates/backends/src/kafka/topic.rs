@@ -64,8 +64,8 @@ pub struct TopicSpec<'a> {
 
 impl Topic<'_> {
     /// Creates the topic if it is missing; only that requires the permission to create topics. Then waits for
-    /// a few seconds at most until all brokers know a new topic, and all partitions have a leader. Returns the number of partitions, and
-    /// whether this call created the topic.
+    /// a few seconds at most until all brokers know a new topic, and all partitions have a leader. Returns
+    /// the number of partitions, and whether this call created the topic.
     ///
     /// A dropped call may have created the topic.
     ///
@@ -319,9 +319,12 @@ pub async fn remove_topics(kafka: &Kafka, op: &'static str, names: &[&str]) -> R
         return Ok(());
     }
 
-    let described = kafka
-        .topics(op, names.iter().map(ToString::to_string).collect())
-        .await?;
+    let owned_names = names.iter().map(ToString::to_string).collect();
+    let described = match kafka.topics(op, owned_names).await {
+        // The deletion has a client of its own, so it also works after the connection was closed.
+        Err(error) if error.kind() == ErrorKind::Closed => Vec::new(),
+        described => described?,
+    };
     let existing: Vec<TopicInfo> = described.into_iter().flatten().flatten().collect();
 
     let (admin, options) = admin(kafka, op)?;
