@@ -1,7 +1,8 @@
 //! Replaces the content of a file, so that a failed write leaves the previous content.
 //!
-//! The content goes to a temporary file beside the target, which is then renamed. Where a rename is impossible,
-//! or would change more than the content, the file is written in place.
+//! The content goes to a temporary file beside the target, which is then renamed. The new file has the owner
+//! and the mode of the old one, but not its ACL or extended attributes. Devices, pipes, files with hard
+//! links, and files that cannot be renamed over are written in place.
 
 use std::{
     fs::{self, File, Metadata},
@@ -34,8 +35,8 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     }
 }
 
-/// The path to which symbolic links lead, where no file need exist yet. `None` if the links cannot be followed,
-/// or lead to a descriptor such as `/dev/fd/3`, whose holder would not see a new file.
+/// The path to which symbolic links lead, where no file need exist yet. `None` if the links cannot be
+/// followed, or lead to a descriptor such as `/dev/fd/3`, whose holder would not see a new file.
 fn final_target(path: &Path) -> Option<PathBuf> {
     let mut target = path::absolute(path).ok()?;
 
