@@ -1,22 +1,27 @@
 //! The report as a single HTML page, without external files, which is readable without scripts.
 //!
 //! This file assembles the page and writes its header. Each submodule with a function `section` renders one
-//! part.
+//! part. [`page`], [`table`] and [`LinePlot`] build other pages in the same style.
 
 use crate::{ExitStatus, ExtendedReport, Report};
 
 mod axis;
 mod figures;
 mod latency_table;
+mod line_plot;
 mod markup;
 mod outcomes;
 mod percentiles;
 mod plot;
+mod scale;
 mod tables;
 mod text;
 mod timeline;
 
-use text::{escape, percent, shortened};
+pub use line_plot::{Line, LinePlot};
+pub use scale::Axis;
+pub use text::escape;
+use text::{percent, shortened};
 
 /// Renders `report` as a page that needs no other files.
 ///
@@ -50,19 +55,53 @@ pub fn render_extended(report: &ExtendedReport) -> String {
     ]
     .concat();
 
+    let title = format!("{}: {}", heading(report), escape(&report.verdict.text));
+    let footer = format!(
+        "<footer>{name} {}, report schema {}</footer>\n",
+        escape(&report.version),
+        report.schema
+    );
+    document(&title, &body, &footer)
+}
+
+/// Renders a page in the style of the reports, for results that are no [`Report`]. `title` is plain text.
+/// `body` is HTML, such as `<section>` elements with a [`table`] or a [`LinePlot`].
+#[must_use]
+pub fn page(title: &str, body: &str) -> String {
+    let title = escape(title);
+    document(&title, &format!("<h1>{title}</h1>\n{body}"), "")
+}
+
+/// Renders a table of plain texts, which scrolls if it is too wide. The first cell of a row is its header.
+/// `label` names the table for screen readers.
+#[must_use]
+pub fn table(label: &str, headings: &[&str], rows: &[Vec<String>]) -> String {
+    let headings: Vec<_> = headings.iter().copied().map(escape).collect();
+    let headings: Vec<_> = headings.iter().map(String::as_str).collect();
+
+    let mut body = String::new();
+    for (header, cells) in rows.iter().filter_map(|row| row.split_first()) {
+        body += &format!("<tr><th scope=\"row\">{}</th>", escape(header));
+        for cell in cells {
+            body += &format!("<td>{}</td>", escape(cell));
+        }
+        body += "</tr>\n";
+    }
+
+    markup::table(&escape(label), "", &markup::header_cells(&headings), &body)
+}
+
+/// All arguments are HTML.
+fn document(title: &str, body: &str, footer: &str) -> String {
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_SECURITY_POLICY}\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n<link rel=\"icon\" href=\"data:,\">\n\
-         <title>{heading}: {verdict}</title>\n<style>\n{STYLE}</style>\n</head>\n\
-         <body>\n<main>\n{body}</main>\n\
-         <footer>{name} {version}, report schema {schema}</footer>\n\
+         <title>{title}</title>\n<style>\n{STYLE}{plot_style}</style>\n</head>\n\
+         <body>\n<main>\n{body}</main>\n{footer}\
          <script>\n{READ_OUT_SCRIPT}</script>\n</body>\n</html>\n",
-        heading = heading(report),
-        verdict = escape(&report.verdict.text),
-        version = escape(&report.version),
-        schema = report.schema,
+        plot_style = LinePlot::STYLE,
     )
 }
 

@@ -94,7 +94,7 @@ fn is_power_of_ten(value: f64) -> bool {
 }
 
 /// Changes `10.0 us` to `10 us`.
-fn without_trailing_zeros(figure: &str) -> String {
+pub(super) fn without_trailing_zeros(figure: &str) -> String {
     let (digits, unit) = figure.split_once(NO_BREAK).unwrap_or((figure, ""));
     let digits = if digits.contains('.') {
         digits.trim_end_matches('0').trim_end_matches('.')
@@ -157,7 +157,7 @@ impl RateAxis {
 
 /// The next number of the series 1, 2, 5, 10, 20 .. that is not below `value`. A tolerance of 0.1% keeps a
 /// rounding error from selecting the following one.
-fn round_step(value: f64) -> f64 {
+pub(super) fn round_step(value: f64) -> f64 {
     let decade = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0]
         .map(|step| step * decade)

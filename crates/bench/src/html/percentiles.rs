@@ -187,7 +187,7 @@ fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
         description: describe(curves),
         height: HEIGHT,
         x_ticks: nines_ticks(axis_nines),
-        x_title: "percentile, each nine ten times rarer",
+        x_title: "percentile, each nine ten times rarer".to_owned(),
         y_ticks: axis.ticks(),
         y_title: y_title.to_owned(),
         lines,

@@ -18,7 +18,8 @@ pub(super) struct Plot {
     pub(super) description: String,
     pub(super) height: f64,
     pub(super) x_ticks: Vec<Tick>,
-    pub(super) x_title: &'static str,
+    /// As HTML.
+    pub(super) x_title: String,
     pub(super) y_ticks: Vec<Tick>,
     /// As HTML.
     pub(super) y_title: String,
@@ -201,9 +202,9 @@ pub(super) struct Style {
     shape: &'static str,
 }
 
-const DOT: &str = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0";
-const DIAMOND: &str = "M-5 0L0-5 5 0 0 5z";
-const TRIANGLE: &str = "M-4.5 4L0-4.5 4.5 4z";
+pub(super) const DOT: &str = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0";
+pub(super) const DIAMOND: &str = "M-5 0L0-5 5 0 0 5z";
+pub(super) const TRIANGLE: &str = "M-4.5 4L0-4.5 4.5 4z";
 
 impl Style {
     pub(super) fn named(css: &str) -> Self {

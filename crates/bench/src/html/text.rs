@@ -8,7 +8,8 @@ pub(super) const NO_BREAK: &str = "\u{a0}";
 pub(super) const MISSING: &str = "\u{2013}";
 
 /// Escapes the special characters of HTML in `text`; control characters become spaces.
-pub(super) fn escape(text: &str) -> String {
+#[must_use]
+pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
