@@ -319,6 +319,21 @@ impl crate::Args {
             || self.fails_over()
     }
 
+    /// The flags of the faults that make calls fail, if any is given.
+    pub(crate) fn injected_faults(&self) -> Option<String> {
+        let faults = &self.faults;
+        let flags = [
+            ("--lose-invalidations", faults.lose_invalidations.is_some()),
+            ("--kill-store", faults.kill_store.is_some()),
+            ("--freeze-store", faults.freeze_store.is_some()),
+            ("--fail-over", faults.fail_over.is_some()),
+            ("--cut-off", faults.cut_off.is_some()),
+        ];
+
+        let given: Vec<_> = flags.iter().filter(|flag| flag.1).map(|flag| flag.0).collect();
+        (!given.is_empty()).then(|| given.join(", "))
+    }
+
     /// Whether replicas are to replace their masters.
     pub(crate) const fn fails_over(&self) -> bool {
         self.faults.fail_over.is_some() || self.faults.cut_off.is_some()

@@ -233,6 +233,7 @@ fn measure<T: Store<u64, Value> + Clone>(
         is_in_memory: args.backend.is_memory(),
         has_private_server: args.starts_server(),
         fails_over: args.fails_over(),
+        injected_faults: args.injected_faults(),
         runtime: runtime.handle().clone(),
         sequence: AtomicU64::new(1),
         final_check: Mutex::default(),

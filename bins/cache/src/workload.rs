@@ -62,6 +62,8 @@ pub(crate) struct RunState<T: Store<u64, Value>> {
     pub(crate) has_private_server: bool,
     /// Whether replicas replace their masters during the run, so that only acknowledged writes are confirmed.
     pub(crate) fails_over: bool,
+    /// The flags of the faults that make calls fail.
+    pub(crate) injected_faults: Option<String>,
     /// The handle of the runtime that runs the connections.
     pub(crate) runtime: Handle,
     /// The number of writes so far, which identifies the next one.
@@ -344,6 +346,10 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
 
     fn unit(&self) -> Unit {
         Unit::new("requests").in_batches_of(self.state.args.size.batch)
+    }
+
+    fn injected_faults(&self) -> Option<String> {
+        self.state.injected_faults.clone()
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

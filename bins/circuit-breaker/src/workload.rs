@@ -118,6 +118,10 @@ impl Workload for CallWorkload {
         Unit::new("calls")
     }
 
+    fn injected_faults(&self) -> Option<String> {
+        Some("the outages of the simulated service".to_owned())
+    }
+
     async fn worker(&self, id: usize) -> Result<Caller, BoxError> {
         let in_flight = BinaryHeap::new();
         let ended = Vec::new();

@@ -111,7 +111,7 @@ fn run(backend: &str, case: &Case, url: &str) -> Result<(), Failed> {
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let flags = format!(
-        "--backend redis --url {} --publishers 16 --duration 4s",
+        "--backend redis --url {} --publishers 16 --duration 4s --fail-on error_rate<=1",
         server.url()
     );
     let running = BINARY.start(&flags).under_way();

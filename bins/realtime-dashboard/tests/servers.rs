@@ -38,7 +38,7 @@ fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     server.command(&["CONFIG", "SET", "appendfsync", "always"])?;
     let flags = format!(
-        "--backend redis --url {} --participants 5k --duration 3s",
+        "--backend redis --url {} --participants 5k --duration 3s --fail-on error_rate<=1",
         server.url()
     );
     let running = BINARY.start(&flags).under_way();

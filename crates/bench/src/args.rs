@@ -48,8 +48,8 @@ pub struct RunArgs {
     /// Time every Nth operation only
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
-    /// Start this many operations a second, whether or not earlier ones have ended (an open loop); latency
-    /// counts from when an operation was due
+    /// Offer this many a second, in the unit of the throughput, whether or not earlier operations have ended
+    /// (an open loop); latency counts from when an operation was due
     #[arg(long, value_name = "PER_SECOND", value_parser = parse_rate)]
     pub rate: Option<f64>,
     /// Spacing of operations at --rate: constant or poisson
@@ -238,9 +238,10 @@ impl RunArgs {
         let classes = workload.classes();
         // Measures the overhead of the runner itself, with a workload that does nothing.
         let harness = calibrate::calibrate(config)?;
-        let run: Run = run(workload, config)?;
+        let paced = self.with_rate_in_operations(config, workload.units_per_operation());
+        let run: Run = run(workload, &paced)?;
 
-        let mut report = Report::new(benchmark, version, classes, config, &run, machine);
+        let mut report = Report::new(benchmark, version, classes, &paced, &run, machine);
         report.origin = Some(origin);
         report.harness = harness.with_run(config, &run);
         self.add_flags_to_report(config, &mut report);
@@ -251,6 +252,18 @@ impl RunArgs {
         let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(rate_threshold).collect();
         let status = report.judge(&thresholds);
         Ok((report, run, status))
+    }
+
+    /// Converts `--rate` from the unit of the throughput to the operations that the runner paces.
+    fn with_rate_in_operations(&self, config: &Config, units_per_operation: f64) -> Config {
+        let mut config = config.clone();
+        if let Pacing::Open { plan, .. } | Pacing::Virtual { plan, .. } = &mut config.pacing
+            && self.rate.is_some()
+            && units_per_operation > 0.0
+        {
+            plan.rate /= units_per_operation;
+        }
+        config
     }
 
     /// Adds the flags that affect the measurement to the report.
@@ -351,25 +364,46 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
 
 /// The reason of an error, without the usage and the pointer to the help.
 fn reason_in_one_line(error: &clap::Error) -> String {
-    let mut text = error.to_string();
-    // A password may contain spaces, so the argument is cleaned as a whole before it is split into words.
-    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg] {
-        if let Some(ContextValue::String(argument)) = error.get(kind) {
-            text = text.replace(argument, &without_credentials(argument));
+    let text = error.to_string();
+
+    // A misplaced URL is quoted with its password, and the message may end up in a report. A password may
+    // contain spaces, so the argument is cleaned as a whole, and only the text around it word by word.
+    let argument = [ContextKind::InvalidValue, ContextKind::InvalidArg]
+        .into_iter()
+        .find_map(|kind| match error.get(kind) {
+            Some(ContextValue::String(argument)) if without_credentials(argument) != *argument => {
+                Some(argument)
+            }
+            _ => None,
+        });
+    let cleaned = match argument {
+        Some(argument) => {
+            let around: Vec<_> = text.split(argument).map(with_clean_words).collect();
+            around.join(&without_credentials(argument))
         }
-    }
+        None => with_clean_words(&text),
+    };
 
     let end = ["\n\nUsage:", "\n\nFor more"]
         .iter()
-        .filter_map(|heading| text.find(heading))
+        .filter_map(|heading| cleaned.find(heading))
         .min();
-    let reason = &text[..end.unwrap_or(text.len())];
-
-    // A misplaced URL is quoted with its password, and the message may end up in a report.
-    let words: Vec<_> = reason.split_whitespace().map(without_credentials).collect();
+    let reason = &cleaned[..end.unwrap_or(cleaned.len())];
 
     // Join the lines of clap, including its tip, into one.
+    let words: Vec<_> = reason.split_whitespace().collect();
     words.join(" ").replacen(" tip: ", "; ", 1)
+}
+
+/// Removes the credentials from each word of `text`.
+fn with_clean_words(text: &str) -> String {
+    let mut cleaned = String::new();
+    for piece in text.split_inclusive(char::is_whitespace) {
+        let word = piece.trim_end();
+        cleaned += &without_credentials(word);
+        cleaned += &piece[word.len()..];
+    }
+    cleaned
 }
 
 fn positive_count(text: &str) -> Result<u64, String> {
@@ -429,8 +463,8 @@ fn an_error_does_not_quote_the_password_of_a_misplaced_url() {
     for (argument, shown) in [
         ("redis://ann:secret@host", "'redis://host'"),
         ("redis://ann:my secret@host", "'redis://host'"),
-        // All that follows `password=` is hidden, the closing quote too.
-        ("host=db password='my secret'", "'host=db password=***"),
+        ("host=db password='my secret'", "'host=db password=***'"),
+        ("redis://ann:secret\n\nUsage:@host", "'redis://host'"),
     ] {
         let result = Command::new("run").try_get_matches_from(["run", argument]);
         let reason = reason_in_one_line(&result.unwrap_err());

@@ -78,35 +78,50 @@ const OBVIOUS_FACTOR: f64 = 5.0;
 /// slowed down as much by one turn of another process.
 const OBVIOUS_MIN_SECONDS: f64 = 0.05;
 
-/// Prepares `reports` for a [`Comparison`] of what their users count: the series of each then counts its unit
-/// of work instead of operations, so that runs with different batch sizes are comparable.
+/// Prepares `reports` for a [`Comparison`] of what their users count: the series of each then counts its
+/// completed work instead of operations, so that runs with different batch sizes are comparable.
 ///
-/// If one of them names no unit, as those of version 0.1.0, all keep counting operations. Returns the unit,
-/// too.
+/// If they complete different units, all count the work of their calls. If one of them names no unit, as
+/// those of version 0.1.0, all keep counting operations. Returns the unit, too.
 #[must_use]
 pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
     let operations = Unit::OPERATIONS.name();
-    if reports.iter().any(|report| report.work().unit == operations) {
-        let reports = reports.into_iter().map(ExtendedReport::into_report).collect();
-        return (reports, operations.to_owned());
-    }
 
-    let mut units: Vec<&str> = reports.iter().map(|report| report.work().unit.as_str()).collect();
-    units.sort_unstable();
-    units.dedup();
-    let unit = units.join(" and ");
+    let completed_units = distinct(reports.iter().map(|report| &report.completed().unit));
+    let work_units = distinct(reports.iter().map(|report| &report.work().unit));
+    let (unit, per_operation): (_, fn(&ExtendedReport) -> f64) = if completed_units.len() == 1 {
+        (completed_units.concat(), completed_per_operation)
+    } else if work_units.contains(&operations) {
+        (operations.to_owned(), |_| 1.0)
+    } else {
+        (work_units.join(" and "), ExtendedReport::work_per_operation)
+    };
 
-    (reports.into_iter().map(convert_to_work_unit).collect(), unit)
+    let convert = |mut report: ExtendedReport| {
+        let factor = per_operation(&report);
+        for count in &mut report.series.operations {
+            *count = (*count as f64 * factor).round() as u64;
+        }
+        report.into_report()
+    };
+    (reports.into_iter().map(convert).collect(), unit)
 }
 
-/// Converts the series of a report from operations to its unit of work.
-fn convert_to_work_unit(mut report: ExtendedReport) -> Report {
-    let per_operation = report.work_per_operation();
-    for count in &mut report.series.operations {
-        *count = (*count as f64 * per_operation).round() as u64;
-    }
+fn distinct<'a>(units: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
+    let mut units: Vec<&str> = units.map(String::as_str).collect();
+    units.sort_unstable();
+    units.dedup();
+    units
+}
 
-    report.into_report()
+/// The ratio of the completed work to the operations, each a second. It accounts for failures, and for the
+/// time of the drain, which the series do not cover.
+fn completed_per_operation(report: &ExtendedReport) -> f64 {
+    if report.summary.ops_per_s > 0.0 {
+        report.completed().per_s / report.summary.ops_per_s
+    } else {
+        report.work_per_operation()
+    }
 }
 
 impl Comparison {

@@ -78,7 +78,7 @@ fn without_repetition(text: String, error: &(dyn Error + 'static)) -> String {
 pub enum ExitStatus {
     /// 0: the run succeeded, and all checks passed.
     Ok,
-    /// 1: the run failed.
+    /// 1: the run could not be made, or too many of its operations failed.
     Failed,
     /// 2: the flags are invalid.
     Usage,

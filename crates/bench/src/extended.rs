@@ -1,6 +1,7 @@
 //! A report together with its unit of work, the ids of its entries, and the numbers of its pattern.
 //!
-//! The *work* is what the user counts, such as decisions. One operation may be a batch of many. The *entries*
+//! The *work* is what the user counts, such as decisions. One operation may be a batch of many. The work is
+//! *completed* once it has taken effect. The *entries*
 //! of a report are its invariants (conditions that a correct run meets), its facts (figures of the pattern,
 //! as text), and its ceilings (the throughput of one part alone). Each has a name. A `Label` adds a stable id
 //! for scripts, and may add a text that is displayed instead of the name.
@@ -10,7 +11,10 @@ use std::{
     ops::{Deref, DerefMut},
 };
 
-use crate::{ExitStatus, Fact, Invariant, Label, Measurement, Report, Run, Threshold, Unit, Work, label};
+use crate::{
+    Completed, Durability, ExitStatus, Fact, Invariant, Label, Latency, Measurement, Report, Run, Threshold,
+    Unit, Work, label, threshold::Judged,
+};
 
 mod json;
 
@@ -22,8 +26,8 @@ mod json;
 /// ```
 /// # fn read(json: &str) -> serde_json::Result<()> {
 /// let report: bench::ExtendedReport = serde_json::from_str(json)?;
-/// let work = report.work();
-/// println!("{} {} a second; hit rate {:?}", work.per_s, work.unit, report.measure("hit_rate"));
+/// let done = report.completed();
+/// println!("{} {} a second; hit rate {:?}", done.per_s, done.unit, report.measure("hit_rate"));
 /// # Ok(())
 /// # }
 /// ```
@@ -31,6 +35,9 @@ mod json;
 pub struct ExtendedReport {
     report: Report,
     work: Work,
+    completed: Completed,
+    injected_faults: Option<String>,
+    durability: Option<Durability>,
     measures: Vec<Measurement>,
     /// The ids of invariants, facts and ceilings, by their names.
     ids: BTreeMap<String, String>,
@@ -39,10 +46,20 @@ pub struct ExtendedReport {
 }
 
 impl ExtendedReport {
-    /// Extends the `report` on `run` by the unit and the measurements of the workload.
+    /// Extends the `report` on `run` by the unit, the completed work and the measurements of the workload.
     #[must_use]
     pub fn new(report: Report, run: &Run) -> Self {
         let mut extended = Self::from(report).with_unit(run.unit);
+        let per_operation = run.units_per_operation;
+        extended.completed = match &run.completion {
+            Some(completion) => Completed::of_effects(&extended.report, completion, run.drain, per_operation),
+            None => extended
+                .completed
+                .with_units_per_operation(&extended.report, per_operation),
+        };
+        extended.injected_faults.clone_from(&run.injected_faults);
+        extended.durability.clone_from(&run.durability);
+
         if let Some(bytes) = extended.summary.peak_rss_bytes {
             extended.add_measure(Measurement::bytes(
                 "client_memory",
@@ -55,7 +72,7 @@ impl ExtendedReport {
         extended
     }
 
-    /// Counts the work of the run in `unit`.
+    /// Counts the work of the run in `unit`. The operations that did not fail count as completed.
     #[must_use]
     pub fn with_unit(mut self, unit: Unit) -> Self {
         // A *class* is one outcome of operations. The unit may exclude one, and multiplies the rest by its
@@ -69,6 +86,7 @@ impl ExtendedReport {
             per_s: self.summary.ops_per_s * per_operation,
             batch: unit.batch(),
         };
+        self.completed = Completed::of_calls(&self.report, &self.work, unit);
         self
     }
 
@@ -103,13 +121,59 @@ impl ExtendedReport {
         self.measures.push(measure);
     }
 
-    /// Checks the invariants and `thresholds`, and sets the verdict. A bound on `throughput` applies to the
-    /// [`work`](Self::work).
-    pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
-        self.report.judge_with_throughput(thresholds, self.work.per_s)
+    /// States what the writes of the run survive.
+    pub fn set_durability(&mut self, durability: Durability) {
+        self.durability = Some(durability);
     }
 
-    /// What the user counts, and how much of it the run completed.
+    /// Checks the invariants, the [`failure`](Self::failure)s and `thresholds`, and sets the verdict. Bounds
+    /// apply to the [`completed`](Self::completed) work and the [`headline_latency`](Self::headline_latency).
+    pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
+        let judged = Judged {
+            completed: &self.completed,
+            has_injected_faults: self.injected_faults.is_some(),
+        };
+        self.report.judge_by(thresholds, judged)
+    }
+
+    /// The work that took effect, and its failures.
+    #[must_use]
+    pub const fn completed(&self) -> &Completed {
+        &self.completed
+    }
+
+    /// The latency to the effect, which is that of the operations unless they only queue their work.
+    #[must_use]
+    pub fn headline_latency(&self) -> Option<&Latency> {
+        self.completed.latency.as_ref().or_else(|| self.report.latency())
+    }
+
+    /// The faults that the user has asked for.
+    #[must_use]
+    pub fn injected_faults(&self) -> Option<&str> {
+        self.injected_faults.as_deref()
+    }
+
+    /// What the writes of the run survive; `None` if the workload does not say.
+    #[must_use]
+    pub const fn durability(&self) -> Option<&Durability> {
+        self.durability.as_ref()
+    }
+
+    /// Says why the run has failed, if more than 1 % of its calls or of its work failed, or if failed calls
+    /// took more than 10 % of the time of all calls.
+    ///
+    /// `None` if faults were injected, or if the run kept a bound on `error_rate` that allows more than 1 %.
+    /// A backlog that could not be drained is a failure in any case.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.report.failure_by(Judged {
+            completed: &self.completed,
+            has_injected_faults: self.injected_faults.is_some(),
+        })
+    }
+
+    /// What the user counts, and how much of it the operations had, failed ones included.
     #[must_use]
     pub const fn work(&self) -> &Work {
         &self.work
@@ -175,6 +239,15 @@ impl ExtendedReport {
         operations * self.work.batch as f64
     }
 
+    /// Converts a number of whole operations to the unit of the completed work.
+    pub(crate) fn in_completed_units(&self, operations: f64) -> f64 {
+        if self.completed.unit == self.work.unit {
+            self.in_units(operations)
+        } else {
+            operations * self.completed.per_operation
+        }
+    }
+
     /// The mean work of one operation. It is below the batch size if some operations do not count.
     pub(crate) fn work_per_operation(&self) -> f64 {
         match self.summary.operations {
@@ -219,8 +292,11 @@ impl From<Report> for ExtendedReport {
         };
 
         Self {
+            completed: Completed::of_calls(&report, &work, Unit::OPERATIONS),
             report,
             work,
+            injected_faults: None,
+            durability: None,
             measures: Vec::new(),
             ids: BTreeMap::new(),
             display_texts: BTreeMap::new(),

@@ -1,6 +1,9 @@
-//! Handles Ctrl-C once for the whole process, also between runs.
+//! Handles Ctrl-C once for the whole process, also between runs. SIGTERM counts as Ctrl-C.
 
+#[cfg(unix)]
+use std::time::Duration;
 use std::{
+    io,
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -10,6 +13,11 @@ use std::{
 };
 
 use tokio::sync::Notify;
+#[cfg(unix)]
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    time::Instant,
+};
 
 use crate::ExitStatus;
 
@@ -37,36 +45,77 @@ fn spawn_listener() {
     let _ = installed_receiver.recv();
 }
 
-/// Reports on `installed` that it listens. Then sets the flag at the first Ctrl-C, and exits at the second.
-async fn handle_signals(installed: mpsc::SyncSender<()>) {
-    let mut first_ctrl_c = std::pin::pin!(tokio::signal::ctrl_c());
-
-    // Poll the future once without waiting for it, since that installs the signal handler.
-    tokio::select! {
-        biased;
-        _ = &mut first_ctrl_c => INTERRUPTED.store(true, Ordering::Relaxed),
-        () = std::future::ready(()) => {}
-    }
+/// Reports on `installed` that it listens. Then sets the flag at the first signal, and exits at the second.
+async fn handle_signals(installed: mpsc::SyncSender<()>) -> io::Result<()> {
+    let mut signals = Signals::install()?;
     // This cannot fail: `spawn_listener` waits for the message.
     let _ = installed.send(());
 
-    // If the flag is set, the poll above has completed the future, which must not be polled again.
-    if !is_set() {
-        let Ok(()) = first_ctrl_c.await else {
-            return;
-        };
-    }
-
+    signals.next().await;
     INTERRUPTED.store(true, Ordering::Relaxed);
     WAITERS.notify_waiters();
 
-    if tokio::signal::ctrl_c().await.is_ok() {
-        exit_at_once();
+    signals.next().await;
+    exit_at_once()
+}
+
+/// Ctrl-C, and the SIGTERM by which `timeout`, `docker stop` and CI runners end a process.
+#[cfg(unix)]
+struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    first_terminated_at: Option<Instant>,
+}
+
+#[cfg(unix)]
+impl Signals {
+    fn install() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            first_terminated_at: None,
+        })
+    }
+
+    async fn next(&mut self) {
+        /// `timeout` sends its signal to the process and again to its group, which is one request.
+        const ECHO: Duration = Duration::from_millis(500);
+
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => return,
+                _ = self.terminate.recv() => {}
+            }
+
+            if self
+                .first_terminated_at
+                .is_none_or(|first| first.elapsed() > ECHO)
+            {
+                self.first_terminated_at.get_or_insert_with(Instant::now);
+                return;
+            }
+        }
     }
 }
 
-/// Whether Ctrl-C was pressed.
-pub(crate) fn is_set() -> bool {
+#[cfg(windows)]
+struct Signals(tokio::signal::windows::CtrlC);
+
+#[cfg(windows)]
+impl Signals {
+    fn install() -> io::Result<Self> {
+        tokio::signal::windows::ctrl_c().map(Self)
+    }
+
+    async fn next(&mut self) {
+        self.0.recv().await;
+    }
+}
+
+/// Whether the process has received Ctrl-C or SIGTERM. They are handled from the first call of
+/// [`RunArgs::config`](crate::RunArgs::config) or [`run`](crate::run) on.
+#[must_use]
+pub fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
@@ -74,7 +123,7 @@ pub(crate) fn is_set() -> bool {
 pub(crate) async fn wait() {
     // Created before the check, so that a notification between the two is not lost.
     let notified = WAITERS.notified();
-    if !is_set() {
+    if !is_interrupted() {
         notified.await;
     }
 }

@@ -5,8 +5,10 @@ mod args;
 mod backend_flag;
 pub mod calibrate;
 pub mod compare;
+mod completed;
 mod config;
 mod deprecated;
+mod durability;
 mod exit;
 mod extended;
 pub mod format;
@@ -36,12 +38,15 @@ mod workload;
 mod zipf;
 
 pub use args::{RunArgs, matches};
+pub use completed::{Completed, Completion};
 pub use config::{Amount, Config, Late, Pacing, Progress};
 #[doc(hidden)]
 #[expect(deprecated, reason = "the names of 0.1.0 keep their paths")]
 pub use deprecated::complain;
+pub use durability::{Durability, Survives};
 pub use exit::{ExitStatus, Usage, ended, main};
 pub use extended::ExtendedReport;
+pub use interrupt::is_interrupted;
 pub use keys::{KeyDistribution, Keys, KeysError};
 pub use label::Label;
 pub use origin::Origin;

@@ -27,8 +27,8 @@ use self::{
     worker::{DynWorker, DynWorkload},
 };
 use crate::{
-    Amount, BoxError, Class, Config, Invariant, Measurement, Pacing, Progress, RunFacts, Sample, Series,
-    Unit, Workload, interrupt,
+    Amount, BoxError, Class, Completion, Config, Durability, Invariant, Measurement, Pacing, Progress,
+    RunFacts, Sample, Series, Unit, Workload, interrupt,
     recorder::{Record, Recorder, Records, Totals},
     sampler::Sampler,
 };
@@ -58,6 +58,12 @@ pub struct Run {
     pub(crate) invariants: Vec<Invariant>,
     pub(crate) unit: Unit,
     pub(crate) measures: Vec<Measurement>,
+    /// The time from the end of the last operation until the backlog was drained.
+    pub(crate) drain: Duration,
+    pub(crate) completion: Option<Completion>,
+    pub(crate) units_per_operation: f64,
+    pub(crate) injected_faults: Option<String>,
+    pub(crate) durability: Option<Durability>,
 }
 
 impl Run {
@@ -71,7 +77,7 @@ impl Run {
 /// Runs `workload` on a new Tokio runtime until it completes or Ctrl-C is pressed.
 ///
 /// After Ctrl-C, operations in progress have two seconds to finish; a second Ctrl-C ends the process. A run
-/// that begins after Ctrl-C ends at once.
+/// that begins after Ctrl-C ends at once. SIGTERM acts like Ctrl-C.
 ///
 /// # Errors
 ///
@@ -98,7 +104,7 @@ fn run_dyn(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxEr
 async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxError> {
     let mut workers = Vec::with_capacity(config.concurrency);
     for id in 0..config.concurrency {
-        if interrupt::is_set() {
+        if interrupt::is_interrupted() {
             break;
         }
         workers.push(Arc::clone(&workload).worker(id).await?);
@@ -111,13 +117,13 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     if let Some(amount) = config.warmup {
         let warmup = Phase::new(&*workload, config, amount, FIRST_WARMUP_INDEX);
-        let (warmup_run, warm_workers) = warmup.run(workers, config, Progress::Quiet).await?;
+        let (warmup_run, warm_workers) = warmup.run(&*workload, workers, config, Progress::Quiet).await?;
         interrupted = warmup_run.interrupted;
         operations += warmup_run.totals.operations;
         workers = warm_workers;
     }
 
-    interrupted |= interrupt::is_set();
+    interrupted |= interrupt::is_interrupted();
 
     // After Ctrl-C, the measured phase still runs, but empty, so that there is a report.
     let amount = if interrupted {
@@ -126,23 +132,41 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
         config.amount
     };
 
-    let cpu_before = crate::process::cpu_seconds();
+    workload.begin_measurement();
     let phase = Phase::new(&*workload, config, amount, 0);
     // The workers stay alive until the invariants are checked.
-    let (mut run, _workers) = phase.run(workers, config, config.progress).await?;
-    run.cpu_seconds = crate::process::cpu_seconds() - cpu_before;
+    let (mut run, _workers) = phase.run(&*workload, workers, config, config.progress).await?;
+    run.completion = workload.completed();
     run.interrupted |= interrupted;
     operations += run.totals.operations;
 
-    let elapsed = config.clock.now().since(start);
+    let elapsed = config.clock.now().since(start).saturating_sub(run.drain);
     run.invariants = workload.verify(&RunFacts {
         operations,
         elapsed,
         interrupted: run.interrupted,
     });
     run.measures = workload.measures();
+    run.injected_faults = workload.injected_faults();
+    run.durability = workload.durability();
 
     Ok(run)
+}
+
+/// How long operations in progress, and then their backlog, may take after Ctrl-C.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Waits for the backlog of `workload`. Returns `false` if Ctrl-C has cut the wait short.
+async fn drain(workload: &dyn DynWorkload) -> bool {
+    let give_up = async {
+        interrupt::wait().await;
+        tokio::time::sleep(GRACE).await;
+    };
+
+    tokio::select! {
+        () = workload.drain() => true,
+        () = give_up => false,
+    }
 }
 
 /// Operations of the warm-up are numbered from here, so that the measured operations are the same with and
@@ -206,15 +230,17 @@ impl Phase {
         })
     }
 
-    /// Runs the phase, and returns its results and the workers that finished. The caller fills in the CPU
-    /// time, the invariants and the measurements.
+    /// Runs the phase and drains its backlog. Returns its results and the workers that finished. The caller
+    /// fills in what the workload reports at the end of the run.
     async fn run(
         self: Arc<Self>,
+        workload: &dyn DynWorkload,
         workers: Workers,
         config: &Config,
         progress: Progress,
     ) -> Result<(Run, Workers), BoxError> {
         let first_index = self.next_index.load(Ordering::Relaxed);
+        let cpu_before = crate::process::cpu_seconds();
         let start = self.clock.now();
         let sampler_thread = SamplerThread::start(Arc::clone(&self), progress);
         let mut tasks = JoinSet::new();
@@ -236,8 +262,14 @@ impl Phase {
         }
 
         let (workers, interrupted) = self.join(tasks).await?;
-        let elapsed = self.clock.now().since(start);
-        let sampler = sampler_thread.finish();
+        let calls_end = self.clock.now();
+        let cpu_seconds = crate::process::cpu_seconds() - cpu_before;
+
+        // The backlog shrinks while the sampler merges its histograms, so the drain does not wait for that.
+        sampler_thread.stop();
+        let is_drained = drain(workload).await;
+        let drain = self.clock.now().since(calls_end);
+        let sampler = sampler_thread.join();
 
         // A closed loop that is limited by time has no planned number of operations.
         let planned = if self.duration.is_none() {
@@ -257,14 +289,19 @@ impl Phase {
             records: sampler.records,
             timeline: sampler.timeline,
             series: sampler.series,
-            elapsed,
+            elapsed: calls_end.since(start),
             planned,
-            interrupted,
+            interrupted: interrupted || !is_drained,
             digest: self.digest.as_ref().map(|digest| *digest.lock()),
-            cpu_seconds: 0.0,
+            cpu_seconds,
             invariants: Vec::new(),
             unit: self.unit,
             measures: Vec::new(),
+            drain,
+            completion: None,
+            units_per_operation: workload.units_per_operation(),
+            injected_faults: None,
+            durability: None,
         };
 
         Ok((run, workers))
@@ -273,8 +310,6 @@ impl Phase {
     /// Waits for the workers; after Ctrl-C, only until none has finished for two seconds. Returns those that
     /// finished, and whether Ctrl-C was pressed.
     async fn join(&self, mut tasks: JoinSet<Workers>) -> Result<(Workers, bool), BoxError> {
-        const GRACE: Duration = Duration::from_secs(2);
-
         let mut workers = Vec::with_capacity(tasks.len());
         let mut interrupted = false;
         loop {
@@ -336,9 +371,9 @@ impl SamplerThread {
 
         let thread = thread::spawn(move || {
             let mut sampler = Sampler::new(phase.clock.clone(), phase.classes.len());
-            let mut display = ProgressDisplay::new(progress, length, phase.unit);
+            let mut display = ProgressDisplay::new(progress, length, phase.unit, phase.classes);
 
-            // Each timeout is one step. The loop ends with the message from `finish`, or when a failed run
+            // Each timeout is one step. The loop ends with the message from `stop`, or when a failed run
             // drops the sender.
             while finish_receiver.recv_timeout(STEP) == Err(mpsc::RecvTimeoutError::Timeout) {
                 sampler.step(&phase.recorder);
@@ -356,9 +391,12 @@ impl SamplerThread {
         }
     }
 
-    fn finish(self) -> Sampler {
+    fn stop(&self) {
         // Sending fails only if the thread has panicked, which `join` reports.
         let _ = self.finish_sender.send(());
+    }
+
+    fn join(self) -> Sampler {
         self.thread
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -1,6 +1,9 @@
 //! Times a part of an operation, such as the call of a store, beside the operation itself.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::{
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
@@ -65,10 +68,23 @@ impl Stage {
     #[inline]
     pub fn end(&self, started_at: Option<Time>) {
         if let Some(started_at) = started_at {
-            let elapsed_ns = self.clock.now().since(started_at).as_nanos();
-            let elapsed_ns = u64::try_from(elapsed_ns).unwrap_or(u64::MAX);
-            // The histogram starts at 1 ns.
-            self.shard().histogram.lock().saturating_record(elapsed_ns.max(1));
+            self.shard().record(self.clock.now().since(started_at));
+        }
+    }
+
+    /// Counts a call, and records a time that was measured elsewhere.
+    #[inline]
+    pub fn record(&self, time: Duration) {
+        let shard = self.shard();
+        shard.calls.fetch_add(1, Ordering::Relaxed);
+        shard.record(time);
+    }
+
+    /// Forgets all calls and times, such as those of a warm-up.
+    pub fn reset(&self) {
+        for shard in &self.shards {
+            shard.calls.store(0, Ordering::Relaxed);
+            shard.histogram.lock().reset();
         }
     }
 
@@ -143,8 +159,14 @@ impl Stage {
     pub fn report(&self, name: &str) -> Option<StageReport> {
         Some(StageReport {
             name: name.to_owned(),
-            latency: Latency::of(&self.merged()?)?,
+            latency: self.latency()?,
         })
+    }
+
+    /// The distribution of the times; `None` if no call was timed.
+    #[must_use]
+    pub fn latency(&self) -> Option<Latency> {
+        Latency::of(&self.merged()?)
     }
 
     /// The times of all shards; `None` if no call was timed.
@@ -179,5 +201,12 @@ impl Shard {
             calls: AtomicU64::new(0),
             histogram: Mutex::new(histogram),
         })
+    }
+
+    #[inline]
+    fn record(&self, time: Duration) {
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        // The histogram starts at 1 ns.
+        self.histogram.lock().saturating_record(nanos.max(1));
     }
 }

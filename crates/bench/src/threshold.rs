@@ -3,7 +3,8 @@
 use std::{error, fmt, str::FromStr};
 
 use crate::{
-    ExitStatus, Report, ThresholdResult, Verdict,
+    Completed, ExitStatus, ExtendedReport, Report, ThresholdResult, Verdict,
+    completed::MAX_FAILURE_RATE,
     format::{parse_count, parse_duration},
 };
 
@@ -67,19 +68,26 @@ impl Threshold {
         self.metric == Metric::Rate
     }
 
+    /// Whether the threshold accepts more failures than a run may otherwise have.
+    fn allows_failures(&self) -> bool {
+        let is_upper_bound = matches!(self.comparison, Comparison::Less | Comparison::LessOrEqual);
+        self.metric == Metric::ErrorRate && is_upper_bound && self.bound > MAX_FAILURE_RATE
+    }
+
     /// The value of the metric in this run; `None` if the run has no such figure.
-    fn measured_value(&self, report: &Report, throughput: f64) -> Option<f64> {
+    fn measured_value(&self, report: &Report, completed: &Completed) -> Option<f64> {
+        let latency = completed.latency.as_ref().or_else(|| report.latency());
         match self.metric {
-            Metric::Quantile(quantile) => Some(report.latency()?.at(quantile)? as f64),
-            Metric::Mean => Some(report.latency()?.mean_ns),
-            Metric::ErrorRate => Some(report.summary.error_rate),
+            Metric::Quantile(quantile) => Some(latency?.at(quantile)? as f64),
+            Metric::Mean => Some(latency?.mean_ns),
+            Metric::ErrorRate => Some(completed.failure_rate),
             Metric::Rate => report.summary.on_schedule,
-            Metric::Throughput => Some(throughput),
+            Metric::Throughput => Some(completed.per_s),
         }
     }
 
-    fn judge(&self, report: &Report, throughput: f64) -> ThresholdResult {
-        let found = self.measured_value(report, throughput);
+    fn judge(&self, report: &Report, completed: &Completed) -> ThresholdResult {
+        let found = self.measured_value(report, completed);
         // A threshold on a figure that the run does not have counts as crossed.
         let kept = found.is_some_and(|found| match self.comparison {
             Comparison::Less => found < self.bound,
@@ -96,22 +104,59 @@ impl Threshold {
     }
 }
 
+/// What the verdict needs to know of a run besides its [`Report`].
+#[derive(Clone, Copy)]
+pub(crate) struct Judged<'a> {
+    pub(crate) completed: &'a Completed,
+    pub(crate) has_injected_faults: bool,
+}
+
 impl Report {
-    /// Checks the invariants and `thresholds`, and sets the verdict. A violated invariant takes precedence,
-    /// since it invalidates the other figures.
+    /// Checks the invariants, the failures and `thresholds`, and sets the verdict. A violated invariant takes
+    /// precedence, since it invalidates the other figures.
+    ///
+    /// Each operation that did not fail counts as completed. [`ExtendedReport::judge`] also knows the unit of
+    /// the workload, and the faults that it has injected.
     pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
-        self.judge_with_throughput(thresholds, self.summary.ops_per_s)
+        let mut extended = ExtendedReport::from(self.clone());
+        let status = extended.judge(thresholds);
+        *self = extended.into_report();
+        status
     }
 
-    /// Judges the run, with `throughput` as the figure to which bounds on the throughput apply.
-    pub(crate) fn judge_with_throughput(&mut self, thresholds: &[Threshold], throughput: f64) -> ExitStatus {
+    /// See [`ExtendedReport::failure`].
+    pub(crate) fn failure_by(&self, judged: Judged<'_>) -> Option<String> {
+        if let Some(error) = &judged.completed.error {
+            return Some(error.clone());
+        }
+
+        let kept = self.thresholds.iter().filter(|result| result.kept);
+        let are_failures_allowed = kept
+            .filter_map(|result| result.text.parse::<Threshold>().ok())
+            .any(|threshold| threshold.allows_failures());
+
+        if judged.has_injected_faults || are_failures_allowed {
+            return None;
+        }
+        judged.completed.excess_of_failures(self)
+    }
+
+    pub(crate) fn judge_by(&mut self, thresholds: &[Threshold], judged: Judged<'_>) -> ExitStatus {
         self.thresholds = thresholds
             .iter()
-            .map(|threshold| threshold.judge(self, throughput))
+            .map(|threshold| threshold.judge(self, judged.completed))
             .collect();
 
+        // Refusals are fast, so the speed of a failed run meets no bound.
+        let failure = self.failure_by(judged);
+        if failure.is_some() {
+            for (threshold, result) in thresholds.iter().zip(&mut self.thresholds) {
+                result.kept &= matches!(threshold.metric, Metric::ErrorRate | Metric::Rate);
+            }
+        }
+
         let (status, text) = self
-            .first_failure(thresholds)
+            .gravest_reason(thresholds, failure)
             .unwrap_or((ExitStatus::Ok, "ok".to_owned()));
         self.verdict = Verdict {
             exit_code: status.code(),
@@ -122,7 +167,11 @@ impl Report {
 
     /// The gravest reason why the run is not ok, given that `self.thresholds` has the results for
     /// `thresholds`.
-    fn first_failure(&self, thresholds: &[Threshold]) -> Option<(ExitStatus, String)> {
+    fn gravest_reason(
+        &self,
+        thresholds: &[Threshold],
+        failure: Option<String>,
+    ) -> Option<(ExitStatus, String)> {
         if let Some(broken) = self.invariants.iter().find(|invariant| !invariant.held) {
             return Some((
                 ExitStatus::Invariant,
@@ -139,6 +188,14 @@ impl Report {
         for (threshold, result) in thresholds.iter().zip(&self.thresholds) {
             if !result.kept {
                 crossed.push(threshold);
+            }
+        }
+
+        // Failures cross the other thresholds too, so only a bound on the failures themselves can name them.
+        if let Some(failure) = failure {
+            crossed.retain(|threshold| threshold.metric == Metric::ErrorRate);
+            if crossed.is_empty() {
+                return Some((ExitStatus::Failed, failure));
             }
         }
 

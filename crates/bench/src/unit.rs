@@ -72,13 +72,14 @@ impl Unit {
     }
 }
 
-/// The work of a run, in the [`Unit`] of its workload.
+/// The calls of a run, in the [`Unit`] of its workload. [`Completed`](crate::Completed) counts only what took
+/// effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Work {
     /// What is counted, in the plural: `decisions`.
     pub unit: String,
-    /// The number completed in the measured phase.
+    /// The number in the operations of the measured phase, failed ones included.
     pub count: u64,
     /// The number a second.
     pub per_s: f64,

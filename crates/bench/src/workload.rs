@@ -5,13 +5,17 @@ use std::{error, future::Future, hash::Hash, time::Duration};
 use clock::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::{Label, Measurement, Rng, Unit};
+use crate::{Completion, Durability, Label, Measurement, Rng, Unit};
 
 /// The error with which a workload ends the run. It is printed with its causes, and the exit code is 1.
 pub type BoxError = Box<dyn error::Error + Send + Sync>;
 
 /// A workload that the runner drives: it calls [`op`](Workload::op) from several workers, and times each
 /// call.
+///
+/// A run prepares the [`worker`](Self::worker)s, and runs the warm-up and its [`drain`](Self::drain) if it
+/// has one. It then calls [`begin_measurement`](Self::begin_measurement), runs the measured operations, and
+/// ends with [`drain`](Self::drain), [`completed`](Self::completed) and [`verify`](Self::verify).
 pub trait Workload: Send + Sync + 'static {
     /// The private state of a worker, such as a connection or a buffer.
     type Worker: Send;
@@ -27,6 +31,17 @@ pub trait Workload: Send + Sync + 'static {
     /// What the user counts, and how many of them an operation has.
     fn unit(&self) -> Unit {
         Unit::OPERATIONS
+    }
+
+    /// The completed units that one operation stands for, on average. `--rate` counts these units.
+    fn units_per_operation(&self) -> f64 {
+        self.unit().batch() as f64
+    }
+
+    /// The faults that the user has asked for, if they make operations fail. Without any, a run fails if more
+    /// than 1 % of its operations do.
+    fn injected_faults(&self) -> Option<String> {
+        None
     }
 
     /// The texts that the progress shows in place of the names of classes.
@@ -54,6 +69,26 @@ pub trait Workload: Send + Sync + 'static {
     /// outcome; not timed.
     fn settle(&self, worker: &mut Self::Worker, input: Self::Input, output: Self::Output) -> Outcome;
 
+    /// Marks the end of the warm-up: whatever feeds a figure is reset here. Called once, also in a run
+    /// without a warm-up, while no operation is in flight.
+    fn begin_measurement(&self) {}
+
+    /// Waits until the work that operations have queued has taken effect. It must end by itself if that work
+    /// makes no progress.
+    ///
+    /// It is dropped before it completes if the run has been interrupted for two seconds.
+    fn drain(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// The work that has taken effect since [`begin_measurement`](Self::begin_measurement). Its time includes
+    /// the last [`drain`](Self::drain).
+    ///
+    /// With `None`, each operation that did not fail has completed its [`unit`](Self::unit) when it ended.
+    fn completed(&self) -> Option<Completion> {
+        None
+    }
+
     /// Checks the invariants after the last operation. If one is violated, the report gives no verdict on
     /// performance.
     fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
@@ -62,6 +97,11 @@ pub trait Workload: Send + Sync + 'static {
     /// [`verify`](Workload::verify).
     fn measures(&self) -> Vec<Measurement> {
         Vec::new()
+    }
+
+    /// What the writes survive; `None` if nothing is stored. Called after [`verify`](Workload::verify).
+    fn durability(&self) -> Option<Durability> {
+        None
     }
 }
 

@@ -1,8 +1,8 @@
 //! The JSON form of an [`ExtendedReport`]: that of a [`Report`], with more members.
 //!
-//! The top level gains `work` and `measures`. Invariants, facts and ceilings gain `id` and `label`. Ceilings
-//! also gain `per_s`, and classes gain only `label`. Reports of version 0.1.0 lack all of these, and are
-//! still read.
+//! The top level gains `work`, `completed`, `injected_faults`, `durability` and `measures`. Invariants, facts
+//! and ceilings gain `id` and `label`. Ceilings also gain `per_s`, and classes gain only `label`. Reports that
+//! lack any of these are still read.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::ExtendedReport;
 use crate::{
-    Ceiling, ClassReport, Fact, Harness, Invariant, Latency, Machine, Measurement, Origin, Report, Sample,
-    Script, Series, StageReport, Summary, ThresholdResult, Verdict, Work,
+    Ceiling, ClassReport, Completed, Durability, Fact, Harness, Invariant, Latency, Machine, Measurement,
+    Origin, Report, Sample, Script, Series, StageReport, Summary, ThresholdResult, Unit, Verdict, Work,
 };
 
 /// All members, in the order in which they are written.
@@ -24,6 +24,9 @@ struct Document<'a> {
     origin: &'a Option<Origin>,
     config: &'a BTreeMap<String, String>,
     machine: &'a Machine,
+    completed: &'a Completed,
+    injected_faults: Option<&'a str>,
+    durability: Option<&'a Durability>,
     work: &'a Work,
     measures: &'a [Measurement],
     summary: &'a Summary,
@@ -97,6 +100,9 @@ impl Serialize for ExtendedReport {
             origin: &self.origin,
             config: &self.config,
             machine: &self.machine,
+            completed: &self.completed,
+            injected_faults: self.injected_faults(),
+            durability: self.durability(),
             work: &self.work,
             measures: &self.measures,
             summary: &self.summary,
@@ -139,6 +145,9 @@ impl Serialize for ExtendedReport {
 #[derive(Deserialize)]
 struct Extensions {
     work: Option<Work>,
+    completed: Option<Completed>,
+    injected_faults: Option<String>,
+    durability: Option<Durability>,
     #[serde(default)]
     measures: Vec<Measurement>,
     classes: Vec<EntryNames>,
@@ -163,8 +172,15 @@ impl<'de> Deserialize<'de> for ExtendedReport {
 
         let mut extended = Self::from(report);
         extended.measures = extensions.measures;
+        extended.injected_faults = extensions.injected_faults;
+        extended.durability = extensions.durability;
         if let Some(work) = extensions.work {
+            let unit = Unit::OPERATIONS.in_batches_of(work.batch as usize);
+            extended.completed = Completed::of_calls(&extended.report, &work, unit);
             extended.work = work;
+        }
+        if let Some(completed) = extensions.completed {
+            extended.completed = completed;
         }
 
         let lists = [

@@ -8,7 +8,7 @@ use std::fmt::{self, Display, Formatter};
 
 use super::{ClassReport, Harness, Latency, Report};
 use crate::{
-    ClassKind, ExitStatus, ExtendedReport,
+    ClassKind, ExitStatus, ExtendedReport, Survives,
     format::{bytes, grouped, nanos, quantity, separated},
 };
 
@@ -72,25 +72,41 @@ fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result
 }
 
 fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
-    let work = report.work();
-    let rate = format!("{}/s", quantity(work.per_s));
-    let seconds = report.summary.elapsed_s;
-    writeln!(
+    let completed = report.completed();
+    let rate = format!("{}/s", quantity(completed.per_s));
+    write!(
         f,
-        "  throughput   {rate:<12} {} {} in {seconds:.3} s",
-        grouped(work.count),
-        work.unit
+        "  throughput   {rate:<12} {} {} in {:.3} s",
+        grouped(completed.count),
+        completed.unit,
+        completed.elapsed_s
     )?;
+    // A shorter drain would be shown as zero.
+    if completed.drain_s >= 0.001 {
+        write!(f, ", the last {:.3} s for the backlog", completed.drain_s)?;
+    }
+    writeln!(f)?;
 
-    if let Some(latency) = report.latency() {
+    if let Some(latency) = report.headline_latency() {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| percentile(latency, quantile));
-        let batch = report
-            .batch_description()
-            .map(|batch| format!("; each for {batch}"));
+        let scope = match (&completed.latency, report.batch_description()) {
+            (Some(_), _) => "; each until it took effect".to_owned(),
+            (None, Some(batch)) => format!("; each for {batch}"),
+            (None, None) => String::new(),
+        };
+        writeln!(f, "  p99 latency  {p99:<12} p50 {p50}, slowest {max}{scope}")?;
+    }
+
+    write_losses(f, report)?;
+
+    if let Some(durability) = report.durability() {
         writeln!(
             f,
-            "  p99 latency  {p99:<12} p50 {p50}, slowest {max}{}",
-            batch.unwrap_or_default()
+            "  durability   {}",
+            match durability.survives {
+                Survives::Unknown => durability.to_string(),
+                _ => format!("writes survive {durability}"),
+            }
         )?;
     }
 
@@ -104,6 +120,39 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Res
         writeln!(
             f,
             "\n  This is a debug build, many times slower than one by cargo build --release."
+        )?;
+    }
+
+    Ok(())
+}
+
+/// Writes the work that failed or was dropped, if there is any.
+fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    let completed = report.completed();
+    let percent = |share: f64| format!("{:.2} %", 100.0 * share);
+
+    if completed.failure_rate > 0.0 {
+        let rate = percent(completed.failure_rate);
+        write!(
+            f,
+            "  failed       {rate:<12} {} {}",
+            grouped(completed.failed),
+            completed.unit
+        )?;
+        match report.injected_faults() {
+            Some(faults) => writeln!(f, "; injected: {faults}")?,
+            None => writeln!(f)?,
+        }
+    }
+
+    if completed.dropped > 0 {
+        let attempted = completed.count as f64 + completed.failed as f64 + completed.dropped as f64;
+        let rate = percent(completed.dropped as f64 / attempted);
+        writeln!(
+            f,
+            "  dropped      {rate:<12} {} {}",
+            grouped(completed.dropped),
+            completed.unit
         )?;
     }
 
@@ -267,7 +316,7 @@ fn write_invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
 }
 
 /// Writes the thresholds: bounds that the user has set on figures of the run.
-fn write_thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+fn write_thresholds(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     if !report.thresholds.is_empty() {
         write_heading(f, "thresholds")?;
     }
@@ -280,6 +329,13 @@ fn write_thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
         };
 
         writeln!(f, "  {mark} {}: {found}", threshold.text)?;
+    }
+
+    if !report.thresholds.is_empty() && report.failure().is_some() {
+        writeln!(
+            f,
+            "  A run that failed keeps no bound on its throughput or latency."
+        )?;
     }
 
     Ok(())
@@ -299,17 +355,20 @@ fn write_facts(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
 }
 
 fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
-    let work = report.work();
+    let completed = report.completed();
     if !report.ceilings.is_empty() {
         write_heading(
             f,
-            &format!("ceilings in {} a second, measured in the same run", work.unit),
+            &format!(
+                "ceilings in {} a second, measured in the same run",
+                completed.unit
+            ),
         )?;
     }
 
     for ceiling in &report.ceilings {
-        let per_s = report.in_units(ceiling.ops_per_s);
-        let percent = 100.0 * work.per_s / per_s;
+        let per_s = report.in_completed_units(ceiling.ops_per_s);
+        let percent = 100.0 * completed.per_s / per_s;
         writeln!(
             f,
             "  {:<40} {:>10}/s  {percent:.0} % of it reached",
@@ -325,13 +384,8 @@ fn write_resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
     let summary = &report.summary;
 
     // Only a run with a planned rate has an offered load.
-    if let Some(offered) = summary.offered_per_s {
-        write!(
-            f,
-            "  offered {} {}/s",
-            quantity(report.in_units(offered)),
-            report.work().unit
-        )?;
+    if let Some(offered) = report.completed().offered_per_s {
+        write!(f, "  offered {} {}/s", quantity(offered), report.completed().unit)?;
 
         if let (Some(planned), Some(on_schedule)) = (summary.planned, summary.on_schedule) {
             // Dropped operations were too late to run, and have a count of their own.

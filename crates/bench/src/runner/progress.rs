@@ -12,7 +12,7 @@ use std::{
 use clock::{Clock, PreciseClock, Time};
 
 use crate::{
-    Class, Label, Progress, Unit,
+    Class, ClassKind, Label, Progress, Unit,
     format::{grouped, nanos, quantity, unwrapped},
     label,
     sampler::Sampler,
@@ -38,6 +38,7 @@ pub(super) struct ProgressDisplay {
     style: Progress,
     length: RunLength,
     unit: Unit,
+    classes: &'static [Class],
     clock: PreciseClock,
     start: Time,
     /// When the progress was last shown.
@@ -47,7 +48,7 @@ pub(super) struct ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    pub(super) fn new(style: Progress, length: RunLength, unit: Unit) -> Self {
+    pub(super) fn new(style: Progress, length: RunLength, unit: Unit, classes: &'static [Class]) -> Self {
         let clock = PreciseClock::new();
         let start = clock.now();
 
@@ -55,6 +56,7 @@ impl ProgressDisplay {
             style,
             length,
             unit,
+            classes,
             clock,
             start,
             shown_at: start,
@@ -130,7 +132,15 @@ impl ProgressDisplay {
         };
 
         let counts = sampler.records.class_counts();
-        let completed = self.unit.count(counts.iter().copied());
+        let successes = self
+            .classes
+            .iter()
+            .zip(&counts)
+            .map(|(class, count)| match class.kind {
+                ClassKind::Success | ClassKind::Rejected => *count,
+                ClassKind::Error => 0,
+            });
+        let completed = self.unit.count(successes);
         // Converts operations to the unit of the workload, which may be a batch for each operation.
         let per_operation = completed as f64 / counts.iter().sum::<u64>().max(1) as f64;
 
@@ -219,7 +229,6 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ClassKind;
 
     #[test]
     fn a_class_is_shown_by_the_text_of_its_label() {

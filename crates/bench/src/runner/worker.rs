@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Buffer, Phase};
 use crate::{
-    BoxError, Class, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+    BoxError, Class, Completion, Durability, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
     recorder::{Record, Timing},
 };
 
@@ -34,6 +35,18 @@ pub(super) trait DynWorkload: Send + Sync {
     fn class_labels(&self) -> Vec<Label>;
 
     fn measures(&self) -> Vec<Measurement>;
+
+    fn units_per_operation(&self) -> f64;
+
+    fn injected_faults(&self) -> Option<String>;
+
+    fn begin_measurement(&self);
+
+    fn drain(&self) -> BoxFuture<'_, ()>;
+
+    fn completed(&self) -> Option<Completion>;
+
+    fn durability(&self) -> Option<Durability>;
 }
 
 /// A worker of any workload.
@@ -86,6 +99,30 @@ impl<W: Workload> DynWorkload for W {
 
     fn measures(&self) -> Vec<Measurement> {
         Workload::measures(self)
+    }
+
+    fn units_per_operation(&self) -> f64 {
+        Workload::units_per_operation(self)
+    }
+
+    fn injected_faults(&self) -> Option<String> {
+        Workload::injected_faults(self)
+    }
+
+    fn begin_measurement(&self) {
+        Workload::begin_measurement(self);
+    }
+
+    fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Workload::drain(self))
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        Workload::completed(self)
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Workload::durability(self)
     }
 }
 

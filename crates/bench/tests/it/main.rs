@@ -4,6 +4,7 @@
 
 mod compare;
 mod compare_power;
+mod completed;
 mod hgrm;
 mod html;
 mod runner;

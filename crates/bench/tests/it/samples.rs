@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bench::{
-    Ceiling, ClassKind, ClassReport, ExtendedReport, Fact, Harness, Invariant, Label, Latency, Machine,
-    Measurement, Origin, Quantile, Report, SCHEMA_VERSION, Sample, Script, ScriptPhase, Series, StageReport,
-    Summary, ThresholdResult, Unit, Verdict,
+    Ceiling, ClassKind, ClassReport, Durability, ExtendedReport, Fact, Harness, Invariant, Label, Latency,
+    Machine, Measurement, Origin, Quantile, Report, SCHEMA_VERSION, Sample, Script, ScriptPhase, Series,
+    StageReport, Summary, Survives, ThresholdResult, Unit, Verdict,
 };
 
 /// [`full`] in batches of 500 decisions, with a measurement, and with an id and a text for its first
@@ -19,6 +19,7 @@ pub(crate) fn extended() -> ExtendedReport {
     report.add_flag("algorithm", "gcra");
     report.add_flag("backend", "redis");
     report.add_measure(Measurement::share("admitted", "admitted", 1, 4));
+    report.set_durability(Durability::new(Survives::ProcessExit, "appendonly no"));
     report
 }
 

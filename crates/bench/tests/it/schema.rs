@@ -95,7 +95,10 @@ fn the_schema_and_a_full_report_have_the_same_fields() {
     fields_of_schema(&schema, &schema, "", &mut described);
 
     let mut written = BTreeSet::new();
-    fields_of_value(&serde_json::to_value(extended()).unwrap(), "", &mut written);
+    let mut report = serde_json::to_value(extended()).unwrap();
+    // Only a run can have a latency to the effect.
+    report["completed"]["latency"] = report["service"].clone();
+    fields_of_value(&report, "", &mut written);
     assert_eq!(described, written);
     assert!(
         described.contains("/classes/*/response/spectrum/*/ns"),
@@ -116,9 +119,9 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
                 .filter_map(Value::as_str)
                 .collect();
 
-            // Reports of 0.1.0 lack these members, and remain valid.
+            // Earlier reports lack these members, and remain valid.
             let added: &[&str] = match place {
-                "" => &["work", "measures"],
+                "" => &["completed", "injected_faults", "durability", "work", "measures"],
                 "class" => &["label"],
                 "ceiling" => &["id", "label", "per_s"],
                 "fact" | "invariant" => &["id", "label"],

@@ -8,8 +8,10 @@ use crate::samples::{extended, full};
 fn the_terminal_counts_decisions_and_says_that_latencies_are_those_of_batches() {
     let text = extended().to_string();
     for expected in [
-        "throughput   450 k/s      4,500,000 decisions in 10.000 s",
+        "throughput   425 k/s      4,250,000 decisions in 10.000 s",
         "; each for a batch of 500 decisions",
+        "failed       5.56 %       250,000 decisions",
+        "durability   writes survive the end of the process (appendonly no)",
         "offered 500 k decisions/s",
         "correctness  all keys kept their quota",
     ] {
@@ -34,10 +36,10 @@ fn the_page_counts_decisions_and_names_algorithm_and_backend() {
 }
 
 #[test]
-fn a_bound_on_the_throughput_applies_to_decisions() {
-    let judged = |bound: &str| extended().judge(&[bound.parse().unwrap()]);
+fn a_bound_on_the_throughput_applies_to_decisions_that_succeeded() {
+    let judged = |bound: &str| extended().judge(&[bound, "error_rate<0.1"].map(|text| text.parse().unwrap()));
     assert_eq!(judged("throughput>400k"), ExitStatus::Ok);
-    assert_eq!(judged("throughput>500k"), ExitStatus::Threshold);
+    assert_eq!(judged("throughput>440k"), ExitStatus::Threshold);
 }
 
 #[test]
