@@ -6,6 +6,9 @@
 //! Such a batch holds many locks, and must not wait long for one. It leaves a *busy* shard out: one that a
 //! transaction of the user holds, or a commit that is slower than the network. For a while, the appends to that
 //! shard then go to a queue of its own, with one batch in flight, which waits for the lock.
+//!
+//! Large appends always go there. Their cost is the work of the server and not the round trip, and batches of
+//! them that span shards would wait for each other's locks.
 
 use std::{collections::VecDeque, hash::Hash, sync::Arc, time::Duration};
 
@@ -21,6 +24,8 @@ use crate::append_queue::{self, AppendQueue, AppendWorker, PendingAppend, Respon
 
 /// The maximum number of appends of a batch.
 const MAX_APPENDS: usize = 256;
+/// An append counts as large from this number of events.
+const LARGE_APPEND: usize = 32;
 /// The maximum number of appends in the queue of the store.
 const MAX_WAITING: usize = 65_536;
 /// For how long a shard counts as busy.
@@ -75,7 +80,7 @@ impl AppendQueues {
 /// `Overloaded` if the queue of the store is full.
 pub(super) fn submit(inner: &Arc<Inner>, append: PendingAppend) -> Result<()> {
     let shard = inner.shard_of(&append.stream);
-    if inner.queues.is_busy(shard) {
+    if append.events.len() >= LARGE_APPEND || inner.queues.is_busy(shard) {
         submit_to_shard(inner, shard, append);
         return Ok(());
     }
