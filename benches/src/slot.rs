@@ -23,6 +23,8 @@ pub(crate) const BLOCK: usize = 1 << 11;
 
 /// A slot needs this many blocks during which all threads ran. Otherwise it is repeated.
 const ENOUGH_BLOCKS: usize = 8;
+/// A slot is extended until it has this many blocks, so that a slow subject gets a figure too.
+const MIN_BLOCKS: usize = 12;
 const ATTEMPTS: usize = 20;
 
 /// The duration of the measurement.
@@ -154,7 +156,7 @@ fn work<K: Clone>(
     // The keys are copied for each block. In a service, the key of a request was just received, and is in the
     // CPU cache, unlike the copy that the subject has stored.
     let mut keys: Vec<K> = inputs.block(thread, 0, BLOCK).cloned().collect();
-    let mut seen = Seen::default();
+    let (mut seen, mut timed_blocks) = (Seen::default(), 0);
     for block in 0.. {
         for (key, next) in iter::zip(&mut keys, inputs.block(thread, block, BLOCK)) {
             key.clone_from(next);
@@ -167,7 +169,8 @@ fn work<K: Clone>(
         if from >= warm && !interrupted {
             seen.blocks.push(Block { from, to });
         }
-        if to >= end || over.load(Ordering::Relaxed) {
+        timed_blocks += usize::from(from >= warm);
+        if (to >= end && timed_blocks >= MIN_BLOCKS) || over.load(Ordering::Relaxed) {
             break;
         }
     }

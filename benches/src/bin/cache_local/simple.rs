@@ -22,9 +22,6 @@ use crate::{
 const BAR_OF_HITS: f64 = 0.5;
 /// The target for a miss, relative to moka.
 const BAR_OF_MISSES: f64 = 1.0;
-/// The shortest slots in which moka completes enough blocks for a figure.
-const SLOT_OF_HITS: Duration = Duration::from_millis(40);
-const SLOT_OF_MISSES: Duration = Duration::from_millis(250);
 
 pub(crate) fn cases(
     effort: Effort,
@@ -32,14 +29,6 @@ pub(crate) fn cases(
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
     let zipf = KeyDistribution::Zipf { exponent: 0.99 };
-    let short = Effort {
-        slot: effort.slot.max(SLOT_OF_HITS),
-        ..effort
-    };
-    let long = Effort {
-        slot: effort.slot.max(SLOT_OF_MISSES),
-        ..effort
-    };
 
     for threads in [1, 2] {
         let numbers = Inputs::new((0..KEYS).collect(), zipf, threads)?;
@@ -55,7 +44,7 @@ pub(crate) fn cases(
                     &numbers,
                     by_number(ttl, |key| key),
                     BAR_OF_HITS,
-                    short,
+                    effort,
                     wanted,
                 )?,
                 run(
@@ -63,10 +52,10 @@ pub(crate) fn cases(
                     &texts,
                     by_text(ttl),
                     BAR_OF_HITS,
-                    short,
+                    effort,
                     wanted,
                 )?,
-                run(name("miss, u64"), &numbers, misses, BAR_OF_MISSES, long, wanted)?,
+                run(name("miss, u64"), &numbers, misses, BAR_OF_MISSES, effort, wanted)?,
             ];
             reports.extend(cases.into_iter().flatten());
         }
