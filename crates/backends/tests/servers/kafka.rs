@@ -18,7 +18,7 @@ use rdkafka::{
     error::KafkaError,
     producer::FutureRecord,
 };
-use testkit::{Failed, KafkaServer, Scratch, eventually, unique};
+use testkit::{Failed, FaultProxy, KafkaServer, Scratch, eventually, unique};
 use tokio::{select, task::spawn_blocking, time::timeout};
 
 use crate::warnings;
@@ -107,7 +107,8 @@ pub(crate) async fn a_missing_broker_is_safe_to_repeat(_url: &str) -> Result<(),
 
     // With a long timeout, the cause is told while the call still waits.
     warnings::collect();
-    let patient = config.request_timeout(LONG).connect_timeout(SHORT);
+    // The runtime waits for the driver's call at its end, so the test lasts as long as this timeout.
+    let patient = config.request_timeout(LONG / 4).connect_timeout(SHORT);
     let told = spawn_blocking(|| {
         eventually(LONG, "a warning", || {
             warnings::about("still connecting").is_some()
@@ -183,6 +184,34 @@ pub(crate) async fn a_topic_is_created_without_refused_optional_settings(url: &s
             .contains("refuse segment.bytes for")
     );
     Ok(())
+}
+
+/// Each caller gives up before the request timeout, so only the driver can notice the silence.
+pub(crate) async fn a_silent_connection_is_replaced(jars: &str) -> Result<(), Failed> {
+    // The broker advertises the proxy, whose target is known only once the broker runs.
+    let proxy = FaultProxy::start("127.0.0.1:1".parse()?)?;
+    let settings = format!(
+        "listeners=PLAINTEXT://{{first}},CONTROLLER://{{controller}}\nadvertised.listeners=PLAINTEXT://{}\n",
+        proxy.addr()
+    );
+    let broker = KafkaServer::start(jars, &settings, &[])?;
+    proxy.redirect(broker.addr());
+
+    let kafka = Kafka::connect_later(&Config::parse(&format!("kafka://{}", proxy.addr()))?)?;
+    let producer = kafka.producer()?;
+    let first_delivery = async || loop {
+        let sent = producer.send(FutureRecord::to("silence").key("k").payload("v"), SHORT);
+        if let Ok(Ok(_)) = timeout(Duration::from_secs(2), sent).await {
+            return;
+        }
+    };
+    timeout(LONG, first_delivery()).await?;
+
+    proxy.abandon();
+    timeout(LONG / 2, first_delivery())
+        .await
+        .map_err(|_| "the silent connection is still used")?;
+    Ok(kafka.close().await?)
 }
 
 /// With TLS and a private certificate authority, which encrypts the password, and with SCRAM, which does not

@@ -130,6 +130,11 @@ fn on_kafka() -> Suite<Test> {
         kafka::settings_of_the_url_reach_the_driver,
         kafka::a_topic_is_created_without_refused_optional_settings,
     ];
+    let private = tests![
+        #[cfg(feature = "rdkafka-0_39")]
+        |test, jars| testkit::block_on(test(jars))?;
+        kafka::a_silent_connection_is_replaced,
+    ];
     let tls = tests![
         #[cfg(all(feature = "rdkafka-0_39", feature = "kafka-tls"))]
         |test, jars| testkit::block_on(test(jars))?;
@@ -139,6 +144,7 @@ fn on_kafka() -> Suite<Test> {
     shared
         .on(Backend::Kafka, setup())
         .on(Backend::KafkaCluster, setup())
+        .and(private.on(Backend::Kafka, setup().at(KafkaServer::find())))
         .and(tls.on(Backend::Kafka, tls_setup.at(KafkaServer::find_with_others())))
 }
 
