@@ -38,7 +38,8 @@ def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
     tier = parser.add_mutually_exclusive_group()
     tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
     tier.add_argument("--rest", action="store_true", help="run only what --all adds")
-    parser.add_argument("--no-valkey", action="store_true", help="leave out the tests on Valkey, which are twins of those on Redis")
+    parser.add_argument("--no-twins", action="store_true",
+                        help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")
     parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
     parser.add_argument("--programs", type=int, default=CPUS + 1, metavar="N", help="test programs that run at once (%(default)s)")
     return parser.parse_known_args()
@@ -85,7 +86,7 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
     start = time.monotonic()
     is_extended = options.all or options.rest
     kinds = BASIC_SERVERS + TWIN_SERVERS if is_extended else BASIC_SERVERS
-    if options.no_valkey:
+    if options.no_twins:
         kinds = [kind for kind in kinds if kind != "valkey"]
     selection = setup.cargo_selection()
     browser = ["chromium"] if is_extended and setup.provide(BROWSER) else []
@@ -101,9 +102,9 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
     if cargo_arguments:
         return run_cargo(selection, cargo_arguments, servers)
 
+    if options.no_twins:
+        built = [plan.without_twins(program) for program in built]
     jobs = plan.jobs(built, basic=not options.rest, extended=is_extended)
-    if options.no_valkey:
-        jobs = [job for job in jobs if job.family != "valkey"]
     doctests = None if options.rest else plan.doctests(selection)
 
     scheduler = Scheduler(servers, max(options.programs, 1))

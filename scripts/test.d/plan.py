@@ -23,15 +23,22 @@ FAMILIES = {
     "chromium": [],
 }
 
+OTHER_ISOLATION = r"\b(repeatable_read|serializable)::"
+
 # The second tier. Its patterns are searched in the name of the program, followed by the name of the test.
 EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", "chromium"]
 EXTENDED_NAMES = [
     r"\[redis\] .*(cluster|failover)",  # private clusters
     r"^pubsub/servers \[redis\] .*(slot|promoted_replica|master)",  # failovers of private clusters
-    r"\b(repeatable_read|serializable)::",  # twins of the default isolation level
+    OTHER_ISOLATION,
     r"\bkills\b|(after|survive)_kills|survive_killed",  # series of kills
     r"whatever_a_dead_process|whichever_process_dies|may_die_between|dies_anywhere",  # a death at every step
 ]
+
+# A *twin* repeats a test of a single server under one of these labels. Redis Cluster has none, since only a cluster refuses keys in two slots.
+TWIN_LABELS = {"kafka-cluster": "kafka", "scylla-cluster": "scylla"}
+# These programs have no twins: they connect to each cluster, and run each pattern on it from end to end.
+END_TO_END = re.compile(r"^(backends|bins)/")
 
 # These tests assert a tight bound on the real clock.
 ALONE = re.compile(r"_in_time$")
@@ -52,6 +59,19 @@ def family_of(test: str) -> str:
 
 def is_extended(program: Program, test: str) -> bool:
     return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
+
+
+def without_twins(program: Program) -> Program:
+    """Leaves out the twins, all tests on Valkey, and the conformance suites under other isolation levels."""
+    names = set(program.tests)
+
+    def is_twin(test: str) -> bool:
+        family = family_of(test)
+        if family in TWIN_LABELS:
+            return test.replace(family, TWIN_LABELS[family], 1) in names and not END_TO_END.search(program.name)
+        return family == "valkey" or (program.name.endswith("/conformance") and bool(re.search(OTHER_ISOLATION, test)))
+
+    return program._replace(tests=[test for test in program.tests if not is_twin(test)])
 
 
 def doctests(selection: list[str]) -> Job:

@@ -1,0 +1,31 @@
+"""Which tests scripts/test --no-twins leaves out: scripts/check scripts"""
+from __future__ import annotations
+
+import unittest
+from pathlib import Path
+
+from test_systems import script_module
+
+
+def kept(program: str, tests: list[str]) -> list[str]:
+    whole = script_module("programs").Program(program, "", Path(), tests)
+    return list(script_module("plan").without_twins(whole).tests)
+
+
+class Test(unittest.TestCase):
+    def test_a_test_that_needs_a_cluster_stays(self) -> None:
+        tests = ["[kafka] order", "[kafka-cluster] order", "[kafka-cluster] killed_broker"]
+        self.assertEqual(kept("pubsub/servers", tests), ["[kafka] order", "[kafka-cluster] killed_broker"])
+
+    def test_redis_cluster_stays_and_valkey_goes(self) -> None:
+        tests = ["[redis] order", "[redis-cluster] order", "[valkey] order"]
+        self.assertEqual(kept("streams/conformance", tests), tests[:2])
+
+    def test_the_commands_still_run_on_each_cluster(self) -> None:
+        tests = ["[scylla] oracle", "[scylla-cluster] oracle"]
+        self.assertEqual(kept("bins/cqrs/servers", tests), tests)
+
+    def test_only_conformance_suites_lose_the_other_isolation_levels(self) -> None:
+        tests = ["[postgres] order", "[postgres] serializable::order"]
+        self.assertEqual(kept("cqrs/conformance", tests), tests[:1])
+        self.assertEqual(kept("cqrs/servers", tests), tests)
