@@ -38,6 +38,12 @@ use crate::{
     record::headers,
 };
 
+/// A condition that is true, and ends the session if its client takes no bytes for 8 s during this transaction.
+/// The server sends the records while it holds the locks of the progress, so a consumer whose host has vanished
+/// would block its successor for 15 minutes. Other systems than Linux would log the setting for each call.
+const LIMIT_SENDING_SQL: &str = "(SELECT CASE WHEN version() LIKE '%linux%'
+    THEN set_config('tcp_user_timeout', '8s', true) ELSE '' END) IS NOT NULL";
+
 /// How often a member looks for records of other processes, which do not announce them.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -259,7 +265,8 @@ impl PostgresMember {
         // After a restart, a failover or a restore the condition is false, so nothing is stored or read.
         // `query` adds the stream as `$1`.
         let sql = format!(
-            "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) WHERE {EPOCH_SQL} = $11"
+            "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
+             WHERE {EPOCH_SQL} = $11 AND {LIMIT_SENDING_SQL}"
         );
 
         let values: [Value<'_>; 10] = [

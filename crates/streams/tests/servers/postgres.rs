@@ -44,6 +44,7 @@ pub(crate) fn trials() -> Trials {
         operations::records_of_a_new_primary_are_delivered,
         operations::records_after_a_restore_are_delivered,
         operations::a_member_that_was_missed_begins_anew_though_a_reply_is_lost,
+        operations::a_consumer_that_vanishes_during_a_fetch_blocks_no_successor,
         operations::tables_of_0_1_0_are_migrated_while_it_runs,
     ];
 

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use backends::{Config, Postgres};
-use streams::{PostgresStream, Record, Stream, backend::Assignment};
+use streams::{Consumer, Options, PostgresStream, Record, Stream, backend::Assignment};
 use testkit::{Direction, Failed, FaultProxy, PostgresServer, eventually};
-use tokio::task::{block_in_place, yield_now};
+use tokio::{
+    task::{block_in_place, yield_now},
+    time::timeout,
+};
 
 use super::{handle, join, record};
 
@@ -195,4 +198,56 @@ pub(super) async fn a_member_that_was_missed_begins_anew_though_a_reply_is_lost(
     };
     assert_eq!(assignment, Assignment::default());
     Ok(())
+}
+
+pub(super) async fn a_consumer_that_vanishes_during_a_fetch_blocks_no_successor(
+    program: &str,
+) -> Result<(), Failed> {
+    const LONG: Duration = Duration::from_secs(40);
+
+    let server = PostgresServer::start(program, &[], TRUST)?;
+    let proxy = FaultProxy::start(server.addr())?;
+    let direct = Postgres::connect(&Config::parse(&server.url())?).await?;
+    let stream = PostgresStream::open_with_partitions(direct.clone(), "orders", 1).await?;
+    let far = Config::parse(&format!("postgres://{}?timeout=60s", proxy.addr()))?;
+    let far = PostgresStream::open_with_partitions(Postgres::connect(&far).await?, "orders", 1).await?;
+
+    let vanishing = Consumer::join(&far, "g", Options::new()).await?;
+    stream.append_one(record(1, 0)).await?;
+    let first = vanishing.take(1).await?;
+    vanishing.flush().await?;
+
+    // The lock holds the call that stores the acknowledgement, until there is more to fetch than sockets hold.
+    let holder = direct.connection().await?;
+    holder
+        .batch_execute("BEGIN; SELECT FROM patterns.stream_progress1 FOR UPDATE")
+        .await?;
+    vanishing.ack_all(&first);
+    wait_for_session(&direct, "wait_event_type = 'Lock'").await?;
+    for _ in 0..16 {
+        stream.append_one(Record::new(vec![0; 1_000_000])).await?;
+    }
+
+    for direction in [Direction::ToServer, Direction::ToClient] {
+        proxy.delay(direction, Duration::from_secs(3_600));
+    }
+    holder.batch_execute("COMMIT").await?;
+    wait_for_session(&direct, "wait_event = 'ClientWrite'").await?;
+
+    let successor = join(&stream).await?;
+    let taken = timeout(LONG, successor.take(1)).await;
+    assert_eq!(taken.map_err(|_| "the successor gets no record")??.len(), 1);
+    Ok(())
+}
+
+/// Waits until a call of `stream_take1` is in this state.
+async fn wait_for_session(postgres: &Postgres, condition: &str) -> Result<(), Failed> {
+    let sql = format!("SELECT FROM pg_stat_activity WHERE query LIKE '%stream_take1%' AND {condition}");
+    let found = async {
+        while postgres.query("wait", &sql, &[]).await?.is_empty() {}
+        Ok(())
+    };
+    timeout(Duration::from_secs(20), found)
+        .await
+        .map_err(|_| format!("no session with {condition}"))?
 }
