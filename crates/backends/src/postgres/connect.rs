@@ -410,13 +410,16 @@ fn driver_config(config: &Config) -> DriverConfig {
         driver.options(session_options);
     }
 
-    // Without these, a connection to a host that is gone hangs for 15 minutes.
+    // Without these, a connection to a host that is gone hangs for 15 minutes. A borrowed one has no request
+    // timeout, and keeps its place in the pool for as long.
     let tcp = options.tcp;
     driver.keepalives(tcp.keepalives.unwrap_or(true));
-    driver.keepalives_idle(tcp.idle.unwrap_or(Duration::from_secs(30)));
-    driver.keepalives_interval(tcp.interval.unwrap_or(Duration::from_secs(10)));
-    driver.keepalives_retries(tcp.count.unwrap_or(3));
-    driver.tcp_user_timeout(tcp.user_timeout.unwrap_or(Duration::from_secs(60)));
+    driver.keepalives_idle(tcp.idle.unwrap_or(Duration::from_secs(4)));
+    driver.keepalives_interval(tcp.interval.unwrap_or(Duration::from_secs(1)));
+    driver.keepalives_retries(tcp.count.unwrap_or(4));
+
+    let user_timeout = config.effective_request_timeout().max(Duration::from_secs(8));
+    driver.tcp_user_timeout(tcp.user_timeout.unwrap_or(user_timeout));
 
     driver
 }

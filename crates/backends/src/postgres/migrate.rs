@@ -17,6 +17,8 @@ use crate::{Backoff, Error, ErrorKind, Result};
 
 /// How long the steps may take. They wait for other processes that apply them.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least time for the check whether steps are missing, which takes three round trips.
+const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses after another process was faster.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often an attempt is repeated that lost a race with another process.
@@ -46,11 +48,7 @@ pub(super) async fn migrate(
 
     let mut retries_left = MAX_RETRIES;
     loop {
-        let attempt = try_migrate(postgres, &mut connection, pattern, steps);
-        let Ok(result) = timeout(MIGRATION_TIMEOUT, attempt).await else {
-            let text = "another process holds the tables";
-            return Err(Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text));
-        };
+        let result = try_migrate(postgres, pool, &mut connection, pattern, steps).await?;
         let Err(error) = result else { break };
 
         let has_lost_race = error.code().is_some_and(is_race);
@@ -106,25 +104,48 @@ fn create_schema(name: &str) -> String {
     )
 }
 
-/// Makes one attempt: checks without a lock whether steps are missing, and if so applies them.
+/// Makes one attempt: checks without a lock whether steps are missing, and if so applies them. The outer error
+/// is a timeout.
 async fn try_migrate(
     postgres: &Postgres,
+    pool: &Pool,
     client: &mut Client,
     pattern: &str,
     steps: &[&str],
-) -> Result<(), DriverError> {
-    // The first transaction only reads: most services find all steps applied, and have no right to create
-    // anything.
+) -> Result<Result<(), DriverError>> {
+    // The check waits for no other process, so only a silent server makes it last.
+    let check = is_up_to_date(postgres, client, pattern, steps.len());
+    let Ok(checked) = timeout(pool.request_timeout.max(MIN_CHECK_TIMEOUT), check).await else {
+        return Err(Error::new(ErrorKind::Timeout, BACKEND, "migrate", "no reply in time").mark_idempotent());
+    };
+    if !matches!(checked, Ok(false)) {
+        return Ok(checked.map(drop));
+    }
+
+    let applied = apply_missing_steps(postgres, client, pattern, steps);
+    timeout(MIGRATION_TIMEOUT, applied).await.map_err(|_| {
+        let text = "another process holds the tables";
+        Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text)
+    })
+}
+
+/// Whether the database has all steps. This only reads: most services find them applied, and have no right to
+/// create anything.
+async fn is_up_to_date(
+    postgres: &Postgres,
+    client: &mut Client,
+    pattern: &str,
+    step_count: usize,
+) -> Result<bool, DriverError> {
     let transaction = begin_read_committed(client).await?;
     let applied = applied_steps(postgres, &transaction, pattern).await;
     // An error in `applied` is examined only below, because a missing table is no failure.
     transaction.rollback().await?;
 
     match applied {
-        Ok(count) if count >= steps.len() => Ok(()),
-        Err(error) if !is_table_missing(&error) => Err(error),
-        // Some steps are missing, or even the table that records them.
-        _ => apply_missing_steps(postgres, client, pattern, steps).await,
+        Ok(count) => Ok(count >= step_count),
+        Err(error) if is_table_missing(&error) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Pool {
     /// The kind of server that the URL requests by `target_session_attrs`.
     target: Target,
     connect_timeout: Duration,
-    request_timeout: Duration,
+    pub(super) request_timeout: Duration,
     permits: Arc<Semaphore>,
     /// Reused in LIFO order, so that connections which are not needed stay unused.
     idle: Mutex<Vec<IdleSession>>,

@@ -53,3 +53,13 @@ pub(crate) async fn a_vanished_host_fails_one_call_and_not_one_for_each_connecti
     postgres.query("read", "SELECT 1", &[]).await?;
     Ok(())
 }
+
+pub(crate) async fn a_migration_does_not_wait_a_minute_for_a_vanished_host(url: &str) -> Result<(), Failed> {
+    let proxy = proxy_for(url)?;
+    let postgres = connect(&format!("postgres://{}?timeout=2s", proxy.addr())).await?;
+
+    proxy.abandon();
+    let result = timeout(LONG, postgres.migrate("vanished", &[])).await?;
+    assert_eq!(kind_and_retry(result), (ErrorKind::Timeout, Retry::Safe));
+    Ok(())
+}
