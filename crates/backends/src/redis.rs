@@ -41,6 +41,7 @@ mod subscribe;
 mod tcp;
 mod tls;
 mod topology;
+mod writes;
 
 pub use connection::RedisConnection;
 #[cfg_attr(

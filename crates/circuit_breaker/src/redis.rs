@@ -151,7 +151,7 @@ impl Store for RedisStore {
 
     async fn health(&self) -> Result<()> {
         self.check_not_closed("health")?;
-        self.inner.redis.health().await
+        self.inner.redis.health_for_writes().await
     }
 
     /// Leaves the connection open for its other users.

@@ -316,7 +316,7 @@ impl Feed for RedisStore {
 
     async fn health(&self) -> Result<()> {
         self.0.ensure_open("health")?;
-        self.0.redis.health().await
+        self.0.redis.health_for_writes().await
     }
 
     /// The connection stays open for its other users.

@@ -11,6 +11,7 @@
 //! | slow subscribers | are handled by their [`Overflow`](crate::Overflow) policy. The bus keeps reading the connection |
 //! | message format | a versioned [frame] of at most 8 MiB, because servers disconnect subscribers with much more unsent data |
 //! | failover | may lose messages that the old master did not replicate. Such losses are not reported |
+//! | master that becomes a replica | A publisher notices that within a second of its next message, and connects again. Until its address leads to a master, `health` fails, and its messages reach only the subscribers of the replica |
 //! | master cut off from its cluster | Subscribers leave it as soon as another master has its slots. Publishers that know no other master continue to publish there without any subscribers, unless the servers set `cluster-allow-pubsubshard-when-down no` |
 
 use std::sync::Arc;
@@ -27,11 +28,13 @@ use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::P
 mod channel_hubs;
 mod names;
 mod reroutes;
+mod role;
 mod sink;
 
 use channel_hubs::ChannelHubs;
 use names::ChannelNames;
 pub(crate) use names::check_database;
+use role::RoleWatch;
 use sink::HubSink;
 
 /// Servers disconnect a subscriber with more than 8 MiB of unsent data for a minute, or with more than 32 MiB
@@ -66,6 +69,7 @@ pub struct RedisBus {
 struct Inner {
     redis: Redis,
     names: Arc<ChannelNames>,
+    role: Arc<RoleWatch>,
     /// `None` once the bus is closed.
     subscriber: Mutex<Option<SubscriberConnections>>,
 }
@@ -121,6 +125,7 @@ impl RedisBus {
         let shared = Arc::new(Inner {
             redis,
             names,
+            role: Arc::default(),
             subscriber,
         });
 
@@ -217,6 +222,8 @@ impl Bus for RedisBus {
             self.add_publish_command(message, slot_map_epoch(&connection), &mut batch)?;
 
             let mut replies = connection.send("publish", &batch).await;
+            self.shared.role.after_publish(connection);
+
             // A successful reply is the number of receivers, which is not needed.
             match replies.pop() {
                 Some(Err(error)) => Err(error),
@@ -242,6 +249,8 @@ impl Bus for RedisBus {
 
             // Only the messages that could be encoded are sent, and get a reply.
             let replies = connection.send("publish", &batch).await;
+            self.shared.role.after_publish(connection);
+
             let sent_results = results.iter_mut().filter(|result| result.is_ok());
             for (result, reply) in sent_results.zip(replies) {
                 if let Err(error) = reply {
@@ -268,7 +277,8 @@ impl Bus for RedisBus {
     }
 
     async fn health(&self) -> Result<()> {
-        self.shared.redis.health().await
+        self.shared.redis.health().await?;
+        self.shared.role.health(&self.shared.redis.connection()?).await
     }
 
     async fn close(&self) -> Result<()> {

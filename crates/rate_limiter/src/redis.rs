@@ -248,7 +248,7 @@ impl Store for RedisStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.redis.health().await
+        self.redis.health_for_writes().await
     }
 
     async fn close(&self) -> Result<()> {

@@ -391,7 +391,7 @@ impl SagaLog for RedisLog {
 
     async fn health(&self) -> Result<()> {
         self.0.check_open("health")?;
-        self.0.redis.health().await
+        self.0.redis.health_for_writes().await
     }
 
     /// The connection stays open for its other users.

@@ -28,6 +28,7 @@ use super::{
     sentinel::{Sentinels, Term, Watcher},
     tcp,
     tls::Tls,
+    writes::LastRefusal,
 };
 use crate::{Config, ErrorKind, Result, Retry, Scheme};
 
@@ -47,6 +48,7 @@ pub(super) struct Settings {
     pub(super) cluster: Weak<Cluster>,
     /// Whether this is not a cluster. After a failover, the same address may then lead to the new master.
     pub(super) is_single: bool,
+    pub(super) last_refusal: LastRefusal,
     tls: Option<Tls>,
     pub(super) connect_timeout: Duration,
     pub(super) request_timeout: Duration,
@@ -100,6 +102,7 @@ impl Settings {
             sentinels: Sentinels::new(config),
             cluster: Weak::new(),
             is_single: config.scheme() == Scheme::Redis,
+            last_refusal: LastRefusal::default(),
             tls: Tls::new(config)?,
             connect_timeout: config.effective_connect_timeout(),
             request_timeout: config.effective_request_timeout(),

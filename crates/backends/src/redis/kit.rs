@@ -7,6 +7,7 @@ use super::{Batch, Redis, RedisConnection, Script, connection::Server, is_unknow
 pub use super::{
     coalesce::{Coalescer, RequestGuard, SharedCall},
     eval::{Eval, by_hash_then_text, resend, unknown_script_indices},
+    writes::leave_replica,
 };
 use crate::Result;
 

@@ -154,6 +154,7 @@ impl Node {
 
         let pending = connection.send(reply_count, encode)?;
         let replies = connection.wait(pending, deadline).await?;
+        self.settings.last_refusal.note(self, &replies);
 
         // A `READONLY` error shows that the server has become a replica.
         if self.settings.is_single && replies.iter().any(is_read_only) {
@@ -164,7 +165,7 @@ impl Node {
 
     /// Makes later requests use a new connection, because the master has become a replica, and its address
     /// may lead to another server by now. Requests in flight on `connection` are completed there.
-    fn replace_connection(&self, connection: &Arc<MultiplexedConnection>) {
+    pub(super) fn replace_connection(&self, connection: &Arc<MultiplexedConnection>) {
         let mut shared = self.shared();
         let state = state_of(&mut shared, current_runtime());
         let is_current = state

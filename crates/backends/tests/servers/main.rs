@@ -92,6 +92,7 @@ fn on_own_redis() -> Suite<Test> {
         redis::vanished::a_connection_recovers_without_requests,
         redis::vanished::durable_writes_leave_a_vanished_host,
         redis::vanished::durable_writes_leave_a_demoted_master,
+        redis::vanished::health_fails_while_writes_are_refused,
         redis::vanished::a_cluster_finds_the_successor_without_requests,
     ];
     let with_own_runtimes = tests![
@@ -198,6 +199,7 @@ fn on_postgres() -> Suite<Test> {
         postgres::a_pool_has_its_size,
         postgres::pool::a_borrowed_connection_returns_clean,
         postgres::pool::dropped_calls_keep_to_the_limit,
+        postgres::vanished::a_migration_does_not_wait_a_minute_for_a_vanished_host,
         postgres::vanished::a_silent_host_does_not_hide_the_next,
         postgres::vanished::a_vanished_host_fails_one_call_and_not_one_for_each_connection,
     ];

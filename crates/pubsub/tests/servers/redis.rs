@@ -19,6 +19,7 @@ pub(crate) fn trials() -> Trials {
         outages::a_killed_server_leaves_one_gap_in_time,
         outages::a_frozen_server_leaves_one_gap_in_time,
         outages::a_cut_connection_leaves_a_gap_in_time,
+        outages::a_publisher_leaves_a_demoted_master,
         outages::a_stalled_subscriber_holds_up_no_other,
         outages::few_unwanted_messages_come,
         clusters::few_unwanted_messages_come_on_a_cluster,

@@ -135,7 +135,7 @@ impl InboxStore for RedisInbox {
     /// Also fails if the server may evict messages, provided that the user may call `INFO`.
     async fn health(&self) -> Result<()> {
         let redis = &self.0.redis;
-        redis.health().await?;
+        redis.health_for_writes().await?;
 
         let reply = self.0.eviction.run(redis, &[self.key(Id::default())], &0).await?;
         let Some(policy) = kit::text(&reply) else {

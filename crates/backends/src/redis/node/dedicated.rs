@@ -86,6 +86,7 @@ impl Node {
         // The idle connections would each take as long to fail.
         let replies = replies.inspect_err(|_| self.dedicated.discard_all())?;
         check.0 = None;
+        self.settings.last_refusal.note(self, &replies);
 
         if self.settings.is_single && replies.iter().any(is_from_replica) {
             self.replace_connection(&shared);

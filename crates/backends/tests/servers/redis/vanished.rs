@@ -111,6 +111,39 @@ pub(crate) async fn durable_writes_leave_a_demoted_master(program: &str) -> Resu
     Ok(())
 }
 
+pub(crate) async fn health_fails_while_writes_are_refused(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let redis = connect(&server.url()).await?;
+
+    for (fault, mend, cause) in [
+        ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "is a replica"),
+        (
+            "CONFIG SET maxmemory 1",
+            "CONFIG SET maxmemory 0",
+            "out of memory",
+        ),
+        (
+            "CONFIG SET min-replicas-to-write 1",
+            "CONFIG SET min-replicas-to-write 0",
+            "too few replicas",
+        ),
+    ] {
+        server.command(&Vec::from_iter(fault.split(' ')))?;
+        // The client may be one that only reads.
+        redis.health_for_writes().await?;
+
+        increment(&mut redis.connection()?, "n").await.unwrap_err();
+        for _ in 0..2 {
+            let error = redis.health_for_writes().await.unwrap_err();
+            assert!(error.to_string().contains(cause), "{error}");
+        }
+
+        server.command(&Vec::from_iter(mend.split(' ')))?;
+        redis.health_for_writes().await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn a_cluster_finds_the_successor_without_requests(program: &str) -> Result<(), Failed> {
     let (master, direct) = cluster_of_one(program).await?;
     let replica = RedisServer::builder(program).cluster_node(LONG).start()?;

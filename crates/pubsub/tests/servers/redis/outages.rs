@@ -279,3 +279,28 @@ pub(crate) fn a_bus_outlives_the_runtime_that_made_it(program: &str) -> Result<(
     runtime()?.block_on(hear(&bus))?;
     runtime()?.block_on(hear(&bus))
 }
+
+pub(crate) async fn a_publisher_leaves_a_demoted_master(program: &str) -> Result<(), Failed> {
+    let old = RedisServer::builder(program).start()?;
+    let new = RedisServer::builder(program).start()?;
+    let proxy = FaultProxy::start(old.addr())?;
+    let bus = connect_patiently(&format!("redis://{}", proxy.addr())).await?;
+    let on_new = connect_patiently(&new.url()).await?;
+    let watch = Watch::start(&on_new, "a").await?;
+
+    // The old master keeps its connections, and for a while also its name.
+    old.command(&["REPLICAOF", "127.0.0.1", &new.addr().port().to_string()])?;
+    bus.health().await?;
+    let before = proxy.traffic().connections;
+    let publishers = Publishers::start(&bus, &["a"])?;
+    until("it connects again", || proxy.traffic().connections > before + 1).await;
+
+    let error = bus.health().await.err().ok_or("healthy on a replica")?;
+    assert!(error.to_string().contains("is a replica"), "{error}");
+
+    proxy.redirect(new.addr());
+    until("messages come", || watch.messages() > 0).await;
+    bus.health().await?;
+    publishers.stop().await?;
+    Ok(())
+}

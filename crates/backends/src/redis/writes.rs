@@ -1,0 +1,106 @@
+//! Finds out whether a server that replies also takes writes. A replica does not, nor does a master that is
+//! full, lacks its replicas, or cannot persist.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use redis::{ServerErrorKind, Value, cmd};
+
+use super::{Redis, RedisConnection, connection::Server, node::Node, redis_error, resp::Reply};
+use crate::Result;
+
+/// Does nothing. A server refuses a script with this first line wherever it would refuse a write.
+const EMPTY_WRITE: &str = "#!lua\nreturn 0";
+
+/// The server that has last refused a write, until it is seen to take one.
+#[derive(Default)]
+pub(super) struct LastRefusal(Mutex<Weak<Node>>);
+
+impl LastRefusal {
+    /// Remembers `node` if one of its replies refuses a write.
+    pub(super) fn note(&self, node: &Arc<Node>, replies: &[Reply]) {
+        if replies
+            .iter()
+            .any(|reply| matches!(reply, Reply::Value(value) if is_refusal(node, value)))
+        {
+            *self.lock() = Arc::downgrade(node);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Weak<Node>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Redis {
+    /// Like [`health`](Self::health), but also fails while a server that has refused a write of this client
+    /// still does so. A client that only reads is thus healthy on a replica.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Those of `health`. [`Overloaded`](crate::ErrorKind::Overloaded) if the server is full, and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) for another cause, which the error names.
+    pub async fn health_for_writes(&self) -> Result<()> {
+        self.health().await?;
+
+        let connection = self.open("health")?;
+        let last_refusal = match connection.server() {
+            Server::Single(node) => &node.settings.last_refusal,
+            Server::Cluster(cluster) => &cluster.settings.last_refusal,
+        };
+        let Some(node) = last_refusal.lock().upgrade() else {
+            return Ok(());
+        };
+
+        // A node that does not reply has left its cluster, since all masters have just replied.
+        match node
+            .command(cmd("EVAL").arg(EMPTY_WRITE).arg(0), node.deadline())
+            .await
+        {
+            Ok(value) if is_refusal(&node, &value) => {
+                let refusal = value.extract_error().map(drop);
+                refusal.map_err(|error| redis_error(self.backend(), "health", error))
+            }
+            _ => {
+                *last_refusal.lock() = Weak::new();
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Asks a single server for its role, and returns whether it is a replica. Later requests then use a new
+/// connection, since the address may lead to the new master by now. This is for clients whose commands a replica
+/// accepts, such as `PUBLISH`. On a cluster, and without a reply, it returns `false`.
+///
+/// Cancel safe.
+#[cfg_attr(not(feature = "redis-1"), expect(dead_code, reason = "public with `redis-1`"))]
+pub async fn leave_replica(connection: &RedisConnection) -> bool {
+    let Server::Single(node) = connection.server() else {
+        return false;
+    };
+
+    // Unlike `ROLE` and `INFO`, this command needs no right.
+    let Ok(greeting) = node.command(&cmd("HELLO"), node.deadline()).await else {
+        return false;
+    };
+    let is = |value: &Value, text: &[u8]| matches!(value, Value::BulkString(bytes) if bytes == text);
+    let is_replica = greeting
+        .as_map_iter()
+        .is_some_and(|mut fields| fields.any(|(name, value)| is(name, b"role") && is(value, b"replica")));
+
+    if is_replica && let Ok(Some(shared)) = node.try_connection() {
+        node.replace_connection(&shared);
+    }
+    is_replica
+}
+
+/// On a cluster, a replica is no cause: its slots have another master.
+fn is_refusal(node: &Node, reply: &Value) -> bool {
+    let Value::ServerError(error) = reply else {
+        return false;
+    };
+    matches!(error.code(), "OOM" | "NOREPLICAS" | "MISCONF")
+        || (node.settings.is_single && error.kind() == Some(ServerErrorKind::ReadOnly))
+}
