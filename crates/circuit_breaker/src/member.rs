@@ -116,7 +116,7 @@ async fn synchronize<C: Clock>(
     let now = || started_at.elapsed().as_micros() as u64;
     let poll_interval = poll_interval(local.settings.timing.max_interval);
 
-    let mut member = MemberState::new();
+    let mut member = MemberState::new(rules.open_most);
     let mut previous_calls = 0;
     loop {
         // Tell the member how the local circuit has changed since the last round.

@@ -18,6 +18,8 @@ pub(super) struct MemberState {
     fleet_state: SharedState,
     /// When the state in that response may end by itself.
     valid_until: u64,
+    /// The longest open interval of the fleet.
+    max_open: u64,
     /// The epoch of the fleet's probe, if this process makes it.
     probe_epoch: Option<u64>,
     /// The number of the last event of the local circuit that was processed.
@@ -43,7 +45,7 @@ pub(super) enum Instruction {
 const GRACE_MICROS: u64 = 500_000;
 
 impl MemberState {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(max_open: u64) -> Self {
         let fleet_state = SharedState {
             state: State::Closed,
             epoch: 0,
@@ -54,6 +56,7 @@ impl MemberState {
         Self {
             fleet_state,
             valid_until: 0,
+            max_open,
             probe_epoch: None,
             last_event: 0,
             pending_requests: VecDeque::new(),
@@ -107,6 +110,8 @@ impl MemberState {
         match self.fleet_state.state {
             // Without calls, the state is not needed.
             State::Closed => has_calls.then_some(SyncRequest::Look),
+            // The clock of the store was set back. Only a request for a probe makes it restart the interval.
+            State::Open if has_calls && self.fleet_state.rest > self.max_open => Some(SyncRequest::Probe),
             State::Open if now < self.valid_until => Some(SyncRequest::Look),
             // Only a process with pending calls can make the probe.
             _ if has_calls && self.probe_epoch.is_none() => Some(SyncRequest::Probe),
@@ -201,7 +206,7 @@ mod tests {
 
     #[test]
     fn an_opened_circuit_is_reported_until_the_fleet_has_received_it() {
-        let mut member = MemberState::new();
+        let mut member = MemberState::new(60 * SECOND);
         assert_eq!(
             (member.next_request(0, false), member.next_request(0, true)),
             (None, Some(SyncRequest::Look))
@@ -232,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_probe_needs_permission_and_is_reported() {
-        let mut member = MemberState::new();
+        let mut member = MemberState::new(60 * SECOND);
         member.apply_response(0, SyncRequest::Look, response(State::Open, 1, SECOND));
         assert_eq!(
             member.next_request(SECOND, false),
@@ -277,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_probe_that_was_not_made_in_time_is_reassigned() {
-        let mut member = MemberState::new();
+        let mut member = MemberState::new(60 * SECOND);
         // This process is granted the probe of epoch 2, and never reports a result.
         member.apply_response(0, SyncRequest::Look, response(State::Open, 1, 0));
 
@@ -299,8 +304,18 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_is_set_back_holds_the_fleet_for_one_interval() {
+        let mut member = MemberState::new(60 * SECOND);
+        member.apply_response(0, SyncRequest::Look, response(State::Open, 1, 3_600 * SECOND));
+        assert_eq!(member.next_request(0, true), Some(SyncRequest::Probe));
+
+        member.apply_response(0, SyncRequest::Probe, response(State::Open, 1, 60 * SECOND));
+        assert_eq!(member.next_request(SECOND, true), Some(SyncRequest::Look));
+    }
+
+    #[test]
     fn changes_by_hand_or_by_the_fleet_are_not_reported() {
-        let mut member = MemberState::new();
+        let mut member = MemberState::new(60 * SECOND);
         let by_hand = Event {
             mode: Mode::ForcedOpen,
             ..event(2, State::Open, Cause::ByHand)
