@@ -3,7 +3,7 @@
 use backends::{Config, ErrorKind, Postgres};
 use cqrs::{Aggregates, AppendError, CommandId, EventStore, Position, PostgresStore, Retry, StreamId, View};
 use futures_util::future::join_all;
-use testkit::{Failed, PostgresServer, eventually};
+use testkit::{Failed, FaultProxy, PostgresServer, eventually};
 use tokio::task::block_in_place;
 
 use super::{follow, paid, stream};
@@ -109,7 +109,8 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
 pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) -> Result<(), Failed> {
     let mut primary = PostgresServer::start(program, &[], TRUST)?;
     let standby = primary.standby()?;
-    let postgres = Postgres::connect(&Config::parse(&standby.failover_url())?).await?;
+    let proxy = FaultProxy::start(primary.addr())?;
+    let postgres = Postgres::connect(&Config::parse(&format!("postgres://{}", proxy.addr()))?).await?;
     let [damaged, intact] = [
         PostgresStore::open_with_shards(postgres.clone(), "damaged", 1).await?,
         PostgresStore::open_with_shards(postgres, "intact", 1).await?,
@@ -140,6 +141,8 @@ pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) ->
              FROM (VALUES ('damaged', 'cid'), ('damaged', 'bob'), ('damaged', 'dan'), ('intact', 'bob')) events (store, key)",
         )
     })?;
+    // Until now, a reader could have found the log shorter.
+    proxy.redirect(standby.addr());
 
     let has_stopped = || {
         view.status()
