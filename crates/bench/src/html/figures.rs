@@ -4,9 +4,9 @@
 //! from start to end, is measured. In an open loop, operations are due at an *offered* rate, and the *response
 //! time* counts from when one was due.
 
-use super::text::{MISSING, duration, escape, latency_ns, percent, plural, quantity, shortened};
+use super::text::{MISSING, duration, escape, latency_ns, percent, plural, quantity, share, shortened};
 use crate::{
-    ClassKind, ExtendedReport, Report,
+    ClassKind, ExtendedReport, Report, Survives,
     format::{bytes, grouped, separated},
 };
 
@@ -22,14 +22,14 @@ pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
     let workers = plural(summary.concurrency as u64, "worker");
     let pacing = if is_virtual(report) {
         "one after the other, on a simulated clock".to_owned()
-    } else if let Some(offered) = summary.offered_per_s {
-        let offered = quantity(report.in_units(offered));
+    } else if let Some(offered) = report.completed().offered_per_s {
+        let offered = quantity(offered);
         format!("offered at {offered} a second in an open loop to {workers}")
     } else {
         format!("with {workers} in a closed loop")
     };
 
-    let work = report.work();
+    let work = report.completed();
     let unit = escape(&work.unit);
     // The unit is a plural, such as `requests`.
     let unit_of_count = if work.count == 1 {
@@ -39,9 +39,9 @@ pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
     };
 
     format!(
-        "{name} ran <strong>{} {unit_of_count}</strong> in <strong>{}</strong>, {pacing}: <strong>{} {unit} a second</strong>.",
+        "{name} completed <strong>{} {unit_of_count}</strong> in <strong>{}</strong>, {pacing}: <strong>{} {unit} a second</strong>.",
         grouped(work.count),
-        duration(summary.elapsed_s),
+        duration(work.elapsed_s),
         quantity(work.per_s),
     )
 }
@@ -76,6 +76,8 @@ pub(super) fn section(report: &ExtendedReport) -> String {
 
     let mut figures = other_latencies;
     figures.push(errors(report));
+    figures.extend(dropped(report));
+    figures.extend(durability(report));
     figures.extend(schedule(report));
     figures.push(client(report));
 
@@ -104,17 +106,18 @@ fn list(class: &str, figures: &[Figure]) -> String {
 }
 
 fn throughput(report: &ExtendedReport) -> Figure {
-    let summary = &report.summary;
-    let work = report.work();
+    /// A shorter wait for the backlog is not worth a mention.
+    const MIN_DRAIN_S: f64 = 0.001;
+
+    let work = report.completed();
     let unit = escape(&work.unit);
-    let detail = match summary.offered_per_s {
-        Some(offered) => format!("{unit}; offered {}/s", quantity(report.in_units(offered))),
-        None => format!(
-            "{} {unit} in {}",
-            grouped(work.count),
-            duration(summary.elapsed_s)
-        ),
+    let mut detail = match work.offered_per_s {
+        Some(offered) => format!("{unit}; offered {}/s", quantity(offered)),
+        None => format!("{} {unit} in {}", grouped(work.count), duration(work.elapsed_s)),
     };
+    if work.drain_s >= MIN_DRAIN_S {
+        detail += &format!("; the backlog took {}", duration(work.drain_s));
+    }
 
     Figure {
         name: "Throughput".to_owned(),
@@ -133,6 +136,16 @@ fn latencies(report: &ExtendedReport) -> Vec<Figure> {
 }
 
 fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<Figure> {
+    if let Some(to_effect) = &report.completed().latency {
+        let of_call = report.latency().and_then(|latency| latency.at(quantile));
+        return Some(Figure {
+            name: format!("{name} time to the effect"),
+            value: latency_ns(to_effect.at(quantile)?),
+            detail: of_call.map_or_else(String::new, |ns| format!("the call alone {}", latency_ns(ns))),
+            is_problem: false,
+        });
+    }
+
     let is_open_loop = report.response.is_some();
     let kind = if is_open_loop { "response" } else { "service" };
     let of_batch = if report.work().batch > 1 {
@@ -161,7 +174,7 @@ fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<
     })
 }
 
-fn errors(report: &Report) -> Figure {
+fn errors(report: &ExtendedReport) -> Figure {
     let error_classes = report
         .classes
         .iter()
@@ -170,12 +183,56 @@ fn errors(report: &Report) -> Figure {
         .map(|class| class.count)
         .fold(0, u64::saturating_add);
 
+    // Work can also fail after the call that has accepted it.
+    let work = report.completed();
+    let mut detail = if work.failure_rate > report.summary.error_rate {
+        format!("{} {} failed", grouped(work.failed), escape(&work.unit))
+    } else {
+        plural(errors, "error")
+    };
+    if let Some(faults) = report.injected_faults() {
+        detail += &format!("; injected: {}", shortened(faults, 200));
+    }
+
     Figure {
         name: "Error rate".to_owned(),
-        value: percent(report.summary.error_rate),
-        detail: plural(errors, "error"),
-        is_problem: errors > 0,
+        value: percent(work.failure_rate),
+        detail,
+        is_problem: errors > 0 || work.failed > 0,
     }
+}
+
+/// The work that the pattern has given up, as its contract allows; `None` if there is none.
+fn dropped(report: &ExtendedReport) -> Option<Figure> {
+    let work = report.completed();
+    let attempted = work
+        .count
+        .saturating_add(work.failed)
+        .saturating_add(work.dropped);
+
+    (work.dropped > 0).then(|| Figure {
+        name: "Dropped".to_owned(),
+        value: percent(share(work.dropped, attempted)),
+        detail: format!("{} {}", grouped(work.dropped), escape(&work.unit)),
+        is_problem: true,
+    })
+}
+
+fn durability(report: &ExtendedReport) -> Option<Figure> {
+    let durability = report.durability()?;
+    // The value must fit on one line.
+    let value = match durability.survives {
+        Survives::ProcessExit => "an exit".to_owned(),
+        Survives::ServerRestart => "a restart".to_owned(),
+        other => other.to_string(),
+    };
+
+    Some(Figure {
+        name: "Writes survive".to_owned(),
+        value,
+        detail: shortened(&durability.to_string(), 200),
+        is_problem: false,
+    })
 }
 
 /// The share of operations that started on time; `None` unless the run was an open loop.

@@ -13,7 +13,7 @@ use super::{
     plot::{CurveLabel, HoverStrip, Plot, Point, Style, line, spread_labels},
     text::{escape, latency_ns, nines, quantile_name, shortened, shown_classes},
 };
-use crate::{Latency, Report};
+use crate::{ExtendedReport, Latency, Report};
 
 const HEIGHT: f64 = 340.0;
 /// The longest label that fits into the right margin.
@@ -30,8 +30,9 @@ pub(super) struct Curve<'a> {
 }
 
 /// The curves to draw: the whole distribution first, then each class of outcomes if there are several, and
-/// then up to three stages (parts of an operation that were timed separately).
-pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
+/// then up to three stages (parts of an operation that were timed separately), and the time until the work took
+/// effect.
+pub(super) fn curves(report: &ExtendedReport) -> Vec<Curve<'_>> {
     let is_open_loop = report.response.is_some();
     let mut curves = Vec::new();
     if let Some(latency) = &report.response {
@@ -63,6 +64,17 @@ pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
             name: stage.name.clone(),
             latency: &stage.latency,
             style: Style::named(css),
+        });
+    }
+
+    // The time to the effect may be one of the stages.
+    if let Some(latency) = &report.completed().latency
+        && !curves.iter().any(|curve| curve.latency == latency)
+    {
+        curves.push(Curve {
+            name: "to the effect".to_owned(),
+            latency,
+            style: Style::named("rejected-2"),
         });
     }
 
@@ -100,7 +112,7 @@ fn class_curves(report: &Report) -> Vec<Curve<'_>> {
 }
 
 /// The plot with its legend, or a sentence if no operation was timed.
-pub(super) fn section(report: &Report) -> String {
+pub(super) fn section(report: &ExtendedReport) -> String {
     let curves = curves(report);
     let is_open_loop = report.response.is_some();
     let title = if is_open_loop {

@@ -105,12 +105,12 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
     }
 
     // The rates are in units of work, such as decisions. A ceiling counts operations, each of which may be a
-    // batch of such units, so `in_units` converts it. The highest rate gets a bar of the full width.
-    let this_run = report.work().per_s;
+    // batch of such units, so `in_completed_units` converts it. The highest rate gets a bar of the full width.
+    let this_run = report.completed().per_s;
     let highest = report
         .ceilings
         .iter()
-        .map(|ceiling| report.in_units(ceiling.ops_per_s))
+        .map(|ceiling| report.in_completed_units(ceiling.ops_per_s))
         .filter(|rate| rate.is_finite())
         .fold(this_run, f64::max);
 
@@ -129,7 +129,7 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
 
     let mut rows = row("this run", this_run, "", "own");
     for Ceiling { name, ops_per_s } in &report.ceilings {
-        let per_s = report.in_units(*ops_per_s);
+        let per_s = report.in_completed_units(*ops_per_s);
         rows += &row(
             &shortened(name, 200),
             per_s,
@@ -138,7 +138,7 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
         );
     }
 
-    let rate = format!("{} a second", shortened(&report.work().unit, 40));
+    let rate = format!("{} a second", shortened(&report.completed().unit, 40));
     let header_cells =
         header_cells(&["measured", &rate]) + BAR_HEADER + &header_cells(&["reached by this run"]);
     let introduction = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";

@@ -252,3 +252,20 @@ fn a_comparison_does_not_count_failures() {
         ("decisions", 47_222)
     );
 }
+
+#[test]
+fn the_page_shows_the_completed_work_and_its_latency() {
+    let outbox = Outbox {
+        lost: 10,
+        ..counting_effects()
+    };
+    let page = bench::html::render_extended(&measure(outbox, "").0);
+
+    for text in [
+        "completed <strong>1,990 sent letters</strong>",
+        "<dt>p99 time to the effect</dt><dd><strong>60.0\u{a0}s",
+        "10 sent letters failed",
+    ] {
+        assert!(page.contains(text), "{text}");
+    }
+}

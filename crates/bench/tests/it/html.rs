@@ -132,7 +132,7 @@ fn an_open_loop_shows_response_and_service_time_and_the_stall() {
     let page = text_of(&full());
     for said in [
         "threshold crossed: p99<5ms does not hold",
-        "ran 9,000 operations in 10.0 s, offered at 1.00 k a second in an open loop to 4 workers: 900 operations a second",
+        "completed 8,500 operations in 10.0 s, offered at 1.00 k a second in an open loop to 4 workers: 850 operations a second",
         "response time counts from when an operation was due, service time from its start",
         "Only 80.10 % of the planned operations started within 10 ms",
         "400 dropped, 600 never started",
@@ -142,7 +142,7 @@ fn an_open_loop_shows_response_and_service_time_and_the_stall() {
         "held no key exceeds its quota 64 keys",
         "response, all",
         "service, all",
-        "0.25 of it",
+        "0.24 of it",
         "900 ms",
         "5.50 %",
         "client used 12.50 % of 2 CPUs",

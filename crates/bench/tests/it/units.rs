@@ -24,7 +24,7 @@ fn the_page_counts_decisions_and_names_algorithm_and_backend() {
     let page = html::render_extended(&extended()).replace('\u{a0}', " ");
     for expected in [
         "<h1>rate-limiter: gcra on redis <small>",
-        "<strong>450 k decisions a second</strong>",
+        "<strong>425 k decisions a second</strong>",
         "p99 response time of a batch",
         "Decisions a second by outcome",
         "all keys kept their quota",
