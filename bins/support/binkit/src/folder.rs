@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
+use bench::{Durability, Survives};
 use rustix::{
     fs::{FlockOperation, flock},
     io::{Errno, retry_on_intr},
@@ -22,6 +23,28 @@ pub fn take(directory: &Path) -> anyhow::Result<File> {
     fs::create_dir_all(directory)
         .with_context(|| format!("the directory {} cannot be created", directory.display()))?;
     lock(directory).with_context(|| format!("the directory {} cannot be locked", directory.display()))
+}
+
+/// What the writes of a store in `directory` survive. Every store waits for the disk, unless there is none.
+#[must_use]
+pub fn durability(directory: &Path) -> Durability {
+    if is_in_memory(directory) {
+        Durability::new(Survives::ProcessExit, "the directory is in memory (tmpfs)")
+    } else {
+        Durability::new(Survives::PowerCut, "fsync before each reply")
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn is_in_memory(directory: &Path) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+
+    rustix::fs::statfs(directory).is_ok_and(|file_system| file_system.f_type == TMPFS_MAGIC)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_in_memory(_directory: &Path) -> bool {
+    false
 }
 
 fn lock(directory: &Path) -> io::Result<File> {

@@ -10,8 +10,9 @@
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
+//! | [`Leftovers`] | removes the keys that a run has left on Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
-//! | [`servers`] | URLs and memory of servers, and unique names for the data of a run |
+//! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
 //! | `kafka` | Kafka as the bus of a run, and its ceiling |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
@@ -21,6 +22,7 @@ mod bare_requests;
 mod ceiling;
 mod count;
 pub mod defaults;
+mod durability;
 pub mod folder;
 mod given_flags;
 #[cfg(feature = "kafka")]
@@ -28,6 +30,7 @@ pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
 pub mod labels;
+mod leftovers;
 mod name;
 mod run;
 mod runtime;
@@ -38,5 +41,6 @@ pub use bare_requests::bare_requests;
 pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
+pub use leftovers::Leftovers;
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};

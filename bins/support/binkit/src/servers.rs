@@ -12,6 +12,8 @@ use std::{
 use backends::{BoxFuture, Config, Redis};
 use bench::{Ceiling, Fact, Measurement, Usage, resp};
 
+pub use crate::durability::durability;
+
 /// Parses `url`, the value of the command line flag `flag`, which errors name. For PostgreSQL, the `PG*`
 /// environment variables fill in what the URL leaves out.
 ///
@@ -48,6 +50,13 @@ async fn query_memory(config: &Config) -> Vec<Fact> {
             .collect(),
         Err(error) => vec![Fact::new("memory of the servers", error)],
     }
+}
+
+/// The bytes in use on all Redis nodes, counted as the measurement `server_memory` of a report counts them.
+/// `None` if no node answers.
+#[must_use]
+pub fn used_memory(config: &Config) -> BoxFuture<'_, Option<f64>> {
+    Box::pin(async { Some(total_memory(&query_memory(config).await)?.value) })
 }
 
 /// The text that follows the used memory in the fact of a node. `total_memory` finds the number by it.
@@ -110,9 +119,13 @@ pub fn ceiling_or_note(measured: io::Result<Ceiling>) -> Option<Ceiling> {
 /// stores its data under this name, so that it never uses the data of another.
 #[must_use]
 pub fn run_name(name: &str) -> String {
-    #[expect(clippy::disallowed_methods, reason = "the time makes the name unique")]
+    format!("{name}:{:x}-{:x}", unix_micros(), std::process::id())
+}
+
+pub(crate) fn unix_micros() -> u128 {
+    #[expect(clippy::disallowed_methods, reason = "the time makes a name unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("{name}:{:x}-{:x}", now.as_micros(), std::process::id())
+    now.as_micros()
 }
 
 #[test]
