@@ -3,12 +3,14 @@
 //! A *stream* is the messages of one publisher on one topic. A message is *accounted for* once a subscriber
 //! has received it, or the bus has reported it as lost.
 
-use std::{collections::BTreeSet, panic::resume_unwind, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeSet, future::poll_fn, panic::resume_unwind, sync::atomic::Ordering, time::Duration,
+};
 
 use bench::RunFacts;
 use clock::{Clock, PreciseClock};
 use pubsub::Bus;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{final_state::FinalState, state::RunState};
 
@@ -16,54 +18,96 @@ use crate::{final_state::FinalState, state::RunState};
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// If the backlog does not shrink for this long, the rest of it is lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// If nothing arrives and no probe can be published for this long, the server is lost.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If nothing is read for this long, the wait for the subscribers is given up.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How the wait for the last measured messages went.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Drained {
+    /// The time from the last publishing until the last delivery.
+    pub(crate) busy: Duration,
+    /// The rest of the wait.
+    pub(crate) idle: Duration,
+    pub(crate) is_server_lost: bool,
+}
+
+/// The server neither delivers messages nor accepts any.
+#[derive(Debug)]
+struct ServerLost;
+
 impl<B: Bus> RunState<B> {
-    /// Ends the run, once all publishers have stopped. After Ctrl-C, `notify` gets a line for the user
-    /// before any wait for a server.
-    pub(crate) async fn finish(&self, run: &RunFacts, notify: impl FnOnce(&str)) -> FinalState {
+    /// Waits until the subscribers have read what was published: in the warm-up, or in the measurement.
+    ///
+    /// Cancel safe: it may be called again.
+    pub(crate) async fn drain_backlog(&self) {
+        if !self.reading.is_measuring.load(Ordering::Acquire) {
+            // A lost server shows in the measurement.
+            let _ = self.wait_while_backlog_shrinks().await;
+            return;
+        }
+
         let clock = PreciseClock::new();
         let start = clock.now();
-        let capability = self.buses[0].capability();
-        let confirmed = self.published().ledger.sum().min;
         // Tells the subscribers that publishing has ended.
         self.reading.is_over.send_replace(true);
 
         // On a server, messages may still be in flight, and closing would lose them.
-        let drain_time = if self.published().may_be_in_flight {
-            // A shorter wait would report the messages of a slow server as silent losses.
-            if run.interrupted {
+        let drained = if self.published().may_be_in_flight {
+            // If messages are still missing after this, the checks report them.
+            let result = self.wait_while_backlog_shrinks().await;
+            let last_delivery = self.reading.last_delivery().max(start);
+            Drained {
+                busy: last_delivery.since(start),
+                idle: clock.now().since(last_delivery),
+                is_server_lost: result.is_err(),
+            }
+        } else {
+            self.close().await;
+            Drained {
+                busy: clock.now().since(start),
+                ..Drained::default()
+            }
+        };
+        *self.drained.lock() = Some(drained);
+    }
+
+    /// Ends the run, once all publishers have stopped. After Ctrl-C, `notify` gets a line for the user
+    /// before any wait for a server.
+    pub(crate) async fn finish(&self, run: &RunFacts, notify: impl FnOnce(&str)) -> FinalState {
+        let may_be_in_flight = self.published().may_be_in_flight;
+
+        // After Ctrl-C, the runner has given up the drain. A shorter wait would report the messages of a slow
+        // server as silent losses.
+        if self.drained.lock().is_none() {
+            if run.interrupted && may_be_in_flight {
                 notify(&format!(
                     "waiting for the last messages, until none has come for {DELIVERY_TIMEOUT:?}; a second \
                      Ctrl-C ends the process at once"
                 ));
             }
-
-            // If messages are still missing after this, the checks below report them.
-            self.drain().await;
-            // The time is taken before closing, which takes a while in which nothing is read.
-            let drain_time = clock.now().since(start);
-            self.close().await;
-            drain_time
-        } else {
-            self.close().await;
-            clock.now().since(start)
-        };
-
-        let published = self.published();
-        let mut tallies = Vec::new();
-        for check in &self.checks {
-            let check = check.lock();
-            let pattern = published.topics.patterns[check.pattern].to_string();
-            tallies.push((pattern, check.close(published, capability.acks)));
+            self.drain_backlog().await;
         }
 
+        // Closing would wait for a lost server once more.
+        let drained = self.drained.lock().unwrap_or_default();
+        if may_be_in_flight && !drained.is_server_lost {
+            self.close().await;
+        }
+
+        let totals = self.totals();
+        let all_patterns = &self.published().topics.patterns;
+        let patterns = self
+            .checks
+            .iter()
+            .map(|check| all_patterns[check.lock().pattern].to_string());
+
         FinalState {
-            published: confirmed,
-            drain_time,
-            run_time: run.elapsed + drain_time,
-            tallies,
+            drain_time: drained.busy,
+            is_server_lost: drained.is_server_lost,
+            tallies: patterns.zip(totals.tallies.iter().copied()).collect(),
+            measured: totals.since(&self.warmup.lock()),
         }
     }
 
@@ -76,10 +120,11 @@ impl<B: Bus> RunState<B> {
             let _ = timeout(CLOSE_TIMEOUT, bus.close()).await;
         }
 
-        let mut readers = std::mem::take(&mut *self.readers.lock());
         let mut previous_count = self.accounted();
         loop {
-            match timeout(CLOSE_TIMEOUT, readers.join_next()).await {
+            // The tasks stay in their set, so that they go on if this wait is dropped.
+            let next_reader = poll_fn(|context| self.readers.lock().poll_join_next(context));
+            match timeout(CLOSE_TIMEOUT, next_reader).await {
                 Ok(None) => return,
                 Ok(Some(Err(error))) if error.is_panic() => resume_unwind(error.into_panic()),
                 Ok(Some(_)) => {}
@@ -92,16 +137,18 @@ impl<B: Bus> RunState<B> {
 
     /// Waits for the last messages as long as the backlog shrinks. Publishers on Kafka do not wait for
     /// subscribers, so the backlog of a long run can take minutes.
-    async fn drain(&self) {
+    async fn wait_while_backlog_shrinks(&self) -> Result<(), ServerLost> {
         loop {
             let previous_count = self.accounted();
             let mut probes = 0;
-            let result = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages(&mut probes)).await;
+            if let Ok(result) = timeout(DELIVERY_TIMEOUT, self.wait_for_last_messages(&mut probes)).await {
+                return result;
+            }
 
             // Probes are no progress, and each may have reached every subscriber.
             let has_shrunk = self.accounted() > previous_count + probes * self.checks.len() as u64;
-            if result.is_ok() || !has_shrunk {
-                return;
+            if !has_shrunk {
+                return Ok(());
             }
         }
     }
@@ -109,21 +156,27 @@ impl<B: Bus> RunState<B> {
     /// Waits until all subscribers have the last message of each publisher on each topic. If nothing arrives
     /// any more, this publishes a *probe* there, and counts it in `probes`: a subscriber notices a loss only
     /// by a later message.
-    async fn wait_for_last_messages(&self, probes: &mut u64) {
+    async fn wait_for_last_messages(&self, probes: &mut u64) -> Result<(), ServerLost> {
         let mut previous_count = None;
+        let mut last_sign_of_life = Instant::now();
         loop {
             let incomplete_streams = self.incomplete_streams();
             if incomplete_streams.is_empty() {
-                return;
+                return Ok(());
             }
 
-            let has_stalled = previous_count == Some(self.accounted());
-            if has_stalled {
+            if previous_count == Some(self.accounted()) {
                 for (publisher, topic) in incomplete_streams {
                     *probes += 1;
-                    // A failure is tried again in the next round.
-                    let _ = self.publish(publisher, topic, None).await;
+                    match self.publish(publisher, topic, None).await {
+                        Ok(()) => last_sign_of_life = Instant::now(),
+                        Err(_) if last_sign_of_life.elapsed() >= SERVER_TIMEOUT => return Err(ServerLost),
+                        // It is tried again in the next round.
+                        Err(_) => {}
+                    }
                 }
+            } else {
+                last_sign_of_life = Instant::now();
             }
 
             previous_count = Some(self.accounted());
@@ -154,7 +207,6 @@ mod tests {
 
     use clap::Parser;
     use pubsub::Memory;
-    use tokio::time::Instant;
 
     use super::*;
     use crate::{Args, drive::subscribe_all, topics::Topics};
@@ -187,7 +239,7 @@ mod tests {
                 sleep(Duration::from_millis(100)).await;
             }
         });
-        state.drain().await;
+        state.drain_backlog().await;
 
         assert_eq!(state.accounted(), BACKLOG);
     }
@@ -197,9 +249,29 @@ mod tests {
         let state = with_backlog().await;
 
         let start = Instant::now();
-        state.drain().await;
+        state.drain_backlog().await;
 
         assert_eq!(start.elapsed(), DELIVERY_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_that_takes_no_probes_is_given_up_soon_and_breaks_no_invariant() {
+        let mut state = with_backlog().await;
+        let reading = Arc::get_mut(&mut state.reading).unwrap();
+        reading.published.may_be_in_flight = true;
+        reading.begin_measurement();
+        state.buses[0].close().await.unwrap();
+        let run = RunFacts {
+            operations: BACKLOG,
+            elapsed: Duration::ZERO,
+            interrupted: false,
+        };
+
+        let start = Instant::now();
+        let final_state = state.finish(&run, |_| ()).await;
+
+        assert!(final_state.is_server_lost && start.elapsed() < 2 * SERVER_TIMEOUT);
+        assert!(final_state.invariants().iter().all(|invariant| invariant.held));
     }
 
     #[tokio::test(start_paused = true)]
@@ -209,6 +281,7 @@ mod tests {
             let mut state = with_backlog().await;
             let reading = Arc::get_mut(&mut state.reading).unwrap();
             reading.published.may_be_in_flight = true;
+            reading.begin_measurement();
             let run = RunFacts {
                 operations: BACKLOG,
                 elapsed: Duration::ZERO,

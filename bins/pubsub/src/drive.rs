@@ -2,10 +2,17 @@
 //!
 //! The report compares the run with a *ceiling*: the throughput of a simpler way to send the same messages.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64},
+};
 
-use bench::{Ceiling, Config, ExitStatus, Fact, Report, Stage, Usage};
+use bench::{
+    Ceiling, Config, Durability, ExitStatus, Fact, Measurement, MeasurementUnit, Report, Stage, Survives,
+    Usage,
+};
 use binkit::{Backend, Runtime};
+use clock::PreciseClock;
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory};
 use tokio::sync::watch;
@@ -141,9 +148,31 @@ impl RunSettings<'_> {
 
         let workload = PublishWorkload {
             state: Arc::clone(&state),
+            durability: durability(args.backend),
         };
-        binkit::drive("pubsub", &args.run, &self.config, workload, complete)
+        let (mut report, run, status) =
+            binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;
+
+        let per_s = report.completed().per_s;
+        report.add_measure(Measurement::new(
+            "deliveries_per_s",
+            "deliveries a second",
+            per_s,
+            MeasurementUnit::Ratio,
+        ));
+
+        args.run
+            .output
+            .write_extended(&report, &run)
+            .map_err(anyhow::Error::from_boxed)?;
+        Ok(status)
     }
+}
+
+/// What a published message survives; `None` where the settings of the server decide it.
+fn durability(backend: Backend) -> Option<Durability> {
+    let keeps_messages = matches!(backend, Backend::Kafka | Backend::KafkaCluster);
+    (!keeps_messages).then(|| Durability::new(Survives::Nothing, "the bus stores no messages"))
 }
 
 /// Subscribes before the run, so that every message has to arrive.
@@ -153,6 +182,7 @@ pub(crate) async fn subscribe_all<B: Bus>(
     buses: Box<[B]>,
 ) -> anyhow::Result<RunState<B>> {
     let count = args.subscribers(&topics);
+    let mean_matches = topics.mean_matches(args.subscriptions(&topics));
     let ledger = Ledger::new(buses.len(), topics.names.len());
 
     let published = Published {
@@ -205,6 +235,9 @@ pub(crate) async fn subscribe_all<B: Bus>(
         published,
         delivery: new_histogram()?,
         end_to_end: new_histogram()?,
+        clock: PreciseClock::new(),
+        last_delivery_nanos: AtomicU64::new(0),
+        is_measuring: AtomicBool::new(false),
         is_over,
         is_closing: AtomicBool::new(false),
     };
@@ -221,6 +254,9 @@ pub(crate) async fn subscribe_all<B: Bus>(
         } else {
             1
         },
+        mean_matches,
+        warmup: Mutex::default(),
+        drained: Mutex::default(),
         final_state: Mutex::default(),
     })
 }

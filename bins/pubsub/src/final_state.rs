@@ -6,21 +6,50 @@ use bench::{Invariant, format::grouped};
 
 use crate::{delivery_check::Tally, ledger::Bounds};
 
+/// What was published and received in some part of a run.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Totals {
+    /// The messages that were certainly published, probes included.
+    pub(crate) confirmed: u64,
+    /// The counts of each subscription or group.
+    pub(crate) tallies: Vec<Tally>,
+}
+
+impl Totals {
+    pub(crate) fn sum(&self, count: impl Fn(&Tally) -> u64) -> u64 {
+        self.tallies.iter().map(count).sum()
+    }
+
+    /// Leaves out the messages that `earlier` has counted. Violations stay, since they cover the whole run.
+    pub(crate) fn since(mut self, earlier: &Self) -> Self {
+        self.confirmed -= earlier.confirmed;
+        for (tally, earlier) in self.tallies.iter_mut().zip(&earlier.tallies) {
+            tally.delivered -= earlier.delivered;
+            tally.lost -= earlier.lost;
+            tally.gaps -= earlier.gaps;
+            // A subscription that is disconnected expects fewer messages than before.
+            tally.expected.min = tally.expected.min.saturating_sub(earlier.expected.min);
+            tally.expected.max = tally.expected.max.saturating_sub(earlier.expected.max);
+        }
+        self
+    }
+}
+
 /// The messages that subscribers received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FinalState {
-    /// The messages of the publishers that were confirmed. Probes do not count.
-    pub(crate) published: u64,
     /// The time from the last publishing until all subscribers had read everything.
     pub(crate) drain_time: Duration,
-    /// The time from the first publishing, including the warm-up, until all subscribers had read everything.
-    pub(crate) run_time: Duration,
-    /// The pattern of each subscription or group, and its counts of delivered, lost and wrong messages.
+    /// Whether the server stopped responding while messages were in flight.
+    pub(crate) is_server_lost: bool,
+    /// The totals without the warm-up, for the figures.
+    pub(crate) measured: Totals,
+    /// The pattern of each subscription or group, and its counts in the whole run, for the invariants.
     pub(crate) tallies: Vec<(String, Tally)>,
 }
 
 impl FinalState {
-    pub(crate) fn sum(&self, count: impl Fn(&Tally) -> u64) -> u64 {
+    fn sum(&self, count: impl Fn(&Tally) -> u64) -> u64 {
         self.tallies.iter().map(|(_, tally)| count(tally)).sum()
     }
 
@@ -38,7 +67,7 @@ impl FinalState {
             balance += &format!(", with {gaps} gaps of unknown size");
         }
 
-        vec![
+        let of_missing = [
             self.invariant(
                 "every matching message was delivered or reported as lost",
                 Tally::is_complete,
@@ -49,6 +78,8 @@ impl FinalState {
                 Tally::are_losses_reported,
                 format!("{} were not", total(Tally::unreported)),
             ),
+        ];
+        let of_received = [
             self.invariant(
                 "each message arrived once, in the order of its publisher and topic",
                 Tally::is_once,
@@ -59,7 +90,11 @@ impl FinalState {
                 |tally| tally.wrong == 0,
                 format!("{} were not", total(|tally| tally.wrong)),
             ),
-        ]
+        ];
+
+        // A server that has stopped may still hold the missing messages, so nothing can be said about them.
+        let of_missing = of_missing.into_iter().filter(|_| !self.is_server_lost);
+        of_missing.chain(of_received).collect()
     }
 
     /// Checks that `holds` is true of every subscription. Otherwise, the detail names the first one that

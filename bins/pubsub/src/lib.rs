@@ -35,10 +35,12 @@ Examples:
   pubsub --backend redis-cluster --batch 64 --publishers 8
                                           over a cluster, 64 messages in a round trip
   pubsub --backend kafka --batch 1000     over Apache Kafka; needs cargo's --features kafka
-  pubsub --rate 100k --arrivals poisson   latency at a given load
+  pubsub --rate 100k --arrivals poisson   latency at 100k deliveries a second
   pubsub --report out/pubsub.html         a report as one HTML page with plots";
 
 const TIMES: &str = "\
+--requests counts messages. The throughput and --rate count deliveries: one for each subscription that a message matches.
+
 Times:
   publish     from the call to its return; in an open loop also from when it was due (response)
   delivery    from the call to when a subscriber has the message

@@ -14,27 +14,25 @@ const MAX_LISTED: usize = 8;
 pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     let subscribers = &state.reading;
     let final_state = state.final_state.lock();
-    // The ledger of published messages has a lower and an upper bound, since a failed call may have published
-    // its message. The lower one counts only those that were confirmed, probes included.
-    let confirmed = subscribers.published.ledger.sum().min;
 
-    add_totals(confirmed, &final_state, report);
+    add_totals(&final_state, report);
     add_subscriptions(&final_state, report);
 
     report.stages.extend(subscribers.delivery.report("delivery"));
     report.stages.extend(subscribers.end_to_end.report("end to end"));
 }
 
-fn add_totals(confirmed: u64, final_state: &FinalState, report: &mut Report) {
-    let delivered = final_state.sum(|tally| tally.delivered);
-    let lost = final_state.sum(|tally| tally.lost);
+fn add_totals(final_state: &FinalState, report: &mut Report) {
+    let measured = &final_state.measured;
+    let delivered = measured.sum(|tally| tally.delivered);
+    let lost = measured.sum(|tally| tally.lost);
 
     // Subscribers go on reading after the last message is published.
     let publishing_seconds = report.summary.elapsed_s;
     let drain_seconds = final_state.drain_time.as_secs_f64();
     report.add_fact(
         "published",
-        count_and_rate(final_state.published, publishing_seconds),
+        count_and_rate(measured.confirmed, publishing_seconds),
     );
     report.add_fact(
         "delivered",
@@ -46,12 +44,9 @@ fn add_totals(confirmed: u64, final_state: &FinalState, report: &mut Report) {
         "reported as lost",
         format!("{} ({lost_percent:.2} %)", grouped(lost)),
     );
-    report.add_fact(
-        "gaps of unknown size",
-        grouped(final_state.sum(|tally| tally.gaps)),
-    );
+    report.add_fact("gaps of unknown size", grouped(measured.sum(|tally| tally.gaps)));
 
-    let matches = final_state.sum(|tally| tally.expected.max) as f64 / confirmed.max(1) as f64;
+    let matches = measured.sum(|tally| tally.expected.max) as f64 / measured.confirmed.max(1) as f64;
     report.add_fact("matches per message", format!("{matches:.2}"));
     report.add_fact(
         "time to read the rest",
@@ -60,7 +55,12 @@ fn add_totals(confirmed: u64, final_state: &FinalState, report: &mut Report) {
 }
 
 fn add_subscriptions(final_state: &FinalState, report: &mut Report) {
-    for (index, (pattern, tally)) in final_state.tallies.iter().enumerate().take(MAX_LISTED) {
+    let patterns = final_state.tallies.iter().map(|(pattern, _)| pattern);
+    for (index, (pattern, tally)) in patterns
+        .zip(&final_state.measured.tallies)
+        .enumerate()
+        .take(MAX_LISTED)
+    {
         let suffix = if tally.was_disconnected {
             ", disconnected"
         } else {

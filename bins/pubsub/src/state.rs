@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 
 use crate::{
     delivery_check::{DeliveryCheck, Published},
-    final_state::FinalState,
+    drain::Drained,
+    final_state::{FinalState, Totals},
     payload::{SendTimes, Stamp},
     subscriber::{ReaderState, Subscriber},
 };
@@ -31,6 +32,12 @@ pub(crate) struct RunState<B> {
     pub(crate) batch: usize,
     /// One message in this many is timed.
     pub(crate) timing_interval: u64,
+    /// The mean number of subscriptions that a message matches.
+    pub(crate) mean_matches: f64,
+    /// The totals at the end of the warm-up.
+    pub(crate) warmup: Mutex<Totals>,
+    /// `None` until the measured messages have been waited for.
+    pub(crate) drained: Mutex<Option<Drained>>,
     /// Empty until the run has ended.
     pub(crate) final_state: Mutex<FinalState>,
 }
@@ -38,6 +45,21 @@ pub(crate) struct RunState<B> {
 impl<B: Bus> RunState<B> {
     pub(crate) fn published(&self) -> &Published {
         &self.reading.published
+    }
+
+    /// What was published and received so far.
+    pub(crate) fn totals(&self) -> Totals {
+        let published = self.published();
+        let acks = self.buses[0].capability().acks;
+
+        Totals {
+            confirmed: published.ledger.sum().min,
+            tallies: self
+                .checks
+                .iter()
+                .map(|check| check.lock().close(published, acks))
+                .collect(),
+        }
     }
 
     /// Creates the next message of a publisher on a topic, counts it in the ledger as begun, and returns it

@@ -3,13 +3,13 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use bench::Stage;
-use clock::Time;
+use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use pubsub::{Event, Subscription};
 use tokio::sync::watch;
@@ -23,7 +23,7 @@ use crate::{
 pub(crate) struct Subscriber {
     pub(crate) subscription: Subscription,
     pub(crate) check: Arc<Mutex<DeliveryCheck>>,
-    /// How long nothing is read after the first message.
+    /// How long nothing is read after the first message of the measurement.
     pub(crate) stall: Option<Duration>,
     /// For `--lose-message`: counts down to the message that is discarded without being recorded.
     pub(crate) messages_until_loss: Option<usize>,
@@ -36,6 +36,11 @@ pub(crate) struct ReaderState {
     pub(crate) delivery: Stage,
     /// The time from when publishing was due until the message is read.
     pub(crate) end_to_end: Stage,
+    pub(crate) clock: PreciseClock,
+    /// When the last timed message was read, in nanoseconds of `clock`. Probes are not timed.
+    pub(crate) last_delivery_nanos: AtomicU64,
+    /// Whether the warm-up is over.
+    pub(crate) is_measuring: AtomicBool,
     /// Whether all publishers have ended.
     pub(crate) is_over: watch::Sender<bool>,
     /// Whether the bus is being closed. A subscription that ends before was disconnected.
@@ -54,7 +59,10 @@ impl Subscriber {
                 tokio::task::yield_now().await;
             }
 
-            if let Some(stall) = self.stall.take() {
+            if let Some(stall) = self
+                .stall
+                .take_if(|_| reading.is_measuring.load(Ordering::Acquire))
+            {
                 let mut is_over = reading.is_over.subscribe();
                 // The stall ends after its time or with the run, whichever comes first.
                 let _ = tokio::time::timeout(stall, is_over.wait_for(|is_over| *is_over)).await;
@@ -106,12 +114,27 @@ impl Subscriber {
 }
 
 impl ReaderState {
+    /// Forgets the times of the warm-up, and lets a subscriber stall.
+    pub(crate) fn begin_measurement(&self) {
+        self.delivery.reset();
+        self.end_to_end.reset();
+        self.is_measuring.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn last_delivery(&self) -> Time {
+        Time::from_nanos(self.last_delivery_nanos.load(Ordering::Relaxed))
+    }
+
     /// Records the times from the sending of a message until now.
     fn record_latency(&self, SendTimes { scheduled, started }: SendTimes) {
-        self.delivery.end(Some(started));
+        let now = self.clock.now();
+        self.last_delivery_nanos
+            .fetch_max(now.as_nanos(), Ordering::Relaxed);
+        self.delivery.record(now.since(started));
 
         // Only in an open loop does a message have a due time. Otherwise that is zero.
-        let has_schedule = scheduled > Time::ZERO;
-        self.end_to_end.end(has_schedule.then_some(scheduled));
+        if scheduled > Time::ZERO {
+            self.end_to_end.record(now.since(scheduled));
+        }
     }
 }

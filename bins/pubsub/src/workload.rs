@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
+};
 use clock::{Clock, PreciseClock, Time};
 use pubsub::{Bus, Result};
 
@@ -11,6 +14,7 @@ use crate::{payload::SendTimes, state::RunState};
 /// The publishers. Each worker has a handle of its own.
 pub(crate) struct PublishWorkload<B> {
     pub(crate) state: Arc<RunState<B>>,
+    pub(crate) durability: Option<Durability>,
 }
 
 pub(crate) struct Publisher {
@@ -45,6 +49,10 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
 
     fn unit(&self) -> Unit {
         Unit::new("messages").in_batches_of(self.state.batch)
+    }
+
+    fn units_per_operation(&self) -> f64 {
+        self.state.batch as f64 * self.state.mean_matches
     }
 
     async fn worker(&self, id: usize) -> Result<Publisher, BoxError> {
@@ -98,6 +106,48 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         }
     }
 
+    fn begin_measurement(&self) {
+        *self.state.warmup.lock() = self.state.totals();
+        self.state.reading.begin_measurement();
+    }
+
+    async fn drain(&self) {
+        self.state.drain_backlog().await;
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        let state = &*self.state;
+        let measured = state.totals().since(&state.warmup.lock());
+        let drained = state.drained.lock().unwrap_or_default();
+
+        // Messages that are missing on a live server are in gaps of unknown size, or break an invariant.
+        let missing = measured.sum(|tally| tally.expected.min.saturating_sub(tally.accounted()));
+        let (failed, in_gaps) = if drained.is_server_lost {
+            (missing, 0)
+        } else {
+            (0, missing)
+        };
+
+        let error = drained
+            .is_server_lost
+            .then_some("the server stopped responding while messages were in flight");
+
+        // Only an open loop has due times.
+        let reading = &state.reading;
+        let latency = reading
+            .end_to_end
+            .latency()
+            .or_else(|| reading.delivery.latency());
+
+        let completion = Completion::new("deliveries", measured.sum(|tally| tally.delivered))
+            .with_latency(latency)
+            .with_dropped(measured.sum(|tally| tally.lost) + in_gaps)
+            .with_failed(failed)
+            .with_error(error.map(str::to_owned))
+            .with_idle(drained.idle);
+        Some(completion)
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let finish = self.state.finish(run, bench::print_error);
         let final_state = binkit::wait(finish);
@@ -108,18 +158,15 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
 
     fn measures(&self) -> Vec<Measurement> {
         let final_state = self.state.final_state.lock();
-        let delivered = final_state.sum(|tally| tally.delivered);
-        let per_s = delivered as f64 / final_state.run_time.as_secs_f64().max(1e-9);
+        let measured = &final_state.measured;
 
         vec![
-            Measurement::count("delivered", "delivered", delivered),
-            Measurement::count("lost", "reported as lost", final_state.sum(|tally| tally.lost)),
-            Measurement::new(
-                "deliveries_per_s",
-                "deliveries a second",
-                per_s,
-                bench::MeasurementUnit::Ratio,
-            ),
+            Measurement::count("delivered", "delivered", measured.sum(|tally| tally.delivered)),
+            Measurement::count("lost", "reported as lost", measured.sum(|tally| tally.lost)),
         ]
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        self.durability.clone()
     }
 }

@@ -2,6 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
+use std::{
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
 use testkit::Binary;
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_pubsub"));
@@ -162,4 +167,48 @@ fn the_report_has_ids_and_the_numbers_of_the_pattern() {
 
     assert_eq!(report.measure("delivered"), Some(3_000.0));
     assert_eq!(report.measure("lost"), Some(0.0));
+}
+
+#[test]
+fn the_headline_and_the_rate_count_deliveries_and_none_of_the_warm_up() {
+    let flags = "--requests 1k --batch 10 --patterns a.* --subscribers 3 --rate 30k --warmup 100ms";
+    let (code, report, stderr) = BINARY.report(flags);
+    assert_eq!(code, 0, "{stderr}");
+
+    let completed = &report["completed"];
+    assert_eq!(completed["unit"], "deliveries");
+    assert_eq!(completed["count"], 3_000);
+    assert_eq!(report.measure("delivered"), Some(3_000.0));
+    assert_eq!(completed["latency"], report["stages"][1]["latency"]);
+    assert_eq!(report["summary"]["offered_per_s"], 1_000.0);
+}
+
+#[test]
+fn messages_that_a_slow_subscriber_misses_are_dropped_and_not_completed() {
+    let flags = "--requests 1k --patterns > --overflow drop-oldest --capacity 100 --stall-subscriber 1h";
+    let (code, report, stderr) = BINARY.report(flags);
+    assert_eq!(code, 0, "{stderr}");
+
+    let [count, dropped] = ["count", "dropped"].map(|member| report["completed"][member].as_u64().unwrap());
+    assert!(count <= 101 && count + dropped == 1_000, "{count} and {dropped}");
+}
+
+#[test]
+fn sigterm_gives_the_partial_report_as_ctrl_c_does() {
+    let mut command = BINARY.command("--duration 1h");
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap());
+    progress.read_line(&mut String::new()).unwrap();
+
+    // `timeout` sends the signal twice: to the process, and to its group.
+    let script = format!("kill -TERM {0}; kill -TERM {0}", child.id());
+    Command::new("sh").args(["-c", &script]).status().unwrap();
+
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130));
+    assert!(output.stdout.starts_with(b"INTERRUPTED"), "{output:?}");
 }

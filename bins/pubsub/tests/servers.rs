@@ -1,8 +1,17 @@
 //! The binary on running servers, and on one that is killed during the run.
 
-use std::{fs, process::ExitCode, time::Duration};
+use std::{
+    fs,
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
+    process::ExitCode,
+    time::Duration,
+};
 
-use testkit::{Backend, Binary, Failed, KafkaServer, RedisServer, Scratch, Setup, Suite};
+use testkit::{
+    Backend, Binary, Failed, KafkaServer, RedisServer, Reply, Scratch, Setup, Suite, Test, Trials,
+    eventually, tests,
+};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_pubsub"));
 
@@ -53,6 +62,10 @@ fn main() -> ExitCode {
     })
     .on_own_redis(|| Setup::compiled(|_: &Case, program: &str| with_password(program)));
 
+    let damaged =
+        tests![|test, program| test(program)?; a_message_that_the_server_repeats_breaks_an_invariant]
+            .on_own_redis(Test::setup);
+
     let own_kafka = if has_kafka {
         Setup::compiled(|_: &Case, jars: &str| without_auto_creation(jars)).at(KafkaServer::find())
     } else {
@@ -64,7 +77,51 @@ fn main() -> ExitCode {
     .on(Backend::Kafka, own_kafka)
     .deadline(Duration::from_secs(180));
 
-    all.and(groups).and(own).and(password).and(managed).main()
+    let mut trials = Trials::from(all.and(groups).and(own).and(password).and(managed));
+    trials.add("damage", damaged.into());
+    trials.main()
+}
+
+fn a_message_that_the_server_repeats_breaks_an_invariant(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let flags = "--patterns orders.created --rate 200 --duration 1h --quiet";
+    let running = BINARY.start(&format!("--backend {} {flags}", server.url()));
+
+    let mut channel = String::new();
+    eventually(Duration::from_secs(60), "the subscription", || {
+        let channels = server.command(&["PUBSUB", "CHANNELS", "*orders.created"]);
+        channel = channels.iter().flat_map(Reply::items).map(Reply::text).collect();
+        !channel.is_empty()
+    });
+
+    let mut listener = BufReader::new(TcpStream::connect(server.addr())?);
+    write!(listener.get_mut(), "SUBSCRIBE {channel}\r\n")?;
+    let frame = next_message(&mut listener)?;
+    server.command(&[b"PUBLISH", channel.as_bytes(), &frame])?;
+
+    // The run waits for the message after the repeated one, and has then read both.
+    while next_message(&mut listener)? != frame {}
+    next_message(&mut listener)?;
+    let ended = running.interrupt();
+
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(
+        ended.stdout.contains("BROKEN  each message arrived once"),
+        "{ended:?}"
+    );
+    Ok(())
+}
+
+/// Reads up to the next push `message CHANNEL PAYLOAD`, and returns its payload.
+fn next_message(listener: &mut BufReader<TcpStream>) -> Result<Vec<u8>, Failed> {
+    let mut lines = listener.lines();
+    while lines.next().ok_or("the server has ended")?? != "message" {}
+
+    // The length and the name of the channel come first.
+    let header = lines.nth(2).ok_or("the server has ended")??;
+    let mut payload = vec![0; header.trim_start_matches('$').parse()?];
+    listener.read_exact(&mut payload)?;
+    Ok(payload)
 }
 
 /// The report has the ceiling of the server, and not the password.
