@@ -97,6 +97,8 @@ struct Shard {
     waits_without_circuit: Option<Histogram<u64>>,
     /// Calls whose outcome was reported to the circuit.
     reported: u64,
+    /// These are in no interval, but the circuit has counted them.
+    rejected_in_warmup: u64,
 }
 
 /// What all callers saw during a run.
@@ -132,6 +134,7 @@ impl CallStats {
                 intervals: vec![Interval::default(); INTERVALS],
                 waits_without_circuit: new_wait_histogram(),
                 reported: 0,
+                rejected_in_warmup: 0,
             })
         };
 
@@ -144,6 +147,17 @@ impl CallStats {
             events: Mutex::default(),
             rules: rules.clone(),
         })
+    }
+
+    /// Forgets the calls of the warm-up.
+    pub(crate) fn begin_measurement(&self) {
+        self.circuit_time.reset();
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.rejected_in_warmup = shard.intervals.iter().map(Interval::rejected).sum();
+            shard.intervals.fill(Interval::default());
+            shard.waits_without_circuit = new_wait_histogram();
+        }
     }
 
     /// Notes that the outcomes of `calls` calls were reported to the circuit.
@@ -284,7 +298,12 @@ impl CallStats {
     }
 
     fn check_counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Invariant {
-        let rejected: u64 = intervals.iter().map(Interval::rejected).sum();
+        let in_warmup: u64 = self
+            .shards
+            .iter()
+            .map(|shard| shard.lock().rejected_in_warmup)
+            .sum();
+        let rejected = in_warmup + intervals.iter().map(Interval::rejected).sum::<u64>();
         let reported: u64 = self.shards.iter().map(|shard| shard.lock().reported).sum();
 
         let stats = breaker.stats();
@@ -320,8 +339,7 @@ impl CallStats {
             .min()
             .unwrap_or(0);
 
-        // Without the calls of the warm-up, which are all in the first interval.
-        let calls: u64 = intervals[1..].iter().map(Interval::calls).sum();
+        let calls: u64 = intervals.iter().map(Interval::calls).sum();
         let calls_in_shortest = calls * shortest / SCRIPT_MICROS;
         self.rules
             .must_react_within(Duration::from_micros(shortest), calls_in_shortest)

@@ -26,15 +26,19 @@ use circuit_breaker::{
 };
 use clap::{Args, Command};
 use clock::{Clock as _, PreciseClock, Time};
+use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
+use self::outages::{Findings, Outages};
 use crate::{NAME, rules::RuleArgs};
+
+mod outages;
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Fleet")]
 pub(crate) struct FleetArgs {
     /// Share the circuit among this many processes, and measure how soon all of them know of an outage; the
-    /// flags under Circuit and Run have no effect, and a note names those that were given
+    /// flags under Circuit and Run have no effect, except for --fail-on, and a note names those that were given
     #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
     pub(crate) fleet: Option<u32>,
     /// Number of processes that must see the outage before the circuit opens for all
@@ -104,19 +108,73 @@ impl Dependency {
     }
 }
 
-/// Runs the outages.
-pub(crate) fn drive(args: &FleetArgs, processes: u32, given: &GivenFlags) -> anyhow::Result<ExitStatus> {
-    args.check(processes).map_err(Usage)?;
-
+/// Runs the outages, and prints a summary. The full report follows if a file or a bound is requested.
+pub(crate) fn drive(
+    args: &FleetArgs,
+    count: u32,
+    run: &RunArgs,
+    given: &GivenFlags,
+) -> anyhow::Result<ExitStatus> {
     // A fleet shows no progress, which is what `--quiet` asks for.
-    let ignored = RunArgs::augment_args(RuleArgs::augment_args(Command::new(NAME)));
-    given.note_ignored(
-        "--fleet",
-        ignored.get_arguments().filter(|flag| flag.get_id() != "quiet"),
-    );
+    const EFFECTIVE: [&str; 5] = ["quiet", "fail_on", "json", "report", "hgrm"];
+
+    args.check(count).map_err(Usage)?;
+    let flags = RunArgs::augment_args(RuleArgs::augment_args(Command::new(NAME)));
+    let ignored = flags
+        .get_arguments()
+        .filter(|flag| !EFFECTIVE.contains(&flag.get_id().as_str()));
+    given.note_ignored("--fleet", ignored);
 
     let runtime = Runtime::new()?;
-    runtime.block_on(measure(args, processes))
+    let dependency = Arc::<Dependency>::default();
+    // The processes keep calling for as long as `_callers` lives.
+    let (processes, _callers) = runtime.block_on(start_processes(args, count, &dependency))?;
+    let stopped_by_too_few =
+        runtime.block_on(count_stopped_by_too_few(&processes, &dependency, args.agree))?;
+
+    let findings = Arc::new(Mutex::new(Findings {
+        stopped_by_too_few,
+        ..Findings::default()
+    }));
+    let outages = Outages {
+        processes: Mutex::new(Some(processes)),
+        dependency,
+        agree: args.agree,
+        findings: Arc::clone(&findings),
+    };
+
+    let run_args = RunArgs {
+        requests: args.outages.into(),
+        duration: None,
+        concurrency: Some(1),
+        warmup: None,
+        sample_every: 1,
+        rate: None,
+        hold_rate: None,
+        virtual_time: false,
+        quiet: true,
+        ..run.clone()
+    };
+    let (report, result, status) =
+        binkit::measure(NAME, &run_args, &run_args.config(None), outages, |report| {
+            report.add_flag("fleet", count);
+            report.add_flag("agree", args.agree);
+            report.add_flag("backend", args.backend);
+        })?;
+
+    let mut findings = findings.lock();
+    if let Some(error) = findings.error.take() {
+        return Err(error);
+    }
+
+    run.output.print(&findings.summary(args, count))?;
+    if run.output.is_file() || !run.fail_on.is_empty() {
+        run.output.print("\n")?;
+        run.output
+            .write_extended(&report, &result)
+            .map_err(anyhow::Error::from_boxed)?;
+    }
+    Ok(status)
 }
 
 /// Starts `count` simulated processes that share a circuit. They call `dependency` until the tasks are
@@ -164,49 +222,6 @@ async fn start_processes(
     }
 
     Ok((processes, callers))
-}
-
-async fn measure(args: &FleetArgs, count: u32) -> anyhow::Result<ExitStatus> {
-    let dependency = Arc::<Dependency>::default();
-    // The processes keep calling for as long as `_callers` lives.
-    let (mut processes, _callers) = start_processes(args, count, &dependency).await?;
-
-    // A process is *stopped* while its circuit is open.
-    let stopped_others = count_stopped_by_too_few(&processes, &dependency, args.agree).await?;
-
-    let mut stop_delays = Vec::new();
-    let mut recovery_times = Vec::new();
-    let mut probes = 0;
-    for _ in 0..args.outages {
-        stop_delays.extend(measure_stop_delays(&mut processes, &dependency, args.agree).await?);
-        probes = probes.max(measure_concurrent_probes(&dependency, count).await);
-        recovery_times.push(measure_recovery(&processes, &dependency).await?);
-    }
-
-    let mut text = format!(
-        "{count} processes, {} of which have to agree, {}\n",
-        args.agree, args.backend
-    );
-
-    text += &format!(
-        "  an outage that {} detect stops all others after {}\n",
-        args.agree,
-        median_and_max(stop_delays)
-    );
-
-    text += &format!("  calls at a time while it lasts: {probes}, of 1 allowed\n");
-    text += &format!(
-        "  when it is over, all call again after {}\n",
-        median_and_max(recovery_times)
-    );
-    text += &format!("  processes that were stopped by too few: {stopped_others}\n");
-    bench::print(&text)?;
-
-    Ok(if probes > 1 || stopped_others > 0 {
-        ExitStatus::Invariant
-    } else {
-        ExitStatus::Ok
-    })
 }
 
 /// Step 1: cuts off one process fewer than have to agree. Returns how many other circuits opened.
@@ -307,15 +322,4 @@ impl Process {
             .into_iter()
             .find(|event| event.to == State::Open)
     }
-}
-
-fn median_and_max(mut times: Vec<Duration>) -> String {
-    times.sort_unstable();
-    let millis = |time: Option<&Duration>| time.map_or(0, Duration::as_millis);
-
-    format!(
-        "{} ms (maximum {})",
-        millis(times.get(times.len() / 2)),
-        millis(times.last())
-    )
 }

@@ -65,8 +65,7 @@ pub struct Args {
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     if let Some(processes) = args.fleet.fleet {
-        args.run.refuse_report_flags("--fleet").map_err(Usage)?;
-        return fleet::drive(&args.fleet, processes, &args.given);
+        return fleet::drive(&args.fleet, processes, &args.run, &args.given);
     }
 
     let config = args.run.config(args.run.virtual_clock());

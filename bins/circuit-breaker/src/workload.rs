@@ -211,6 +211,10 @@ impl Workload for CallWorkload {
         bench::Outcome::Class(outcome as u8)
     }
 
+    fn begin_measurement(&self) {
+        self.call_stats.begin_measurement();
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         self.call_stats.check(self.breaker, run)
     }

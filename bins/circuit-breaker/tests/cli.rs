@@ -1,6 +1,10 @@
 //! Tests the program as a user runs it: exit codes, messages and reports.
 
-use testkit::{Binary, Report, Scratch};
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use std::{process::ExitCode, time::Duration};
+
+use testkit::{Binary, Failed, RedisServer, Reply, Report, Scratch, Test, Trials, eventually, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_circuit-breaker"));
 
@@ -18,7 +22,28 @@ fn run(flags: &str) -> Report {
     report
 }
 
-#[test]
+fn main() -> ExitCode {
+    let in_memory = tests![
+        a_run_saves_calls_and_keeps_its_word,
+        without_a_circuit_nothing_is_saved,
+        other_rules_and_real_time_hold_their_invariants,
+        virtual_time_gives_the_same_outcome,
+        what_makes_no_sense_is_refused_with_a_reason,
+        a_fleet_stops_together_and_probes_once,
+        a_fleet_writes_a_report_and_names_the_flags_that_have_no_effect,
+        the_calls_of_a_warm_up_count_for_no_figure,
+        the_page_shows_the_timeline,
+        an_interrupted_run_gives_the_partial_report,
+        the_report_has_ids_and_the_numbers_of_the_pattern,
+    ];
+    let damaged = tests![|test, program| test(program)?; a_circuit_that_the_server_opens_without_votes_breaks_an_invariant]
+        .on_own_redis(Test::setup);
+
+    let mut trials = Trials::from(in_memory);
+    trials.add("damage", damaged.into());
+    trials.main()
+}
+
 fn a_run_saves_calls_and_keeps_its_word() {
     // One caller, since simulated time goes on while a caller with a probe waits for a CPU. With several, the
     // scheduler would decide how long the circuit stays half-open.
@@ -60,7 +85,6 @@ fn a_run_saves_calls_and_keeps_its_word() {
     assert!(circuit[2..12].chars().all(|second| second == '.'), "{circuit}");
 }
 
-#[test]
 fn without_a_circuit_nothing_is_saved() {
     for mode in ["disabled", "metrics-only"] {
         let report = run(&format!("--requests 100k --mode {mode}"));
@@ -70,7 +94,6 @@ fn without_a_circuit_nothing_is_saved() {
     }
 }
 
-#[test]
 fn other_rules_and_real_time_hold_their_invariants() {
     for flags in [
         "--requests 100k --window 100 --min-calls 100 --consecutive 1M --probes 1 --ramp-up 0s",
@@ -80,13 +103,11 @@ fn other_rules_and_real_time_hold_their_invariants() {
         "--duration 5s --concurrency 4",
         "--requests 1",
         "--requests 50k --rate 100k",
-        "--requests 20k --warmup 50ms",
     ] {
         run(flags);
     }
 }
 
-#[test]
 fn virtual_time_gives_the_same_outcome() {
     let of = |flags: &str| {
         let report = run(&format!("--virtual-time --requests 100k {flags}"));
@@ -98,7 +119,6 @@ fn virtual_time_gives_the_same_outcome() {
     assert_ne!(of("--concurrency 1"), of("--concurrency 1 --seed 2"));
 }
 
-#[test]
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (flags, why) in [
         ("--failures 0", "1 to 100"),
@@ -112,7 +132,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     }
 }
 
-#[test]
 fn a_fleet_stops_together_and_probes_once() {
     let ended = BINARY.run("--fleet 4 --outages 1");
     assert_eq!(ended.code, Some(0), "{ended:?}");
@@ -122,25 +141,57 @@ fn a_fleet_stops_together_and_probes_once() {
         assert!(ended.stdout.contains(line), "{}", ended.stdout);
     }
 
-    BINARY.refuses("--fleet 4 --json -", 2, "writes no report");
-    BINARY.refuses("--fleet 4 --fail-on p99<1ms", 2, "writes no report");
     BINARY.refuses("--fleet 2", 2, "less than --fleet");
     BINARY.refuses("--fleet 4 --backend kafka", 2, "redis-cluster");
 }
 
-#[test]
-fn a_fleet_names_the_flags_that_have_no_effect() {
+fn a_fleet_writes_a_report_and_names_the_flags_that_have_no_effect() {
     // 10 is the default of `--probes`, but a fleet sends one probe.
-    let ended = BINARY.run("--fleet 3 --outages 1 --probes 10 --duration 1h --quiet");
+    let (code, report, stderr) =
+        BINARY.report("--fleet 3 --outages 1 --probes 10 --duration 1h --fail-on p99<1ms");
+    assert_eq!(stderr, "note: no effect with --fleet: --probes, --duration\n");
 
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    // A circuit opens after five calls of 2 ms.
+    assert_eq!((code, report.entries_without_id()), (3, vec![]), "{report:#}");
+    assert_eq!(report["completed"]["count"], 1);
     assert_eq!(
-        ended.stderr,
-        "note: no effect with --fleet: --probes, --duration\n"
+        report.held("no more probes ran at a time than allowed"),
+        Some(true)
     );
+    assert!(report.measure("time_to_recover") > Some(0.0), "{report:#}");
 }
 
-#[test]
+fn a_circuit_that_the_server_opens_without_votes_breaks_an_invariant(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let running = BINARY.start(&format!("--fleet 3 --outages 1 --backend {}", server.url()));
+
+    // The circuit is stored from the first vote on, which is one too few.
+    let mut key = String::new();
+    eventually(Duration::from_secs(60), "the first vote", || {
+        let keys = server.command(&["KEYS", "*:breaker1:*"]);
+        key = keys.iter().flat_map(Reply::items).map(Reply::text).collect();
+        !key.is_empty()
+    });
+
+    // Open for at least one second of the server's clock, which counts in microseconds.
+    let now_seconds: u64 = server.command(&["TIME"])?.items()[0].text().parse()?;
+    let due = ((now_seconds + 2) * 1_000_000).to_string();
+    server.command(&["HSET", &key, "state", "1", "epoch", "1", "due", &due])?;
+
+    let ended = running.end();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(ended.stdout.contains("stopped by too few: 2"), "{ended:?}");
+    Ok(())
+}
+
+fn the_calls_of_a_warm_up_count_for_no_figure() {
+    let report = run("--requests 20k --warmup 50ms");
+
+    let samples = report["timeline"].as_array().unwrap().iter();
+    let counts = samples.flat_map(|sample| sample["counts"].as_array().unwrap());
+    assert_eq!(counts.map(|count| count.as_u64().unwrap()).sum::<u64>(), 20_000);
+}
+
 fn the_page_shows_the_timeline() {
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("report.html");
@@ -158,7 +209,6 @@ fn the_page_shows_the_timeline() {
     }
 }
 
-#[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY.start("--duration 1h").under_way().interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
@@ -172,7 +222,6 @@ fn an_interrupted_run_gives_the_partial_report() {
     );
 }
 
-#[test]
 fn the_report_has_ids_and_the_numbers_of_the_pattern() {
     let (code, report, stderr) = BINARY.report("--requests 50k --virtual-time");
     assert_eq!((code, report.entries_without_id()), (0, vec![]), "{stderr}");
