@@ -115,10 +115,6 @@ impl Args {
             );
         }
 
-        if self.compare {
-            self.run_args().refuse_report_flags("--compare")?;
-        }
-
         if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
             return Err(format!(
                 "--publishers and --flood take up to {MAX_PUBLISHERS}, --burst up to 1,000,000"
@@ -212,11 +208,17 @@ impl Args {
     pub(crate) fn describe(&self, report: &mut Report) {
         report.add_flag("backend", self.backend);
         report.add_flag("publishers", self.publishers);
+        report.add_flag("payload", self.payload);
+        if self.compare {
+            report.add_switch("compare", true);
+            report.add_flag("ahead", self.ahead);
+            return;
+        }
+
         report.add_flag("burst", self.burst);
         report.add_flag("rate", self.rate());
         report.add_flag("consumers", self.consumers);
         report.add_flag("flood", self.flood());
-        report.add_flag("payload", self.payload);
         report.add_switch("kill-consumer", self.kill_consumer);
     }
 }

@@ -6,9 +6,12 @@
 //!
 //! A *gap* is the time between two consecutive departures. Times are nanoseconds since the start of the run.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
+    time::Duration,
+};
 
-use bench::{BoxError, Invariant, format::grouped};
+use bench::{BoxError, Completion, Invariant, Stage, format::grouped};
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -25,6 +28,8 @@ use crate::{
 pub(crate) const MIN_PUBLISHERS_FOR_FAIRNESS: u64 = 100;
 /// A departure that is this many nanoseconds late is checked for whether its thread waited for a CPU.
 const MIN_EXAMINED_DELAY: u64 = 50_000;
+/// The waits of at most this many publishers are timed, since each needs memory.
+const MAX_TIMED_PUBLISHERS: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct DepartureStats {
@@ -42,6 +47,12 @@ pub(crate) struct DepartureStats {
     pub(crate) spacing: Mutex<Spacing>,
     /// For each publisher, the sequence number of its last departed entry, from 1; 0 if none has departed.
     last_sequences: Box<[AtomicU32]>,
+    /// One publisher in this many is timed.
+    timing_interval: u32,
+    /// When each timed publisher began to send.
+    send_times: Box<[AtomicU64]>,
+    /// The times from sending to the departure.
+    pub(crate) waits: Stage,
     /// How many entries of the others have arrived, and how many have departed.
     others_arrived: AtomicU64,
     others_departed: AtomicU64,
@@ -93,6 +104,8 @@ impl DepartureStats {
         const HOUR_NANOS: u64 = 3_600_000_000_000;
 
         let clock = PreciseClock::new();
+        let timing_interval = args.publishers.div_ceil(MAX_TIMED_PUBLISHERS);
+        let timed_publishers = args.publishers.div_ceil(timing_interval);
 
         Ok(Self {
             start: clock.now(),
@@ -114,6 +127,9 @@ impl DepartureStats {
                 meter: CountingMeter::new(args),
             }),
             last_sequences: (0..args.publishers).map(|_| AtomicU32::new(0)).collect(),
+            timing_interval: timing_interval as u32,
+            send_times: (0..timed_publishers).map(|_| AtomicU64::new(0)).collect(),
+            waits: Stage::new(1)?,
             others_arrived: AtomicU64::new(0),
             others_departed: AtomicU64::new(0),
             others_total: (args.publishers - 1) * args.burst,
@@ -123,6 +139,19 @@ impl DepartureStats {
             arrival_meter: Mutex::new(CountingMeter::new(args)),
             kill_time: AtomicU64::new(0),
         })
+    }
+
+    /// Records that a publisher begins to send its entries.
+    pub(crate) fn record_sending(&self, publisher: u32) {
+        if let Some(send_time) = self.send_time(publisher) {
+            store(send_time, self.since_start(self.clock.now()));
+        }
+    }
+
+    /// `None` if the publisher is not timed.
+    fn send_time(&self, publisher: u32) -> Option<&AtomicU64> {
+        let is_timed = publisher.is_multiple_of(self.timing_interval);
+        is_timed.then(|| &self.send_times[(publisher / self.timing_interval) as usize])
     }
 
     /// Records arrivals from a publisher.
@@ -171,6 +200,13 @@ impl DepartureStats {
             self.out_of_order.fetch_add(1, Ordering::Relaxed);
         }
 
+        // The flood is sampled like the publishers, so that it keeps its weight.
+        let is_sampled = publisher > 0 || sequence.is_multiple_of(self.timing_interval);
+        if is_sampled && let Some(send_time) = self.send_time(publisher) {
+            self.waits
+                .record(Duration::from_nanos(time.saturating_sub(load(send_time))));
+        }
+
         self.count_for_fairness(publisher, time);
         self.departed.fetch_add(1, Ordering::AcqRel);
     }
@@ -202,6 +238,17 @@ impl DepartureStats {
 
     fn since_start(&self, now: Time) -> u64 {
         now.since(self.start).as_nanos() as u64
+    }
+
+    /// The departures so far. The time since the last one does not count.
+    pub(crate) fn completion(&self) -> Completion {
+        let idle_nanos = self
+            .since_start(self.clock.now())
+            .saturating_sub(self.last_departure_time());
+
+        Completion::new("departures", load(&self.departed))
+            .with_latency(self.waits.latency())
+            .with_idle(Duration::from_nanos(idle_nanos))
     }
 
     /// The share of the rate that was used until the others had no entries left.
@@ -258,10 +305,10 @@ impl DepartureStats {
     }
 
     /// Checks the conditions that a correct run meets.
-    pub(crate) fn invariants(&self, args: &Args, was_interrupted: bool) -> Vec<Invariant> {
+    pub(crate) fn invariants(&self, args: &Args, was_cut_short: bool) -> Vec<Invariant> {
         let mut invariants = vec![
             self.check_rate(),
-            self.check_all_departed(was_interrupted),
+            self.check_all_departed(was_cut_short),
             expect_none(
                 "entries of a publisher departed in their order",
                 &self.out_of_order,
@@ -277,7 +324,7 @@ impl DepartureStats {
         // than the rate, or a dead consumer holds them, the flood rightly takes the spare departures.
         let was_rate_scarce = self.rate_used() >= 0.9 && !args.kill_consumer;
         let has_rivals = args.flood() > 0 && args.publishers >= MIN_PUBLISHERS_FOR_FAIRNESS;
-        if was_rate_scarce && has_rivals && !was_interrupted {
+        if was_rate_scarce && has_rivals && !was_cut_short {
             invariants.push(self.check_fairness(args.burst));
         }
 
@@ -300,13 +347,13 @@ impl DepartureStats {
         )
     }
 
-    fn check_all_departed(&self, was_interrupted: bool) -> Invariant {
+    fn check_all_departed(&self, was_cut_short: bool) -> Invariant {
         let arrived = load(&self.arrived);
         let departed = load(&self.departed);
 
         Invariant::new(
             "each entry departed",
-            departed == arrived || was_interrupted,
+            departed == arrived || was_cut_short,
             format!(
                 "{} of {}, {} of them again",
                 grouped(departed),

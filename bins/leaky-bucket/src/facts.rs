@@ -26,6 +26,7 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
 
     add_recovery(stats, report);
     add_spacing(stats, report);
+    report.stages.extend(stats.waits.report("until departure"));
 }
 
 /// Adds the peaks and the plots of the arrivals and the departures.

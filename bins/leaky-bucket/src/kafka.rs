@@ -17,9 +17,10 @@ use streams::{KafkaStream, shaper::LocalPermits};
 
 use crate::{
     Args,
-    bare::{self, Contender, Stopwatch, TimingStart},
+    bare::{self, Stopwatch, TimingStart},
     ceiling,
     measure::{PARTITIONS, measure},
+    rounds::{self, Contender, Round},
 };
 
 /// Brokers may be slow while other processes use the machine.
@@ -40,8 +41,14 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let kafka = Arc::new(runtime.block_on(Kafka::connect(&config))?);
 
     if args.compare {
-        let args = args.clone();
-        return bare::in_task(runtime, async move { compare(&args, &kafka, &name).await });
+        return rounds::compare(args, runtime, "a bare poll loop", move |args, number| {
+            Box::pin(round(
+                args,
+                Arc::clone(&kafka),
+                format!("{name}-{number}"),
+                number,
+            ))
+        });
     }
 
     let ceiling_stream = runtime.block_on(open(&kafka, &format!("{name}.ceiling")))?;
@@ -71,36 +78,32 @@ async fn open(kafka: &Arc<Kafka>, name: &str) -> streams::Result<KafkaStream> {
         .await
 }
 
-/// Alternates between a consumer of `streams` and a loop that only polls and commits.
-async fn compare(args: &Args, kafka: &Arc<Kafka>, name: &str) -> anyhow::Result<ExitStatus> {
-    let mut rounds = bare::Rounds::default();
-    for round in 0..bare::ROUNDS {
-        let topic = format!("{name}-{round}");
-        let stream = open(kafka, &topic).await?;
-        // Both contenders read the same `count` records, each in its own consumer group.
-        let count = bare::fill(&stream, args).await?;
+/// Times a consumer of `streams`, and a loop that only polls and commits.
+async fn round(args: Args, kafka: Arc<Kafka>, topic: String, number: u64) -> anyhow::Result<Round> {
+    let stream = open(&kafka, &topic).await?;
+    // Both contenders read the same `count` records, each in its own consumer group.
+    let count = bare::fill(&stream, &args).await?;
 
-        // The first reader finds cold caches, so the order alternates.
-        let mut contenders = [Contender::BareLoop, Contender::Streams];
-        contenders.rotate_left(round % 2);
+    // The first reader finds cold caches, so the order alternates.
+    let mut contenders = [Contender::BareLoop, Contender::Streams];
+    contenders.rotate_left(number as usize % 2);
 
-        for contender in contenders {
-            let seconds = match contender {
-                Contender::Streams => bare::consume(&stream, args, count, TimingStart::FirstEntry).await?,
-                Contender::BareLoop => {
-                    let config = kafka.client_config();
-                    let topic = topic.clone();
-                    tokio::task::spawn_blocking(move || bare_loop(config, &topic, count)).await??
-                }
-            };
+    let mut round = Round::default();
+    for contender in contenders {
+        let seconds = match contender {
+            Contender::Streams => bare::consume(&stream, &args, count, TimingStart::FirstEntry).await?,
+            Contender::BareLoop => {
+                let config = kafka.client_config();
+                let topic = topic.clone();
+                tokio::task::spawn_blocking(move || bare_loop(config, &topic, count)).await??
+            }
+        };
 
-            rounds.add(contender, count, seconds);
-        }
-
-        stream.remove().await?;
+        round.set(contender, seconds);
     }
 
-    rounds.print("a bare poll loop", args)
+    stream.remove().await?;
+    Ok(round)
 }
 
 /// Polls `count` records one by one, commits ten times a second, and returns the seconds that it took. The

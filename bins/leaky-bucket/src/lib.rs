@@ -18,6 +18,7 @@ mod postgres;
 mod publishers;
 #[cfg(feature = "redis")]
 mod redis;
+mod rounds;
 mod timeline;
 mod warm_up;
 

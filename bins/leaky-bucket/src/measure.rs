@@ -9,7 +9,7 @@
 //! of them.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -64,6 +64,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         stream,
         stats: Arc::clone(&stats),
         args: args.clone(),
+        server_error: OnceLock::new(),
     };
 
     let run_args = args.run_args();

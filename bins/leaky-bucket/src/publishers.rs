@@ -4,11 +4,15 @@
 
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts,
+    Survives, Unit, Workload,
+};
+use binkit::Backend;
 use streams::{ErrorKind, Result, Stream};
 use tokio::time::sleep;
 
@@ -18,6 +22,8 @@ pub(crate) struct Publishers<S> {
     pub(crate) stream: S,
     pub(crate) stats: Arc<DepartureStats>,
     pub(crate) args: Args,
+    /// Set if the server has failed while entries waited in it.
+    pub(crate) server_error: OnceLock<String>,
 }
 
 /// Entries per call of `append`.
@@ -26,6 +32,8 @@ pub(crate) const APPEND_BATCH: u64 = 1_000;
 const FULL_STREAM_PAUSE: Duration = Duration::from_micros(500);
 /// If nothing departs for this long, the run ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// If nothing departs for this long, the server is asked whether it works.
+const HEALTH_CHECK_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // The indices of the classes of outcomes.
@@ -59,7 +67,7 @@ impl<S: Stream> Publishers<S> {
         Ok(())
     }
 
-    /// Waits until all entries have departed, or until none has departed for `IDLE_TIMEOUT`.
+    /// Waits until all entries have departed, the server has failed, or none has departed for `IDLE_TIMEOUT`.
     async fn wait_for_departures(&self) {
         let mut previously_departed = 0;
         let mut idle_time = Duration::ZERO;
@@ -67,6 +75,14 @@ impl<S: Stream> Publishers<S> {
             let departed = self.stats.departed.load(Ordering::Acquire);
             let arrived = self.stats.arrived.load(Ordering::Acquire);
             if departed >= arrived || idle_time >= IDLE_TIMEOUT {
+                return;
+            }
+
+            if idle_time == HEALTH_CHECK_AFTER
+                && let Err(error) = self.stream.health().await
+            {
+                self.server_error
+                    .get_or_init(|| format!("the server failed while entries waited: {error}"));
                 return;
             }
 
@@ -121,6 +137,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
             self.args.burst
         };
 
+        self.stats.record_sending(*publisher as u32);
         for first in (0..count).step_by(APPEND_BATCH as usize) {
             let end = count.min(first + APPEND_BATCH);
             self.append(*publisher as u32, first..end).await?;
@@ -135,12 +152,22 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
         }
     }
 
+    async fn drain(&self) {
+        self.wait_for_departures().await;
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        Some(
+            self.stats
+                .completion()
+                .with_error(self.server_error.get().cloned()),
+        )
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        // The runner stops after the last append, while entries still wait in the stream.
-        if !run.interrupted {
-            binkit::wait(self.wait_for_departures());
-        }
-        self.stats.invariants(&self.args, run.interrupted)
+        // A server that has failed may still hold the remaining entries.
+        let was_cut_short = run.interrupted || self.server_error.get().is_some();
+        self.stats.invariants(&self.args, was_cut_short)
     }
 
     fn measures(&self) -> Vec<Measurement> {
@@ -154,5 +181,9 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
             ),
             Measurement::count("worst_burst", "most departures in 10 ms", worst_burst.into()),
         ]
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        (self.args.backend == Backend::Memory).then(|| Durability::new(Survives::Nothing, ""))
     }
 }

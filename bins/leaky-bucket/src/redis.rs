@@ -12,9 +12,10 @@ use streams::{RedisStream, redis::RedisPermits};
 
 use crate::{
     Args,
-    bare::{self, Contender, Stopwatch, TimingStart},
+    bare::{self, Stopwatch, TimingStart},
     ceiling,
     measure::{PARTITIONS, measure},
+    rounds::{self, Contender, Round},
 };
 
 /// The consumer group of the bare loop.
@@ -28,8 +29,12 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
 
     if args.compare {
-        let args = args.clone();
-        return bare::in_task(runtime, async move { compare(&args, &redis, &name).await });
+        return rounds::compare(
+            args,
+            runtime,
+            "XREADGROUP and XACK alone, pipelined",
+            move |args, number| Box::pin(round(args, Arc::clone(&redis), format!("{name}:{number}"))),
+        );
     }
 
     // The measurement leaves its entries behind, so it gets a stream of its own. That is removed even if the
@@ -51,26 +56,24 @@ async fn open(redis: &Arc<Redis>, name: &str) -> streams::Result<RedisStream> {
     RedisStream::open_with_partitions(Arc::clone(redis), name, PARTITIONS).await
 }
 
-/// Alternates between a consumer of `streams` and a loop that only sends `XREADGROUP` and `XACK`.
-async fn compare(args: &Args, redis: &Arc<Redis>, name: &str) -> anyhow::Result<ExitStatus> {
-    let mut rounds = bare::Rounds::default();
-    for round in 0..bare::ROUNDS {
-        for contender in [Contender::Streams, Contender::BareLoop] {
-            let name = format!("{name}:{round}:{contender:?}");
-            let stream = open(redis, &name).await?;
-            let count = bare::fill(&stream, args).await?;
+/// Times a consumer of `streams`, and then a loop that only sends `XREADGROUP` and `XACK`.
+async fn round(args: Args, redis: Arc<Redis>, name: String) -> anyhow::Result<Round> {
+    let mut round = Round::default();
+    for contender in [Contender::Streams, Contender::BareLoop] {
+        let name = format!("{name}:{contender:?}");
+        let stream = open(&redis, &name).await?;
+        let count = bare::fill(&stream, &args).await?;
 
-            let seconds = match contender {
-                Contender::Streams => bare::consume(&stream, args, count, TimingStart::Joined).await?,
-                Contender::BareLoop => bare_loop(redis, &name, count).await?,
-            };
+        let seconds = match contender {
+            Contender::Streams => bare::consume(&stream, &args, count, TimingStart::Joined).await?,
+            Contender::BareLoop => bare_loop(&redis, &name, count).await?,
+        };
 
-            rounds.add(contender, count, seconds);
-            stream.remove().await?;
-        }
+        round.set(contender, seconds);
+        stream.remove().await?;
     }
 
-    rounds.print("XREADGROUP and XACK alone, pipelined", args)
+    Ok(round)
 }
 
 /// Reads `count` entries, and returns the seconds that it took. Each round trip acknowledges the entries of

@@ -84,6 +84,7 @@ const LEAKY_BUCKET: &[Label] = &[
     Label::new("duplicates", "departed again").shown_as("departed twice"),
     Label::new("spacing", "spacing of departures"),
     Label::new("server", "appends alone, on the same server"),
+    Label::new("bare_loop", "bare loop: *"),
 ];
 
 #[rustfmt::skip]
@@ -93,6 +94,7 @@ const CIRCUIT_BREAKER: &[Label] = &[
     Label::new("counted_once", "the circuit counted every call once"),
     Label::new("opened_in_outages", "the circuit opened in each outage"),
     Label::new("closed_after_recovery", "the circuit was closed after the last recovery"),
+    Label::new("none_stopped_by_too_few", "no process was stopped by too few"),
     Label::new("bad_calls_prevented", "calls saved").shown_as("bad calls prevented"),
     Label::new("good_calls_rejected", "rejected in vain").shown_as("good calls rejected"),
     Label::new("time_to_open_slow", "time to open, slow"),
