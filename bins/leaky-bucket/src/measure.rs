@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{Ceiling, ExitStatus};
+use bench::{Ceiling, Durability, ExitStatus, Survives};
 use binkit::{Backend, Runtime, servers};
 use streams::{Consumer, Delivery, Options, Shaper, Stream, shaper::Permits};
 use tokio::{
@@ -49,6 +49,11 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     permits: impl Permits,
     ceiling: Option<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
+    let durability = match args.backend {
+        Backend::Memory => Durability::new(Survives::Nothing, ""),
+        server => runtime.block_on(servers::durability(&server.config(args.url.as_deref())?)),
+    };
+
     let consumers = runtime.block_on(join_consumers(args, &stream))?;
     let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
     // Shapers spawn their tasks on the current runtime.
@@ -64,6 +69,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         stream,
         stats: Arc::clone(&stats),
         args: args.clone(),
+        durability,
         server_error: OnceLock::new(),
     };
 

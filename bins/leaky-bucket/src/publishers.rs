@@ -9,10 +9,9 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts,
-    Survives, Unit, Workload,
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
 };
-use binkit::Backend;
 use streams::{ErrorKind, Result, Stream};
 use tokio::time::sleep;
 
@@ -22,6 +21,7 @@ pub(crate) struct Publishers<S> {
     pub(crate) stream: S,
     pub(crate) stats: Arc<DepartureStats>,
     pub(crate) args: Args,
+    pub(crate) durability: Durability,
     /// Set if the server has failed while entries waited in it.
     pub(crate) server_error: OnceLock<String>,
 }
@@ -184,6 +184,6 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
     }
 
     fn durability(&self) -> Option<Durability> {
-        (self.args.backend == Backend::Memory).then(|| Durability::new(Survives::Nothing, ""))
+        Some(self.durability.clone())
     }
 }

@@ -126,6 +126,17 @@ impl RunSettings<'_> {
         Ok(status)
     }
 
+    /// What a published message survives.
+    fn durability(&self) -> anyhow::Result<Durability> {
+        let Args { backend, url, .. } = self.args;
+        if !matches!(backend, Backend::Kafka | Backend::KafkaCluster) {
+            return Ok(Durability::new(Survives::Nothing, "the bus stores no messages"));
+        }
+
+        let config = backend.config(url.as_deref())?;
+        Ok(self.runtime.block_on(binkit::servers::durability(&config)))
+    }
+
     /// Runs on `bus`, of which each publisher has a clone. `server_facts` is called after the run.
     fn measure<B: Bus + Clone + 'static>(
         &self,
@@ -148,7 +159,7 @@ impl RunSettings<'_> {
 
         let workload = PublishWorkload {
             state: Arc::clone(&state),
-            durability: durability(args.backend),
+            durability: self.durability()?,
         };
         let (mut report, run, status) =
             binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;
@@ -167,12 +178,6 @@ impl RunSettings<'_> {
             .map_err(anyhow::Error::from_boxed)?;
         Ok(status)
     }
-}
-
-/// What a published message survives; `None` where the settings of the server decide it.
-fn durability(backend: Backend) -> Option<Durability> {
-    let keeps_messages = matches!(backend, Backend::Kafka | Backend::KafkaCluster);
-    (!keeps_messages).then(|| Durability::new(Survives::Nothing, "the bus stores no messages"))
 }
 
 /// Subscribes before the run, so that every message has to arrive.

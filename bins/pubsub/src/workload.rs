@@ -14,7 +14,7 @@ use crate::{payload::SendTimes, state::RunState};
 /// The publishers. Each worker has a handle of its own.
 pub(crate) struct PublishWorkload<B> {
     pub(crate) state: Arc<RunState<B>>,
-    pub(crate) durability: Option<Durability>,
+    pub(crate) durability: Durability,
 }
 
 pub(crate) struct Publisher {
@@ -167,6 +167,6 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     }
 
     fn durability(&self) -> Option<Durability> {
-        self.durability.clone()
+        Some(self.durability.clone())
     }
 }
