@@ -1,8 +1,6 @@
 //! Asks a server what its acknowledged writes survive. Nothing here changes a setting.
 
-use std::collections::HashMap;
-
-use backends::{BoxFuture, Config, Redis, Scheme};
+use backends::{BoxFuture, Config, Scheme};
 use bench::{Durability, Survives};
 
 /// Reads the settings of a server, and says what a write survives once the server has acknowledged it. "A
@@ -18,8 +16,10 @@ pub fn durability(config: &Config) -> BoxFuture<'_, Durability> {
     })
 }
 
+#[allow(clippy::unused_async, reason = "without features, no server is asked")]
 async fn ask(config: &Config) -> anyhow::Result<Durability> {
     match config.scheme() {
+        #[cfg(feature = "redis")]
         Scheme::Redis | Scheme::RedisCluster => ask_redis(config).await,
         #[cfg(feature = "postgres")]
         Scheme::Postgres => ask_postgres(config).await,
@@ -34,19 +34,14 @@ async fn ask(config: &Config) -> anyhow::Result<Durability> {
     }
 }
 
+#[cfg(feature = "redis")]
 async fn ask_redis(config: &Config) -> anyhow::Result<Durability> {
-    let redis = Redis::connect(config).await?;
-    let mut get = redis::cmd("CONFIG");
-    get.arg("GET").arg("append*");
-    let reply = get.query_async(&mut redis.connection()?).await;
-    redis.close().await;
-
-    // The text of a refusal may name the user, so it is not shown.
-    let settings: HashMap<String, String> = reply.unwrap_or_default();
+    let settings = crate::redis::settings(config, "append*").await?;
     let setting = |name: &str| settings.get(name).map(String::as_str);
     Ok(of_redis(setting("appendonly"), setting("appendfsync")))
 }
 
+#[cfg(any(feature = "redis", test))]
 fn of_redis(appendonly: Option<&str>, appendfsync: Option<&str>) -> Durability {
     match (appendonly, appendfsync) {
         // A snapshot lacks the writes after it.

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use backends::{Config, Redis};
+use backends::Config;
 
 use crate::servers::unix_micros;
 
@@ -36,21 +36,9 @@ impl Leftovers {
     /// Returns the errors of the server, which must allow `SCAN` and `UNLINK`.
     pub async fn remove(self, config: &Config, pid: u32) -> anyhow::Result<()> {
         let process = Process::new(pid, self.since_micros..=unix_micros());
-        let redis = Redis::connect(config).await?;
-        let connection = redis.connection()?;
 
-        // Libraries put prefixes of their own before the name of a run.
-        let mut scan = redis.scan(b"").await?;
-        while let Some(keys) = scan.next().await? {
-            let own_keys = keys.iter().filter(|key| process.owns(key));
-            let commands: Vec<_> = own_keys.map(redis::Cmd::unlink).collect();
-            for reply in connection.send_each("clean up", &commands).await {
-                reply?;
-            }
-        }
-
-        redis.close().await;
-        Ok(())
+        // Libraries put prefixes of their own before the name of a run, so no prefix narrows the scan.
+        crate::redis::remove_keys(config, |key| process.owns(key)).await
     }
 }
 

@@ -10,7 +10,7 @@
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
-//! | [`Leftovers`] | removes the keys that a run has left on Redis |
+//! | `Leftovers` | removes the keys that a run has left on Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
@@ -30,8 +30,11 @@ pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
 pub mod labels;
+#[cfg(feature = "redis")]
 mod leftovers;
 mod name;
+#[cfg(feature = "redis")]
+mod redis;
 mod run;
 mod runtime;
 pub mod servers;
@@ -41,6 +44,7 @@ pub use bare_requests::bare_requests;
 pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
+#[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};
