@@ -55,7 +55,8 @@ pub(crate) struct FilterArgs {
     /// Keep the filter in this directory, with a journal of new keys; the next run continues with it
     #[arg(long, value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
-    /// Compare every kind of filter on the same keys, without a cache
+    /// Compare every kind of filter on the same keys, without a cache; --fail-on applies to each kind,
+    /// --hgrm to that of --filter
     #[arg(long)]
     pub(crate) compare_filters: bool,
 }
@@ -121,10 +122,7 @@ impl crate::Args {
         check_run(&self.run)?;
         self.check_store_and_database_flags()?;
         self.check_filter()?;
-
-        if !(1..=MAX_ITEMS).contains(&self.rows.items) {
-            return Err(format!("{} rows; use 1 to {MAX_ITEMS}", self.rows.items));
-        }
+        self.check_items()?;
 
         self.rows.size.check(MIN_PAYLOAD)?;
         // The plan is discarded. Making it fails for a size that no filter can have.
@@ -136,6 +134,13 @@ impl crate::Args {
             );
         }
 
+        Ok(())
+    }
+
+    pub(crate) fn check_items(&self) -> Result<(), String> {
+        if !(1..=MAX_ITEMS).contains(&self.rows.items) {
+            return Err(format!("{} rows; use 1 to {MAX_ITEMS}", self.rows.items));
+        }
         Ok(())
     }
 
@@ -235,25 +240,25 @@ impl crate::Args {
         Ok(())
     }
 
-    /// Refuses flags that have no effect with `--compare-filters`.
+    /// Checks that `--hgrm` has one kind of filter to describe.
     fn check_comparison_flags(&self) -> Result<(), String> {
-        self.run.refuse_report_flags("--compare-filters")?;
-
-        let ineffective_flags = [
-            ("--rebuild-every", self.filter.rebuild_every.is_some()),
-            ("--folder", self.filter.folder.is_some()),
-            ("--lose-keys", self.faults.lose_keys.is_some()),
-            ("--writes", self.rows.writes > 0.0),
-        ];
-
-        for (flag, is_given) in ineffective_flags {
-            if is_given {
-                return Err(format!(
-                    "--compare-filters measures only the filters, so {flag} has no effect"
-                ));
-            }
+        let output = &self.run.output;
+        if output.hgrm.is_none() {
+            return Ok(());
         }
 
+        if !matches!(self.filter.filter, FilterName::Local(_)) {
+            return Err("--hgrm holds the latencies of one kind; name it, like --filter bloom".to_owned());
+        }
+        if [&output.json, &output.report]
+            .into_iter()
+            .flatten()
+            .any(|path| bench::is_stdout(path))
+        {
+            return Err(
+                "with --compare-filters, --hgrm prints a report; send the others to files".to_owned(),
+            );
+        }
         Ok(())
     }
 

@@ -1,10 +1,13 @@
 //! Compares all kinds of filters on the same keys, in a table.
 
-use std::{hint::black_box, time::Duration};
+use std::hint::black_box;
 
-use bench::{ExitStatus, Rng, Usage, format::grouped};
+use bench::{BoxError, ExitStatus, Output, Rng, Usage, format::grouped, html};
+use clap::CommandFactory;
 use clock::{Clock, PreciseClock};
 use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, rate::Observed};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::{
     Args,
@@ -12,6 +15,11 @@ use crate::{
     report::{percent, theoretical_rate},
     row::{ABSENT_KEY_COUNT, FIRST_ABSENT_KEY},
 };
+
+mod queries;
+
+/// The fields of the flags that need a cache or a database.
+const IGNORED_FLAGS: [&str; 3] = ["rebuild_every", "folder", "writes"];
 
 /// The least number of absent keys: enough to measure a rate of 0.1 % with an error of about a tenth.
 const MIN_ABSENT_KEYS: u64 = 1_000_000;
@@ -21,18 +29,34 @@ const MAX_TIMED: usize = 4_000_000;
 /// The number of keys that are queried at once.
 const BATCH: usize = 1_024;
 
-/// A row of the table.
+/// The name and the width of each column.
+const COLUMNS: [(&str, usize); 11] = [
+    ("kind", 10),
+    ("bits/key", 10),
+    ("MiB", 10),
+    ("rate", 12),
+    ("95 % interval", 26),
+    ("theory", 12),
+    ("false neg", 11),
+    ("build s", 9),
+    ("hit ns", 9),
+    ("miss ns", 9),
+    ("batched ns", 11),
+];
+
+/// A row of the table, and an element of `results` in the JSON.
+#[derive(Serialize)]
 struct Row {
-    kind: Kind,
-    /// The memory of the filter in bytes.
-    size: usize,
-    /// The false positives among the absent keys.
-    observed: Observed,
-    /// The false-positive rate that theory predicts.
+    filter: &'static str,
+    filter_bytes: u64,
+    bits_per_key: f64,
+    /// As observed among the absent keys, with its 95 % interval, and as theory predicts it.
+    false_positive_rate: f64,
+    interval: (f64, f64),
     theory: f64,
     /// The number of present keys that the filter reported as absent, which must be 0.
-    denied: u64,
-    build: Duration,
+    false_negatives: u64,
+    build_s: f64,
     /// Nanoseconds per query: of a present key, of an absent key, and of an absent key in a batch.
     hit_ns: f64,
     miss_ns: f64,
@@ -41,6 +65,12 @@ struct Row {
 
 /// Builds each kind of filter from the same keys, and queries it for these and for absent keys.
 pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
+    let command = Args::command();
+    let ignored = command
+        .get_arguments()
+        .filter(|flag| IGNORED_FLAGS.contains(&flag.get_id().as_str()));
+    args.given.note_ignored("--compare-filters", ignored);
+
     let items = args.rows.items;
     let hasher = args.hasher();
     let plan = args.plan(items).map_err(Usage)?;
@@ -52,63 +82,117 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
         .map(|index| hasher.hash_key(absent_key(index)))
         .collect();
 
-    print_header(args, plan, absent_count)?;
+    // `--lose-keys` leaves the first keys out of each filter.
+    let lost = (items as f64 * args.faults.lose_keys.unwrap_or_default()).ceil() as usize;
+    let output = &args.run.output;
+    let setup = describe_setup(args, plan, absent_count);
+    output.print(&format!("{setup}\n\n{}", aligned(&COLUMNS.map(|(name, _)| name))))?;
 
     let mut status = ExitStatus::Ok;
+    let mut rows = Vec::new();
+    let mut notes = Vec::new();
     for &kind in Kind::all() {
-        match measure(kind, plan, &present, &absent) {
-            Ok(row) => {
-                if row.denied > 0 {
-                    status = ExitStatus::Invariant;
-                }
-                bench::print(&row.format(items))?;
-            }
+        let (row, filter) = match measure(kind, plan, &present, lost, &absent) {
+            Ok(measured) => measured,
             // The kind does not support this rate or this number of keys.
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported) => {
-                bench::print(&format!("{kind:<10}  {error}\n"))?;
+                notes.push(format!("{kind:<10}  {error}"));
+                continue;
             }
             Err(error) => return Err(error.into()),
+        };
+
+        output.print(&aligned(&row.cells()))?;
+        rows.push(row);
+
+        let (judged, verdict) = queries::judge(args, kind, filter)?;
+        status = status.max(judged);
+        notes.extend(verdict);
+        if judged == ExitStatus::Interrupted {
+            break;
         }
     }
 
-    let verdict = match status {
-        ExitStatus::Ok => "held: no kind denied a key",
-        _ => "BROKEN: keys were denied; the figures are not valid",
-    };
+    if rows.iter().all(|row| row.false_negatives == 0) {
+        notes.push("held: no kind denied a key".to_owned());
+    } else {
+        status = ExitStatus::Invariant;
+        notes.push("BROKEN: keys were denied; the figures are not valid".to_owned());
+    }
 
-    bench::print(&format!("\n{verdict}\n"))?;
+    output.print(&format!("\n{}\n", notes.join("\n")))?;
+    write_files(output, &setup, &rows, &notes).map_err(anyhow::Error::from_boxed)?;
     Ok(status)
 }
 
-fn print_header(args: &Args, plan: Plan, absent_count: u64) -> anyhow::Result<()> {
-    bench::print(&format!(
-        "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}\n\n{:<10}{:>10}{:>10}{:>12}{:>26}{:>12}{:>11}{:>9}{:>9}{:>9}{:>11}\n",
+fn describe_setup(args: &Args, plan: Plan, absent_count: u64) -> String {
+    format!(
+        "{} keys, {} absent keys; planned {:.2} bits a key, {} positions; hash {}",
         grouped(args.rows.items),
         grouped(absent_count),
         plan.bits(),
         plan.positions(),
         args.filter.hash,
-        "kind",
-        "bits/key",
-        "MiB",
-        "rate",
-        "95 % interval",
-        "theory",
-        "false neg",
-        "build s",
-        "hit ns",
-        "miss ns",
-        "batched ns"
-    ))?;
+    )
+}
 
+/// A line of the table. The widths are fixed, so that each row can be printed as soon as it is measured.
+fn aligned(cells: &[impl AsRef<str>]) -> String {
+    let mut line = String::new();
+    for (cell, (_, width)) in cells.iter().map(AsRef::as_ref).zip(COLUMNS) {
+        line += &if line.is_empty() {
+            format!("{cell:<width$}")
+        } else {
+            format!("{cell:>width$}")
+        };
+    }
+    line + "\n"
+}
+
+/// Writes the table to the files of `--json` and `--report`.
+fn write_files(output: &Output, setup: &str, rows: &[Row], notes: &[String]) -> Result<(), BoxError> {
+    const TITLE: &str = "Filters on the same keys";
+
+    if let Some(path) = &output.json {
+        let document = json!({
+            "kind": "filters",
+            "schema": 1,
+            "benchmark": crate::NAME,
+            "version": env!("CARGO_PKG_VERSION"),
+            "setup": setup,
+            "notes": notes,
+            "results": rows,
+        });
+        bench::write_file(path, &format!("{document:#}"))?;
+    }
+
+    if let Some(path) = &output.report {
+        let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
+        let table = html::table(TITLE, &COLUMNS.map(|(name, _)| name), &cells);
+        let notes: String = notes
+            .iter()
+            .map(|note| format!("<p>{}</p>\n", html::escape(note)))
+            .collect();
+        let body = format!(
+            "<section>\n<p>{}</p>\n{table}{notes}</section>\n",
+            html::escape(setup)
+        );
+        bench::write_file(path, &html::page(TITLE, &body))?;
+    }
     Ok(())
 }
 
-/// Builds one kind of filter from `present`, and measures its errors and its speed.
-fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::Result<Row> {
+/// Builds one kind of filter from `present` without its first `lost` keys, and measures its errors and its speed.
+fn measure(
+    kind: Kind,
+    plan: Plan,
+    present: &[u64],
+    lost: usize,
+    absent: &[u64],
+) -> filters::Result<(Row, AnyFilter)> {
     let clock = PreciseClock::new();
     let began = clock.now();
-    let filter = AnyFilter::build(kind, plan, present)?;
+    let filter = AnyFilter::build(kind, plan, present.get(lost..).unwrap_or_default())?;
     let build = clock.now().since(began);
 
     let hit_ns = time_single_queries(&clock, &filter, present);
@@ -122,22 +206,27 @@ fn measure(kind: Kind, plan: Plan, present: &[u64], absent: &[u64]) -> filters::
     let keys = present.len() as u64;
     let theory = theoretical_rate(FilterName::Local(kind), bytes, keys, plan.positions());
 
-    Ok(Row {
-        kind,
-        size: filter.size_bytes(),
-        observed: Observed {
-            positives,
-            trials: absent.len() as u64,
-        },
+    let observed = Observed {
+        positives,
+        trials: absent.len() as u64,
+    };
+
+    let row = Row {
+        filter: kind.as_str(),
+        filter_bytes: bytes,
+        bits_per_key: bytes as f64 * 8.0 / keys as f64,
+        false_positive_rate: observed.rate(),
+        interval: observed.interval(),
         // `theoretical_rate` has no formula for kinds that are built from all keys at once. They report their
         // own rate.
         theory: theory.unwrap_or_else(|| filter.expected_rate()),
-        denied,
-        build,
+        false_negatives: denied,
+        build_s: build.as_secs_f64(),
         hit_ns,
         miss_ns,
         batched_ns,
-    })
+    };
+    Ok((row, filter))
 }
 
 /// Queries the hashes one by one, and returns the nanoseconds per query.
@@ -183,22 +272,21 @@ fn median_ns_per_hash(clock: &PreciseClock, hashes: &[u64], mut run: impl FnMut(
 }
 
 impl Row {
-    fn format(&self, items: u64) -> String {
-        let (low, high) = self.observed.interval();
-        format!(
-            "{:<10}{:>10.2}{:>10.2}{:>12}{:>26}{:>12}{:>11}{:>9.2}{:>9.1}{:>9.1}{:>11.1}\n",
-            self.kind,
-            // Bits per key, and then MiB.
-            self.size as f64 * 8.0 / items as f64,
-            self.size as f64 / f64::from(1 << 20),
-            percent(self.observed.rate()),
+    /// In the order of [`COLUMNS`].
+    fn cells(&self) -> Vec<String> {
+        let (low, high) = self.interval;
+        vec![
+            self.filter.to_owned(),
+            format!("{:.2}", self.bits_per_key),
+            format!("{:.2}", self.filter_bytes as f64 / f64::from(1 << 20)),
+            percent(self.false_positive_rate),
             format!("{} to {}", percent(low), percent(high)),
             percent(self.theory),
-            grouped(self.denied),
-            self.build.as_secs_f64(),
-            self.hit_ns,
-            self.miss_ns,
-            self.batched_ns
-        )
+            grouped(self.false_negatives),
+            format!("{:.2}", self.build_s),
+            format!("{:.1}", self.hit_ns),
+            format!("{:.1}", self.miss_ns),
+            format!("{:.1}", self.batched_ns),
+        ]
     }
 }

@@ -47,6 +47,11 @@ macro_rules! counts {
             fn add(&mut self, counts: &WorkerCounters) {
                 $(self.$name += counts.$name.load(Relaxed);)*
             }
+
+            /// What was counted after `earlier`.
+            pub(crate) const fn since(self, earlier: &Self) -> Self {
+                Self { $($name: self.$name - earlier.$name,)* }
+            }
         }
     };
 }

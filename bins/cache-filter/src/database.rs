@@ -73,6 +73,10 @@ impl CountedRows {
         }
     }
 
+    pub(crate) fn reset_absent_loads(&self) {
+        self.absent_loads.store(0, Ordering::Relaxed);
+    }
+
     pub(crate) fn absent_loads(&self) -> u64 {
         self.absent_loads.load(Ordering::Relaxed)
     }

@@ -7,13 +7,13 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
-use binkit::{Runtime, alone};
+use bench::{Ceiling, Config, ExitStatus, Keys, Report};
+use binkit::{MemoryGrowth, Runtime, alone};
 use bytes::Bytes;
 use cache::Store;
 #[cfg(feature = "scylla")]
 use cachekit::database::Db;
-use cachekit::{EntryReads, TimedStore, timed_every};
+use cachekit::{EntryReads, MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use filters::{Membership, Rebuilt};
 use parking_lot::Mutex;
 
@@ -44,6 +44,7 @@ struct Parts<'a> {
     database: Database,
     filter: Option<(Arc<filter::TimedFilter>, InitialFilter)>,
     ceilings: Vec<Ceiling>,
+    memory_growth: Option<MemoryGrowth>,
 }
 
 /// Runs the operations, and checks what the filter denied.
@@ -72,6 +73,10 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         Rows::Cql(_) => {}
     }
 
+    // A hosted filter is a part of what the run adds.
+    let server = args.uses_redis().then(|| args.server()).transpose()?;
+    let memory_growth = server.and_then(|server| MemoryGrowth::start(&server, &runtime));
+
     let filter = runtime.block_on(filter::open(args, &database.inner.rows))?;
     let filter_to_close = filter.as_ref().map(|(filter, _)| Arc::clone(filter));
 
@@ -84,6 +89,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             database,
             filter,
             ceilings,
+            memory_growth,
         },
     );
 
@@ -115,12 +121,13 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
     }
 
     if args.backend.is_memory() {
-        let entries = &args.cache.entries;
-        let rows = args.rows.items;
-        let store = entries.memory(rows)?;
-        return measure(args, parts, Arc::clone(&store), || {
-            vec![entries.fact(rows, &store)]
-        });
+        let store = args.cache.entries.memory(args.rows.items)?;
+        return measure(
+            args,
+            parts,
+            Arc::clone(&store),
+            Box::new(move || Some(store.stats())),
+        );
     }
 
     let server = args.server()?;
@@ -128,7 +135,7 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
     parts
         .ceilings
         .extend(args.rows.size.ceiling(&server, parts.config.concurrency));
-    measure(args, parts, Arc::clone(&store), Vec::new)
+    measure(args, parts, store, Box::new(|| None))
 }
 
 /// Opens the database, and measures the ceiling of a server.
@@ -190,13 +197,12 @@ fn insert_capacity(args: &Args) -> u64 {
     }
 }
 
-/// Builds the cache, starts the rebuilds, runs the workload, and writes the report. `extra_facts` is called
-/// after the run.
+/// Builds the cache, starts the rebuilds, runs the workload, and writes the report.
 fn measure<T: Store<u64, Bytes> + Clone>(
     args: &Args,
     parts: Parts<'_>,
     store: T,
-    extra_facts: impl FnOnce() -> Vec<Fact>,
+    memory_stats: ReadMemoryStats,
 ) -> anyhow::Result<ExitStatus> {
     let Parts {
         config,
@@ -205,6 +211,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         database,
         filter,
         mut ceilings,
+        memory_growth,
     } = parts;
 
     // Measure the store alone, before the cache uses it.
@@ -236,6 +243,8 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         keys,
         rows: args.rows.clone(),
         counters: Counters::default(),
+        warmup_totals: Mutex::default(),
+        phase: MeasuredPhase::new(memory_stats),
         inserts: Inserts::new(insert_capacity(args)),
         rebuilds: Arc::default(),
         is_all_in_memory: !args.uses_redis() && args.db.is_memory(),
@@ -247,6 +256,9 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         start_rebuilds(args, &run_state, interval);
     }
 
+    let workload = || FilterWorkload {
+        state: Arc::clone(&run_state),
+    };
     let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
@@ -266,7 +278,11 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         };
 
         report::add(args, &run_state, &filter_facts, report);
-        report.facts.extend(extra_facts());
+        if let Some(stats) = run_state.snapshot.lock().memory_stats {
+            report
+                .facts
+                .push(args.cache.entries.fact(args.rows.items, &stats));
+        }
 
         if args.uses_redis()
             && let Ok(server) = args.server()
@@ -275,12 +291,17 @@ fn measure<T: Store<u64, Bytes> + Clone>(
                 .facts
                 .extend(runtime.block_on(binkit::servers::memory(&server)));
         }
+
+        let mut measures = Vec::from_iter(memory_growth.and_then(|growth| growth.finish(runtime, report)));
+        // Rows that were inserted now would stay in the database.
+        if let Some(filter) = run_state.filter.as_ref().filter(|_| args.rows.writes <= 0.0) {
+            filter.switch_off();
+            measures.extend(cachekit::baseline("filter", workload(), &config, report));
+        }
+        measures
     };
 
-    let workload = FilterWorkload {
-        state: Arc::clone(&run_state),
-    };
-    binkit::drive(crate::NAME, &args.run, &config, workload, complete_report)
+    cachekit::drive(crate::NAME, &args.run, &config, workload(), complete_report)
 }
 
 /// Starts to rebuild the filter in the background, with a pause of `interval` before each rebuild.

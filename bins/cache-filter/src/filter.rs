@@ -4,7 +4,13 @@
 //! `Membership` is the interface of both: `look` answers without waiting if it can, `check` may take a round
 //! trip, and `announce` adds keys. Each answer is also noted in the `Trace` of the current operation.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::Context;
 use bench::{BoxError, Fact, Rng, Stage, Usage};
@@ -28,6 +34,8 @@ pub(crate) struct TimedFilter {
     pub(crate) queries: Stage,
     /// The times of the calls that add the keys of new rows.
     announces: Stage,
+    /// Whether every key passes without a query.
+    is_off: AtomicBool,
 }
 
 /// How the filter was set up before the run.
@@ -58,6 +66,7 @@ impl TimedFilter {
             is_local,
             queries: Stage::new(sampling_interval)?,
             announces: Stage::new(1)?,
+            is_off: AtomicBool::new(false),
         })
     }
 
@@ -68,6 +77,17 @@ impl TimedFilter {
             Some(hosted) => hosted.remove().await,
             None => self.inner.close().await,
         }
+    }
+
+    /// Lets every key pass from now on, so that the same warm cache can be measured without its filter.
+    pub(crate) fn switch_off(&self) {
+        self.is_off.store(true, Ordering::Relaxed);
+    }
+
+    /// Forgets the times so far.
+    pub(crate) fn reset_times(&self) {
+        self.queries.reset();
+        self.announces.reset();
     }
 
     /// Returns the lines of the report about the times of the calls.
@@ -208,6 +228,9 @@ impl Membership for TimedFilter {
 
     #[inline]
     fn look(&self, hash: u64) -> Option<Answer> {
+        if self.is_off.load(Ordering::Relaxed) {
+            return Some(Answer::Maybe);
+        }
         if !self.is_local {
             return None;
         }
@@ -223,6 +246,10 @@ impl Membership for TimedFilter {
     }
 
     async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {
+        if self.is_off.load(Ordering::Relaxed) {
+            return Ok(vec![Answer::Maybe; hashes.len()]);
+        }
+
         let answers = self.queries.time(self.inner.check(hashes)).await?;
         Trace::record_answers(&answers);
         Ok(answers)

@@ -2,9 +2,10 @@
 //! existing row.
 
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::Backend;
+use binkit::{Backend, GivenFlags};
 use cachekit::database::Db;
 use clap::Parser;
+use tracekit::{ExampleArgs, TraceArgs};
 
 mod args;
 mod ceilings;
@@ -17,6 +18,7 @@ mod filter;
 mod filter_name;
 mod hasher;
 mod rebuild;
+mod replay;
 mod report;
 mod row;
 #[cfg(feature = "scylla")]
@@ -37,6 +39,7 @@ const EXAMPLES: &str = "\
 Examples:
   cache-filter                                  10M reads in memory, 9 in 10 of absent rows
   cache-filter --filter none                    the same without a filter
+  cache-filter --trace access.log               the database calls that each filter saves on your own requests
   cache-filter --items 10M --capacity 100k --fpr 0.000008
                                                 a filter with a false-positive rate of 0.0008 %
   cache-filter --items 31M --capacity 100k --memory 95MB
@@ -52,6 +55,8 @@ Examples:
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
+    #[command(flatten)]
+    given: GivenFlags,
     /// Where cache entries are stored
     #[arg(long, default_value = "memory", value_parser = Backend::among_or(["memory", "redis", "redis-cluster"], ["kafka", "scylla"]))]
     backend: Backend,
@@ -74,6 +79,10 @@ pub struct Args {
     #[command(flatten)]
     faults: FaultArgs,
     #[command(flatten)]
+    trace: TraceArgs,
+    #[command(flatten)]
+    example: ExampleArgs,
+    #[command(flatten)]
     run: RunArgs,
 }
 
@@ -84,6 +93,13 @@ pub struct Args {
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(status) = args.example.write(args.run.seed)? {
+        return Ok(status);
+    }
+    if args.trace.is_given() {
+        return replay::drive(args);
+    }
+
     args.check().map_err(Usage)?;
     if args.filter.compare_filters {
         compare::show(args)

@@ -69,7 +69,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     report: &mut Report,
 ) {
     let snapshot = run.snapshot.lock().clone();
-    let total = run.counters.total();
+    let total = run.measured_totals();
     let stats = snapshot.stats;
     let database = &run.cache.source().inner;
 
@@ -126,8 +126,10 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     if stats.filter_errors + stats.store_errors > 0 {
         let filter = grouped(stats.filter_errors);
         let store = grouped(stats.store_errors);
-        let value =
-            format!("{filter} of the filter, {store} of the store; these keys counted as possibly present");
+        let first = run.cache.store().first_error_suffix();
+        let value = format!(
+            "{filter} of the filter, {store} of the store; these keys counted as possibly present{first}"
+        );
         report.add_fact("errors", value);
     }
 

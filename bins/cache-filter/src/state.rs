@@ -7,12 +7,17 @@ use std::sync::{
 
 use bench::{Fact, Keys};
 use bytes::Bytes;
-use cache::{Cache, Stats, Store};
-use cachekit::{Bits, TimedStore};
+use cache::{Cache, MemoryStats, Stats, Store};
+use cachekit::{Bits, MeasuredPhase, TimedStore};
 use tokio::runtime::Handle;
 
 use crate::{
-    args::RowArgs, counters::Counters, database::Database, filter, hasher::AnyHasher, rebuild::Rebuilds,
+    args::RowArgs,
+    counters::{Counters, Totals},
+    database::Database,
+    filter,
+    hasher::AnyHasher,
+    rebuild::Rebuilds,
 };
 
 /// The state of a run, which the report also uses.
@@ -25,6 +30,9 @@ pub(crate) struct RunState<T: Store<u64, Bytes>> {
     /// The flags for the rows, and for the mix of reads and inserts.
     pub(crate) rows: RowArgs,
     pub(crate) counters: Counters,
+    /// The totals of `counters` at the end of the warm-up.
+    pub(crate) warmup_totals: parking_lot::Mutex<Totals>,
+    pub(crate) phase: MeasuredPhase,
     pub(crate) inserts: Inserts,
     pub(crate) rebuilds: Arc<Rebuilds>,
     /// Whether the run uses no server that a check would have to query.
@@ -74,7 +82,9 @@ impl Inserts {
 /// The statistics at the end of the run, before the final check adds its own reads to them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
+    /// Without the warm-up.
     pub(crate) stats: Stats,
+    pub(crate) memory_stats: Option<MemoryStats>,
     /// The times of the calls to filter, store and database.
     pub(crate) stages: Vec<Fact>,
     /// The typical time of a query of the filter, in nanoseconds.
@@ -86,13 +96,30 @@ pub(crate) struct Snapshot {
 }
 
 impl<T: Store<u64, Bytes>> RunState<T> {
+    /// Ends the warm-up for all that feeds a figure.
+    pub(crate) fn begin_measurement(&self) {
+        self.phase.begin(&self.cache);
+        self.cache.source().inner.reset_absent_loads();
+        *self.warmup_totals.lock() = self.counters.total();
+
+        if let Some(filter) = &self.filter {
+            filter.reset_times();
+        }
+    }
+
+    /// The totals of the workers, without the warm-up.
+    pub(crate) fn measured_totals(&self) -> Totals {
+        self.counters.total().since(&self.warmup_totals.lock())
+    }
+
     pub(crate) fn snapshot(&self) -> Snapshot {
         let mut stages: Vec<Fact> = self.filter.iter().flat_map(|filter| filter.facts()).collect();
         stages.extend(self.cache.store().facts());
         stages.extend(self.cache.source().facts());
 
         Snapshot {
-            stats: self.cache.stats(),
+            stats: self.phase.stats(self.cache.stats()),
+            memory_stats: self.phase.memory_stats(),
             stages,
             query_ns: self
                 .filter

@@ -8,10 +8,11 @@
 use std::sync::Arc;
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+    BoxError, Class, ClassKind, Completion, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
 };
 use bytes::Bytes;
-use cache::{Acks, Result, Store, WriteError};
+use cache::{Acks, Error, Result, Store, WriteError};
 use filters::Answer;
 
 use crate::{
@@ -210,6 +211,13 @@ impl<T: Store<u64, Bytes>> RunState<T> {
     }
 }
 
+impl<T: Store<u64, Bytes>> FilterWorkload<T> {
+    fn failed_read(&self, error: &Error) -> Outcome {
+        self.state.phase.count_failed_read();
+        Outcome::Error(READ_FAILED, error.to_string().into())
+    }
+}
+
 impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     type Worker = Arc<WorkerCounters>;
     type Input = Input;
@@ -266,7 +274,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 counts.count_read(key, existence, answer, &value);
 
                 match value {
-                    Err(error) => Outcome::Error(READ_FAILED, error.to_string().into()),
+                    Err(error) => self.failed_read(&error),
                     Ok(_) if answer == Some(Answer::Absent) => Outcome::Class(DENIED),
                     Ok(_) if existence == Existence::Absent => Outcome::Class(NOT_DENIED),
                     Ok(_) => Outcome::Class(if hit { HIT } else { MISS }),
@@ -284,7 +292,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
                 for (((key, existence), answer), value) in keys.into_iter().zip(answers).zip(values) {
                     counts.count_read(key, existence, answer, &value);
                     if let Err(error) = value {
-                        outcome = Outcome::Error(READ_FAILED, error.to_string().into());
+                        outcome = self.failed_read(&error);
                     }
                 }
 
@@ -300,17 +308,27 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         }
     }
 
+    fn begin_measurement(&self) {
+        self.state.begin_measurement();
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        let state = &*self.state;
+        state.phase.completion(&state.phase.stats(state.cache.stats()))
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let state = &*self.state;
         // Take the totals before the check, which also reads.
         let total = state.counters.total();
+        let stats = state.cache.stats();
         let mut snapshot = state.snapshot();
         let final_check = state.check(run.interrupted);
 
         let mut invariants = vec![total.no_row_denied(), total.no_wrong_value()];
         if !run.interrupted {
             // An interruption drops operations that the cache has counted and the workers have not.
-            invariants.push(total.counts_match(&snapshot.stats));
+            invariants.push(total.counts_match(&stats));
         }
 
         invariants.extend(final_check.invariants(run.interrupted));
@@ -322,18 +340,12 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
 
     fn measures(&self) -> Vec<Measurement> {
         let state = &*self.state;
-        let stats = state.snapshot.lock().stats;
-        let mut measures = vec![Measurement::share(
-            "hit_rate",
-            "hit rate",
-            stats.hits,
-            stats.hits + stats.misses,
-        )];
+        let mut measures = cachekit::measures(&state.snapshot.lock().stats);
 
         let Some(filter) = &state.filter else {
             return measures;
         };
-        let total = state.counters.total();
+        let total = state.measured_totals();
         measures.extend([
             Measurement::share(
                 "false_positive_rate",

@@ -69,9 +69,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "--bin cache-filter -- --backend redis"),
-        ("--compare-filters --json a.json", "has no effect"),
-        ("--compare-filters --fail-on p99<1ms", "has no effect"),
-        ("--compare-filters --writes 5%", "has no effect"),
+        ("--compare-filters --filter none --hgrm a", "one kind"),
     ] {
         BINARY.refuses(args, 2, why);
     }
@@ -296,9 +294,12 @@ fn a_folder_gives_the_filter_to_the_next_run() {
 
 #[test]
 fn every_kind_is_compared_on_the_same_keys() {
-    let output = BINARY.run("--compare-filters --items 20k");
-    let table = output.stdout;
-    assert_eq!(output.code, Some(0), "{table}");
+    let output = BINARY.run("--compare-filters --items 20k --json - --requests 100 --fail-on p50<1ns");
+    let table = output.stderr;
+    assert_eq!(output.code, Some(3), "{table}");
+    let json: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+    assert_eq!(json["results"][0]["filter"], "bloom");
+    assert!((0.007..0.0095).contains(&json["results"][0]["false_positive_rate"].as_f64().unwrap()));
 
     let bloom = table.lines().find(|line| line.starts_with("bloom ")).unwrap();
     let columns: Vec<&str> = bloom.split_whitespace().collect();
@@ -355,4 +356,39 @@ fn the_report_has_ids_and_the_numbers_of_the_pattern() {
         report["measures"]
     );
     assert_eq!(report.measure("false_negatives"), Some(0.0));
+}
+
+#[test]
+fn a_trace_gives_the_database_calls_with_and_without_a_filter() {
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("trace.csv");
+    // Every 3 s, a request for one of 10 rows, and one for an absent row.
+    let lines = (0..100).map(|index| format!("{0},/{1},200\n{0},/gone,404\n", 3 * index, index % 10));
+    std::fs::write(&file, format!("time,url,status\n{}", String::from_iter(lines))).unwrap();
+
+    let flags = format!("--trace '{}' --filter fuse16 --capacity 20", file.display());
+    let (code, report, said) = BINARY.report(&flags);
+    assert_eq!(code, 0, "{said}");
+
+    let ends =
+        |row: usize| ["filtered", "hits", "database_calls"].map(|end| report["results"][row][end].clone());
+    // Without a filter, the absence is cached for 5 s, which saves every second call.
+    assert_eq!(ends(0), [0, 90 + 50, 10 + 50]);
+    assert_eq!(ends(1), [100, 90, 10]);
+}
+
+#[test]
+fn the_warm_up_counts_for_no_figure_and_the_run_is_shown_without_its_filter() {
+    let (code, report, said) = BINARY.report(
+        "--items 100 --warmup 100ms --requests 500 --present-share 0% --db-latency 1ms --filter fuse16",
+    );
+    assert_eq!((code, report.entries_without_id()), (0, vec![]), "{said}");
+
+    let rate = report.fact("false-positive rate").unwrap();
+    assert!(rate.contains("of 500 absent keys"), "{rate}");
+
+    // Without the filter, each request waits for the database.
+    let workers: f64 = report["config"]["concurrency"].as_str().unwrap().parse().unwrap();
+    let without = report.measure("baseline_per_s").unwrap();
+    assert!(without > 0.0 && without <= workers * 2_000.0, "{without}");
 }

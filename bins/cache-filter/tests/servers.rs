@@ -1,8 +1,10 @@
 //! Tests the binary on the available servers.
 
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
 use std::{process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite};
+use testkit::{Backend, Binary, RedisServer, Suite, Test, Trials, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_cache-filter"));
 
@@ -61,16 +63,26 @@ fn main() -> ExitCode {
         })
         .deadline(Duration::from_secs(300));
 
-    let early = ("a_run_that_fails_early_leaves_nothing_on_the_server", EARLY);
-    let own = Suite::new(vec![early], |case| case.0).on_own_redis(|| Setup::compiled(failed_early));
-    entries.and(rows).and(own).main()
+    let own = tests![|test, program| test(program);
+        a_run_that_fails_early_leaves_nothing_on_the_server,
+        a_full_server_fails_the_run,
+        a_damaged_entry_breaks_an_invariant,
+    ];
+
+    let mut trials = Trials::default();
+    trials.add("shared", entries.and(rows).into());
+    trials.add("own", own.on_own_redis(Test::setup).into());
+    trials.main()
 }
 
-fn failed_early((_, flags): &(&str, &str), program: &str) -> Result<(), Failed> {
-    let server = RedisServer::builder(program).start()?;
-    BINARY.refuses(&format!("{flags} --url {}", server.url()), 1, "capacity is");
-    assert_eq!(server.command(&["DBSIZE"])?.integer(), Some(0), "keys are left");
-    Ok(())
+fn a_run_that_fails_early_leaves_nothing_on_the_server(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    BINARY.refuses(&format!("{EARLY} --url {}", server.url()), 1, "capacity is");
+    assert_eq!(
+        server.command(&["DBSIZE"]).unwrap().integer(),
+        Some(0),
+        "keys are left"
+    );
 }
 
 /// Runs the binary, which must deny no row and report that as an invariant.
@@ -90,4 +102,45 @@ fn held(flags: &str) {
     {
         assert_eq!(report.held(wanted), Some(true), "{flags}: {wanted}: {said}");
     }
+}
+
+fn a_full_server_fails_the_run(program: &str) {
+    let server = RedisServer::builder(program)
+        .arg("--maxmemory")
+        .arg("4mb")
+        .start()
+        .unwrap();
+    let flags = format!(
+        "--backend {} --requests 300 --items 200 --present-share 100% --distribution uniform --payload 50000 --concurrency 4",
+        server.url()
+    );
+    let (code, report, said) = BINARY.report(&flags);
+
+    assert_eq!(code, 1, "{said}: {report:#}");
+    assert!(
+        report.fact("errors").unwrap().contains("out of memory"),
+        "{report:#}"
+    );
+}
+
+fn a_damaged_entry_breaks_an_invariant(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    let flags = format!(
+        "--backend {} --duration 1h --items 5 --concurrency 1",
+        server.url()
+    );
+    let run = BINARY.start(&flags).under_way();
+
+    // The check after the run reads each row again.
+    let damage = "local damaged = 0 \
+        for _, key in ipairs(redis.call('KEYS', 'cache-filter-bench:*')) do \
+            if redis.call('STRLEN', key) > 100 then redis.call('APPEND', key, 'xy') damaged = damaged + 1 end \
+        end \
+        return damaged";
+    testkit::eventually(Duration::from_secs(60), "several rows have an entry", || {
+        server.command(&["EVAL", damage, "0"]).unwrap().integer() > Some(1)
+    });
+
+    let ended = run.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
 }

@@ -24,6 +24,9 @@ pub(crate) struct CacheArgs {
     /// How writes keep the cache up to date: lease, delete-after or delete-first
     #[arg(long, default_value = "lease")]
     pub(crate) protocol: Protocol,
+    /// Send every read and write to the database, to see what the cache gains
+    #[arg(long)]
+    pub(crate) no_cache: bool,
     #[command(flatten)]
     pub(crate) entries: EntryArgs,
     /// Serve an expired entry for this long while it is loaded again
@@ -169,6 +172,15 @@ impl crate::Args {
         self.check_store_flags()?;
         self.check_database_flags()?;
         self.check_ack()?;
+
+        if self.cache.no_cache {
+            let conflict = Conflict {
+                chosen: "--no-cache",
+                advice: "the database gets single requests, and there is no store",
+            };
+            conflict.refuse_if_given("--backend", !self.backend.is_memory())?;
+            conflict.refuse_if_given("--batch", self.workload.size.batch > 1)?;
+        }
 
         if !(1..=MAX_ROWS).contains(&self.workload.rows) {
             return Err(format!(
@@ -367,6 +379,7 @@ impl crate::Args {
         }
 
         self.describe_faults(report);
+        report.add_switch("no-cache", self.cache.no_cache);
         report.add_switch("trust-fsync", self.cache.trust_fsync);
         report.add_optional_flag("consistency", self.consistency);
     }

@@ -7,11 +7,11 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
-use binkit::{Runtime, alone as measure_alone};
-use cache::Store;
+use binkit::{MemoryGrowth, Runtime, alone as measure_alone};
+use cache::{MemoryStats, Store};
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 use cachekit::database::Db;
-use cachekit::{EntryReads, TimedStore, timed_every};
+use cachekit::{EntryReads, MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use parking_lot::Mutex;
 
 use crate::{
@@ -38,6 +38,8 @@ struct StoreSetup<T> {
     shared_store: Option<AnyStore>,
     /// The servers that this run has started itself, so that faults can stop them.
     private_servers: PrivateServers,
+    memory_stats: ReadMemoryStats,
+    memory_growth: Option<MemoryGrowth>,
     ceilings: Vec<Ceiling>,
 }
 
@@ -105,11 +107,13 @@ fn drive_with(
             store: Arc::clone(&store),
             shared_store: None,
             private_servers: PrivateServers::default(),
+            memory_stats: Box::new(move || Some(store.stats())),
+            memory_growth: None,
             ceilings,
         };
 
-        return measure(args, config, keys, runtime, database, setup, || {
-            vec![entries.fact(rows, &store)]
+        return measure(args, config, keys, runtime, database, setup, |stats| {
+            Vec::from_iter(stats.map(|stats| entries.fact(rows, &stats)))
         });
     }
 
@@ -134,15 +138,18 @@ fn drive_with(
         reads,
     )?);
 
+    let copies = server_store.copies.clone();
     let setup = StoreSetup {
         store: Arc::clone(&server_store.store),
         shared_store: server_store.shared_store.clone(),
         private_servers,
+        memory_stats: Box::new(move || Some(copies.as_ref()?.stats())),
+        memory_growth: MemoryGrowth::start(&server_store.config, runtime),
         ceilings,
     };
 
-    measure(args, config, keys, runtime, database, setup, || {
-        runtime.block_on(server_store.facts())
+    measure(args, config, keys, runtime, database, setup, |stats| {
+        runtime.block_on(server_store.facts(stats))
     })
 }
 
@@ -189,7 +196,7 @@ fn database_in_memory(args: &Args) -> anyhow::Result<Database> {
 }
 
 /// Starts the faults, builds the cache, runs the workload, and writes the report. `extra_facts` is called
-/// after the run.
+/// after the run, with the counters of the entries in memory.
 fn measure<T: Store<u64, Value> + Clone>(
     args: &Args,
     config: &Config,
@@ -197,12 +204,14 @@ fn measure<T: Store<u64, Value> + Clone>(
     runtime: &Runtime,
     database: Database,
     setup: StoreSetup<T>,
-    extra_facts: impl FnOnce() -> Vec<Fact>,
+    extra_facts: impl FnOnce(Option<MemoryStats>) -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
     let StoreSetup {
         store,
         shared_store,
         private_servers,
+        memory_stats,
+        memory_growth,
         ceilings,
     } = setup;
 
@@ -230,6 +239,8 @@ fn measure<T: Store<u64, Value> + Clone>(
         args: args.workload.clone(),
         versions: VersionTracker::new(keys.count()),
         faults,
+        phase: MeasuredPhase::new(memory_stats),
+        is_uncached: args.cache.no_cache,
         is_in_memory: args.backend.is_memory(),
         has_private_server: args.starts_server(),
         fails_over: args.fails_over(),
@@ -239,15 +250,29 @@ fn measure<T: Store<u64, Value> + Clone>(
         final_check: Mutex::default(),
     });
 
-    let workload = CacheWorkload {
+    let workload = |bypasses_cache| CacheWorkload {
         state: Arc::clone(&state),
+        bypasses_cache,
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
         report::add(args, &state, report);
-        report.facts.extend(extra_facts());
+        report.facts.extend(extra_facts(state.phase.memory_stats()));
+
+        let mut measures = Vec::from_iter(memory_growth.and_then(|growth| growth.finish(runtime, report)));
+        // The database has no reads in batches to compare with.
+        if !args.cache.no_cache && args.workload.size.batch == 1 {
+            measures.extend(cachekit::baseline("cache", workload(true), config, report));
+        }
+        measures
     };
 
-    binkit::drive("cache", &args.run, config, workload, complete_report)
+    cachekit::drive(
+        "cache",
+        &args.run,
+        config,
+        workload(args.cache.no_cache),
+        complete_report,
+    )
 }

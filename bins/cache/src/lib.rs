@@ -1,8 +1,10 @@
 //! Drives the cache at 10-million-request scale, and checks for stale entries.
 
 use bench::{ExitStatus, RunArgs, Usage};
+use binkit::GivenFlags;
 use cachekit::database::Db;
 use clap::Parser;
+use tracekit::{ExampleArgs, TraceArgs};
 
 mod args;
 mod backend;
@@ -15,6 +17,7 @@ mod drive;
 mod faults;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod replay;
 mod report;
 mod row;
 #[cfg(feature = "scylla")]
@@ -30,6 +33,9 @@ use backend::{Backend, Level};
 const EXAMPLES: &str = "\
 Examples:
   cache                                         10M reads and writes in memory, then a search for stale entries
+  cache --trace access.log                      the hit rate of your own requests, by size and policy
+  cache --no-cache --db-latency 1ms --concurrency 256 --duration 5s
+                                                the database alone, for comparison
   cache --capacity 1% --policy lru              a smaller cache with another eviction policy
   cache --protocol delete-after --db-latency 8ms --concurrency 2000 --requests 80k \\
       --rows 4k --distribution uniform --capacity 40k --writes 30%
@@ -55,6 +61,8 @@ Examples:
 #[derive(Debug, Parser)]
 #[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
+    #[command(flatten)]
+    given: GivenFlags,
     /// Where cache entries are stored; tiered: in Redis, with copies in memory
     #[arg(long, default_value = "memory")]
     backend: Backend,
@@ -77,6 +85,10 @@ pub struct Args {
     #[command(flatten)]
     faults: FaultArgs,
     #[command(flatten)]
+    trace: TraceArgs,
+    #[command(flatten)]
+    example: ExampleArgs,
+    #[command(flatten)]
     run: RunArgs,
 }
 
@@ -87,6 +99,13 @@ pub struct Args {
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(status) = args.example.write(args.run.seed)? {
+        return Ok(status);
+    }
+    if args.trace.is_given() {
+        return replay::drive(args);
+    }
+
     args.check().map_err(Usage)?;
     drive::drive(args)
 }

@@ -7,12 +7,18 @@ use crate::{Args, best_hit_rate, row::Value, workload::RunState};
 
 /// Adds the figures that the runner cannot see: those of the cache, its store and its database.
 pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report: &mut Report) {
-    let stats = state.cache.stats();
+    if state.is_uncached {
+        return add_missing_guarantees(state, report);
+    }
 
+    let stats = state.stats();
     add_hit_rate(args, &stats, report);
     add_loads(&stats, state.cache.source().loads.calls(), report);
     add_invalidations(&stats, report);
-    report.add_fact("store errors", grouped(stats.store_errors));
+    report.add_fact(
+        "store errors",
+        grouped(stats.store_errors) + &state.cache.store().first_error_suffix(),
+    );
     report.facts.extend(args.workload.size.keys_per_second(report));
 
     add_faults(state, report);

@@ -14,7 +14,7 @@ use backends::{Config, Redis};
 use bench::{Ceiling, Fact, Usage};
 use binkit::servers;
 use bytes::Bytes;
-use cache::{Ack, Codec, DynStore, RedisStore, Result, Tiered};
+use cache::{Ack, Codec, DynStore, MemoryStats, RedisStore, Result, Tiered};
 use launcher::{RedisBuilder, RedisServer, poll};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -50,7 +50,7 @@ pub(crate) struct ServerStore {
     pub(crate) shared_store: Option<AnyStore>,
     /// The local copies, for their statistics.
     pub(crate) copies: Option<Arc<TieredStore>>,
-    config: Config,
+    pub(crate) config: Config,
 }
 
 /// The encoding of a row as an entry: its version, followed by its bytes.
@@ -235,11 +235,10 @@ impl ServerStore {
         args.workload.size.ceiling(&self.config, concurrency)
     }
 
-    /// The statistics of the local copies, and the memory of each node as reported by the node.
-    pub(crate) async fn facts(&self) -> Vec<Fact> {
+    /// The `stats` of the local copies, and the memory of each node as reported by the node.
+    pub(crate) async fn facts(&self, stats: Option<MemoryStats>) -> Vec<Fact> {
         let mut facts = Vec::new();
-        if let Some(copies) = &self.copies {
-            let stats = copies.stats();
+        if let (Some(copies), Some(stats)) = (&self.copies, stats) {
             let value = format!(
                 "{} now; {} hits, {} misses, {} evicted; the link was lost {} times",
                 stats.entries,

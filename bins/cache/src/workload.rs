@@ -14,11 +14,12 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
+    BoxError, Class, ClassKind, Completion, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
 };
 use binkit::wait_on;
-use cache::{Acks, Cache, DynStore, Result, Store, WriteError};
-use cachekit::TimedStore;
+use cache::{Acks, Cache, DynStore, Reads, Result, Source, Stats, Store, WriteError};
+use cachekit::{MeasuredPhase, TimedStore};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -44,6 +45,8 @@ pub(crate) fn record_hit() {
 /// Reads and writes of keys drawn from a distribution.
 pub(crate) struct CacheWorkload<T: Store<u64, Value>> {
     pub(crate) state: Arc<RunState<T>>,
+    /// Whether single requests go to the database directly.
+    pub(crate) bypasses_cache: bool,
 }
 
 /// The state of a run, which the report also uses.
@@ -56,6 +59,9 @@ pub(crate) struct RunState<T: Store<u64, Value>> {
     pub(crate) args: WorkloadArgs,
     pub(crate) versions: VersionTracker,
     pub(crate) faults: Faults,
+    pub(crate) phase: MeasuredPhase,
+    /// `--no-cache`.
+    pub(crate) is_uncached: bool,
     /// Whether the run uses no server that could fail.
     pub(crate) is_in_memory: bool,
     /// Whether the run has started the server itself, so that it knows of every failover.
@@ -160,6 +166,11 @@ const INVALIDATION_LOST: u8 = 7;
 const BATCH: u8 = 8;
 
 impl<T: Store<u64, Value>> RunState<T> {
+    /// The counters of the cache, without the warm-up.
+    pub(crate) fn stats(&self) -> Stats {
+        self.phase.stats(self.cache.stats())
+    }
+
     async fn read(&self, key: u64) -> Output {
         let min_version = self.versions.min_version(key);
         WAS_HIT
@@ -195,6 +206,31 @@ impl<T: Store<u64, Value>> RunState<T> {
             self.versions.confirm(key, assigned_version.version());
         }
         written
+    }
+
+    async fn read_database(&self, key: u64) -> Output {
+        let min_version = self.versions.min_version(key);
+        let row = self.cache.source().inner.load(&key).await;
+        Output::Read {
+            hit: false,
+            min_version,
+            value: row.map(|row| row.value),
+        }
+    }
+
+    async fn write_database(&self, key: u64) -> Output {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        let (value, assigned_version) = Value::new_write(key, sequence, self.args.size.payload);
+
+        let written = self.cache.source().inner.store(&key, Some(&value)).await;
+        if written.is_ok() {
+            self.versions.confirm(key, assigned_version.version());
+        }
+        Output::Write(
+            written
+                .map(|_| Acks::default())
+                .map_err(|error| WriteError::Source(error.error)),
+        )
     }
 
     async fn run_batch(&self, reads: &[u64], writes: &[u64]) -> BatchOutput {
@@ -259,7 +295,10 @@ impl<T: Store<u64, Value>> RunState<T> {
                 self.versions.check_read(key, min_version, value.as_ref());
                 None
             }
-            Err(error) => Some(error.to_string().into()),
+            Err(error) => {
+                self.phase.count_failed_read();
+                Some(error.to_string().into())
+            }
         }
     }
 
@@ -279,6 +318,10 @@ impl<T: Store<u64, Value>> RunState<T> {
             if risk != cache::StaleRisk::Failover || may_have_failed_over {
                 reasons.push(risk.to_string());
             }
+        }
+
+        if self.is_uncached && self.cache.source().reads() == Reads::MayLag {
+            reasons.push("reads go to a replica that may lag".to_owned());
         }
 
         let lost = self.cache.store().lost();
@@ -380,6 +423,8 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
     async fn op(&self, (): &mut (), input: &Input) -> Output {
         let state = &*self.state;
         match input {
+            Input::Read(key) if self.bypasses_cache => state.read_database(*key).await,
+            Input::Write(key) if self.bypasses_cache => state.write_database(*key).await,
             Input::Read(key) => state.read(*key).await,
             Input::Write(key) => Output::Write(state.write(*key).await),
             Input::Batch { reads, writes } => Output::Batch(state.run_batch(reads, writes).await),
@@ -406,6 +451,14 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         }
     }
 
+    fn begin_measurement(&self) {
+        self.state.phase.begin(&self.state.cache);
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        self.state.phase.completion(&self.state.stats())
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let state = &*self.state;
         let final_check = state.run_final_check();
@@ -430,17 +483,21 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
 
     fn measures(&self) -> Vec<Measurement> {
         let state = &*self.state;
-        let stats = state.cache.stats();
+        let mut measures = if state.is_uncached {
+            vec![Measurement::share("database_calls", "database calls", 1, 1)]
+        } else {
+            cachekit::measures(&state.stats())
+        };
 
-        vec![
-            Measurement::share("hit_rate", "hit rate", stats.hits, stats.hits + stats.misses),
+        measures.extend([
             Measurement::count(
                 "stale_entries",
                 "stale entries left",
                 state.final_check.lock().stale,
             ),
             Measurement::count("stale_reads", "stale reads", state.versions.stale_reads()),
-        ]
+        ]);
+        measures
     }
 }
 

@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use testkit::Binary;
+use std::fs;
+
+use testkit::{Binary, Scratch};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_cache"));
 
@@ -238,4 +240,76 @@ fn the_report_has_ids_and_the_numbers_of_the_pattern() {
         report["measures"]
     );
     assert_eq!(report.measure("stale_entries"), Some(0.0));
+}
+
+#[test]
+fn a_trace_gives_the_hit_rate_by_size_and_policy() {
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("trace.csv");
+    let page = scratch.path().join("page.html");
+    // Each minute has three requests for each of 10 keys, and then a scan of 40 that never come again.
+    let mut trace = "time,key\n".to_owned();
+    for minute in 0..10 {
+        let keys = (0..30)
+            .map(|index| index % 10)
+            .chain((1..=40).map(|index| 100 * minute + 10 + index));
+        trace.extend(keys.map(|key| format!("{},{key}\n", 60 * minute)));
+    }
+    fs::write(&file, trace).unwrap();
+
+    let hits = |flags: &str, policy: &str, entries: u64| {
+        let (code, report, said) = BINARY.report(&format!("--trace '{}' {flags}", file.display()));
+        assert_eq!(code, 0, "{said}");
+        let mut results = report["results"].as_array().unwrap().iter();
+        let point = results.find(|point| point["policy"] == policy && point["entries"] == entries);
+        point.unwrap()["hits"].as_u64().unwrap()
+    };
+
+    assert_eq!(hits("", "lru", 5), 0);
+    assert_eq!(
+        hits("--capacity 30", "lru", 30),
+        200,
+        "each scan displaces the keys"
+    );
+    assert_eq!(hits("--capacity 30", "s3-fifo", 30), 290);
+    assert_eq!(
+        hits("--ttl 90s", "lru", 410),
+        250,
+        "they are loaded every second minute"
+    );
+    assert_eq!(hits(&format!("--report '{}'", page.display()), "lru", 410), 290);
+    assert!(
+        fs::read_to_string(page)
+            .unwrap()
+            .contains("<figure class=\"line-plot")
+    );
+}
+
+#[test]
+fn the_warm_up_counts_for_no_figure() {
+    let (code, report, said) = BINARY.report("--rows 1k --writes 0% --warmup 100ms --requests 500");
+    assert_eq!(code, 0, "{said}");
+
+    assert!(
+        report.fact("hit rate").unwrap().contains(" of 500 reads"),
+        "{report:#}"
+    );
+    let hits = report.measure("hit_rate").unwrap() * 500.0;
+    assert_eq!(hits.round() as u64, report.count("hit"));
+}
+
+#[test]
+fn a_run_is_shown_with_and_without_the_cache() {
+    let flags = "--rows 10 --capacity 100 --db-latency 2ms --concurrency 4 --requests 200";
+    let (_, cached, _) = BINARY.report(flags);
+    // A call takes at least half of the mean latency.
+    assert!(
+        (1.0..=4_000.0).contains(&cached.measure("baseline_per_s").unwrap()),
+        "{cached:#}"
+    );
+    assert!(cached.measure("database_calls") < Some(0.5), "{cached:#}");
+
+    let (code, uncached, said) = BINARY.report(&format!("{flags} --no-cache"));
+    assert_eq!((code, uncached.count("hit")), (0, 0), "{said}");
+    assert_eq!(uncached.count("miss") + uncached.count("write"), 200);
 }

@@ -54,7 +54,9 @@ const OWN: [Case; 8] = [
 ];
 
 /// Cases on private servers with another result.
-const OTHER_ENDS: [Case; 2] = [
+const OTHER_ENDS: [Case; 4] = [
+    ("a_full_server_fails_the_run", "", None),
+    ("a_damaged_entry_breaks_an_invariant", "", None),
     (
         "a_failover_without_acknowledgements_names_the_guarantee_that_is_off",
         "",
@@ -163,6 +165,40 @@ fn shared(backend: &str, (_, flags, fault): &Case, url: &str) -> Result<(), Fail
 
 fn end(case: &str, program: &str) -> Result<(), Failed> {
     match case {
+        "a_full_server_fails_the_run" => {
+            let server = RedisServer::builder(program)
+                .arg("--maxmemory")
+                .arg("4mb")
+                .start()?;
+            let flags = format!(
+                "--backend {} --requests 300 --rows 1k --distribution uniform --payload 50000 --writes 0% --concurrency 4",
+                server.url()
+            );
+            let (code, report, said) = BINARY.report(&flags);
+
+            assert_eq!(code, 1, "{said}: {report:#}");
+            assert!(report["completed"]["failed"].as_u64() > Some(100), "{report:#}");
+            assert!(
+                report
+                    .fact("store errors")
+                    .unwrap_or_default()
+                    .contains("out of memory"),
+                "{report:#}"
+            );
+        }
+        "a_damaged_entry_breaks_an_invariant" => {
+            let server = RedisServer::builder(program).start()?;
+            let run = BINARY.start(&format!(
+                "--backend {} --duration 1h --rows 5 --writes 0% --concurrency 1",
+                server.url()
+            ));
+            let run = run.under_way();
+            damage_entries(&server);
+
+            let ended = run.interrupt();
+            assert_eq!(ended.code, Some(6), "{ended:?}");
+            assert!(ended.stdout.contains("every value is complete"), "{ended:?}");
+        }
         "a_failover_without_acknowledgements_names_the_guarantee_that_is_off" => {
             let flags = "--backend redis-cluster --fail-over 2s --fail-over-lag 500ms --duration 3s --rows 1k \
                          --concurrency 16";
@@ -217,4 +253,30 @@ fn held(flags: &str, fault: Option<&str>) {
         fault.is_none_or(|fault| report.fact(fault).is_some()),
         "{flags}: no {fault:?}"
     );
+}
+
+/// Appends to each entry, and waits until the only worker of the run has read some of them.
+fn damage_entries(server: &RedisServer) {
+    const DAMAGE: &str = "local keys = redis.call('KEYS', 'cache-bench:*') \
+        for _, key in ipairs(keys) do redis.call('APPEND', key, 'xy') end \
+        return #keys";
+
+    wait_for_hits(server);
+    let damaged = server.command(&["EVAL", DAMAGE, "0"]);
+    assert!(damaged.is_ok_and(|reply| reply.integer() > Some(0)));
+    wait_for_hits(server);
+}
+
+fn wait_for_hits(server: &RedisServer) {
+    let hits = || {
+        let stats = server.command(&["INFO", "stats"]).ok()?.text();
+        stats
+            .lines()
+            .find_map(|line| line.strip_prefix("keyspace_hits:")?.parse::<u64>().ok())
+    };
+
+    let enough = hits().map(|hits| hits + 100);
+    testkit::eventually(Duration::from_secs(60), "the run reads entries", || {
+        hits() > enough
+    });
 }

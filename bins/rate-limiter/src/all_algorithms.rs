@@ -1,4 +1,4 @@
-//! Compares all algorithms on the same requests, in a table.
+//! Compares algorithms on the same requests, in a table.
 
 use std::str::FromStr;
 
@@ -9,26 +9,40 @@ use bench::{
 use rate_limiter::{Algorithm, UnknownAlgorithm};
 
 /// The value of `--algorithm`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Algorithms {
-    One(Algorithm),
+    Named(Vec<Algorithm>),
     All,
+}
+
+impl Algorithms {
+    pub(crate) fn as_slice(&self) -> &[Algorithm] {
+        match self {
+            Self::Named(algorithms) => algorithms,
+            Self::All => &Algorithm::ALL,
+        }
+    }
 }
 
 impl FromStr for Algorithms {
     type Err = UnknownAlgorithm;
 
-    fn from_str(name: &str) -> Result<Self, UnknownAlgorithm> {
-        if name == "all" {
+    fn from_str(names: &str) -> Result<Self, UnknownAlgorithm> {
+        if names == "all" {
             Ok(Self::All)
         } else {
-            name.parse().map(Self::One)
+            names
+                .split(',')
+                .map(str::parse)
+                .collect::<Result<_, _>>()
+                .map(Self::Named)
         }
     }
 }
 
 /// Runs `measure` for each algorithm, prints a row for each, and returns the worst status.
 pub(crate) fn print_comparison(
+    algorithms: &[Algorithm],
     mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&format!(
@@ -46,7 +60,7 @@ pub(crate) fn print_comparison(
     ))?;
 
     let mut worst = ExitStatus::Ok;
-    for algorithm in Algorithm::ALL {
+    for &algorithm in algorithms {
         let (report, _, status) = measure(algorithm)?;
         worst = worst.max(status);
         bench::print(&row(algorithm, &report))?;

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 
 use bench::Report;
 use binkit::{Backend, count_in, defaults};
-use rate_limiter::Limit;
+use rate_limiter::{Limit, Quota};
 
 use crate::Args;
 
 const MAX_BATCH_SIZE: usize = 10_000;
+/// The largest lease where leases are the default.
+const DEFAULT_LEASE: u32 = 1_000;
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Servers")]
@@ -24,9 +26,12 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<usize>,
     /// Take permits from the server in batches of up to N, and decide in memory; a batch is at most 10 ms
-    /// of the quota
+    /// of the quota [default: 1000 on scylla with a --quota of 200/s or more]
     #[arg(long, value_name = "N", value_parser = count_in::<u32>(0..=u32::MAX.into()))]
     pub(crate) lease: Option<u32>,
+    /// Ask the server for each decision, also where leases are the default
+    #[arg(long, conflicts_with = "lease")]
+    no_lease: bool,
     /// Wait until this many replicas have received each decision [Redis]
     #[arg(long, value_name = "REPLICAS")]
     pub(crate) wait: Option<u32>,
@@ -118,7 +123,8 @@ impl ServerArgs {
 
 // `Args` has all flags of the program; its field `server` has those above.
 impl Args {
-    /// A copy in which `--concurrency` and `--batch`, unless given, have values that saturate the backend.
+    /// A copy in which `--concurrency`, `--batch` and `--lease`, unless given, have values that saturate the
+    /// backend.
     pub(crate) fn with_defaults(&self) -> Self {
         // Leased permits are spent in memory, and a decision that waits for replicas cannot be batched.
         let can_batch = self.server.lease.is_none() && self.server.wait.is_none();
@@ -134,6 +140,11 @@ impl Args {
         let mut args = self.clone();
         args.run = run;
         args.server.batch = Some(batch_size);
+
+        // A decision in CQL takes several rounds of Paxos, so that store is meant to hand out leases.
+        if self.backend == Backend::Scylla && !self.server.no_lease && self.quota.iter().any(allows_leases) {
+            args.server.lease = self.server.lease.or(Some(DEFAULT_LEASE));
+        }
         args
     }
 
@@ -167,6 +178,12 @@ impl Args {
     }
 }
 
+/// Whether a lease can have more than one permit. It has at most the burst, and what flows in within 10 ms.
+fn allows_leases(quota: &Quota) -> bool {
+    let per_second = quota.tokens() as f64 / quota.period().as_secs_f64();
+    per_second >= 200.0 && quota.burst() > 1
+}
+
 /// Whether this program was built with the Cargo feature of a backend.
 fn is_feature_enabled(feature: &str) -> bool {
     match feature {
@@ -174,5 +191,21 @@ fn is_feature_enabled(feature: &str) -> bool {
         "postgres" => cfg!(feature = "postgres"),
         // Redis is always built in.
         _ => true,
+    }
+}
+
+#[test]
+fn cql_leases_by_default_where_the_quota_allows_it() {
+    use clap::Parser;
+
+    for (flags, lease) in [
+        ("--backend scylla --quota 200/s", Some(1_000)),
+        ("--backend scylla --quota 200/s --lease 5", Some(5)),
+        ("--backend scylla --quota 200/s --no-lease", None),
+        ("--backend scylla --quota 199/s", None),
+        ("--backend redis --quota 200/s", None),
+    ] {
+        let args = Args::parse_from(["rate-limiter"].into_iter().chain(flags.split(' ')));
+        assert_eq!(args.with_defaults().server.lease, lease, "{flags}");
     }
 }

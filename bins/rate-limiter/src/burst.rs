@@ -2,6 +2,8 @@
 //!
 //! This is where the algorithms differ for one quota. A fixed window can admit twice its quota around a
 //! border, a token bucket its burst plus its refill, and a queue never more than its rate.
+//!
+//! Like an invariant, it covers the warm-up too: the key has its whole quota only at the start.
 
 use std::{collections::VecDeque, time::Duration};
 

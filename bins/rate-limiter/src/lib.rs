@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage};
-use binkit::Backend;
+use binkit::{Backend, GivenFlags};
 use clap::Parser;
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, Quota, RateLimiter};
+use tracekit::{ExampleArgs, TraceArgs};
 
 mod all_algorithms;
 mod args;
@@ -17,6 +18,7 @@ mod classes;
 mod memory_workload;
 mod min_grants;
 mod quota;
+mod replay;
 mod run_clock;
 mod server;
 mod server_workload;
@@ -35,6 +37,8 @@ const EXAMPLES: &str = "\
 Examples:
   rate-limiter                                  10M decisions in memory, each checked against its quota
   rate-limiter --algorithm all                  compare all algorithms in one table
+  rate-limiter --trace access.log --quota 60/min
+                                                whom this quota would have denied among your own clients
   rate-limiter --quota '100/s burst 20' --keys 1M
                                                 one million clients with this quota
   rate-limiter --backend redis                  limits in Redis, many decisions in a round trip
@@ -50,16 +54,22 @@ Examples:
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
+    #[command(flatten)]
+    given: GivenFlags,
     /// Where the state of the limits is stored
     #[arg(long, default_value = "memory", value_parser = Backend::among_or(BACKENDS, ["kafka"]))]
     backend: Backend,
     /// Algorithm: token-bucket, gcra, leaky-bucket, leaky-bucket-queue, fixed-window, sliding-window-counter,
-    /// sliding-window-log, or all of them one after the other
+    /// sliding-window-log, several with commas, or all
     #[arg(long, default_value = "token-bucket")]
     algorithm: Algorithms,
-    /// Quota of each key, like 100/s or '100/s burst 20' [default: one that admits about half]
+    /// Quota of each key, like 100/s or '100/s burst 20'; with --trace, it may be repeated [default: one that
+    /// admits about half; 60/min with --trace]
     #[arg(long, allow_hyphen_values = true)]
-    quota: Option<Quota>,
+    quota: Vec<Quota>,
+    /// Number of the most denied clients that a replay of --trace names
+    #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
+    top: usize,
     /// Number of keys, such as clients
     #[arg(long, default_value = "100k", value_name = "N", value_parser = bench::format::parse_count)]
     keys: u64,
@@ -68,6 +78,10 @@ pub struct Args {
     distribution: KeyDistribution,
     #[command(flatten)]
     server: ServerArgs,
+    #[command(flatten)]
+    trace: TraceArgs,
+    #[command(flatten)]
+    example: ExampleArgs,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -79,8 +93,18 @@ pub struct Args {
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(status) = args.example.write(args.run.seed)? {
+        return Ok(status);
+    }
+    if args.trace.is_given() {
+        return replay::drive(args);
+    }
+
     args.run.check().map_err(Usage)?;
     args.server.check(args.backend).map_err(Usage)?;
+    if args.quota.len() > 1 {
+        bail!(Usage("--quota can be repeated only with --trace".to_owned()));
+    }
 
     let args = &args.with_defaults();
 
@@ -93,21 +117,21 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         )));
     }
 
-    match args.algorithm {
-        Algorithms::One(algorithm) => {
-            let (report, run, status) = measure(args, &keys, algorithm)?;
+    match args.algorithm.as_slice() {
+        [algorithm] => {
+            let (report, run, status) = measure(args, &keys, *algorithm)?;
             args.run
                 .output
                 .write_extended(&report, &run)
                 .map_err(anyhow::Error::from_boxed)?;
             Ok(status)
         }
-        Algorithms::All if args.run.output.is_file() || args.server.tally.is_some() => {
+        _ if args.run.output.is_file() || args.server.tally.is_some() => {
             bail!(Usage(
                 "a file holds one report: choose one algorithm, not all".to_owned()
             ))
         }
-        Algorithms::All => all_algorithms::print_comparison(|algorithm| measure(args, &keys, algorithm)),
+        several => all_algorithms::print_comparison(several, |algorithm| measure(args, &keys, algorithm)),
     }
 }
 
@@ -121,8 +145,8 @@ fn measure(
     let config = args.run.config(virtual_clock.clone());
 
     // In a comparison, all algorithms get the same quota, and windowed ones cannot have a separate burst.
-    let has_separate_burst = matches!(args.algorithm, Algorithms::One(_)) && !algorithm.is_windowed();
-    let quota = args.quota.unwrap_or_else(|| {
+    let has_separate_burst = args.algorithm.as_slice().len() == 1 && !algorithm.is_windowed();
+    let quota = args.quota.first().copied().unwrap_or_else(|| {
         quota::admitting_half(
             &config,
             args.keys,

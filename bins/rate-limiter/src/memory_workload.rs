@@ -111,6 +111,10 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
         Outcome::Class(class_of(decision.is_allowed()))
     }
 
+    fn begin_measurement(&self) {
+        self.tally.begin_measurement();
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let elapsed = self.clock.now().since(self.start);
         let expected = Expectations {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backends::{Config, Redis};
 use bench::{Ceiling, Config as RunConfig, ExitStatus, ExtendedReport, Keys, Run};
-use binkit::{Backend, Runtime, servers};
+use binkit::{Backend, MemoryGrowth, Runtime, servers};
 use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
@@ -41,8 +41,14 @@ pub(crate) fn drive(
     // The run consumes the workload. This handle keeps its counts for the report and for `--tally`.
     let state = workload.state();
 
+    let is_on_redis = matches!(args.backend, Backend::Redis | Backend::RedisCluster);
+    let memory_growth = is_on_redis
+        .then(|| MemoryGrowth::start(&server, &runtime))
+        .flatten();
+    let mut added_memory = None;
+
     let config = config.in_batches(batch);
-    let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
+    let mut measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
         args.add_to_report(limit, report);
         report.add_flag("batch", batch);
         report.add_optional_flag("lease", args.server.lease);
@@ -50,10 +56,15 @@ pub(crate) fn drive(
         report.ceilings.extend(ceiling);
         state.add_facts(report);
 
-        if matches!(args.backend, Backend::Redis | Backend::RedisCluster) {
+        if is_on_redis {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
+        added_memory = memory_growth.and_then(|growth| growth.finish(&runtime, report));
     });
+
+    if let (Ok((report, ..)), Some(memory)) = (&mut measured, added_memory) {
+        report.add_measure(memory);
+    }
 
     if let Some(path) = &args.server.tally {
         state.write_tally(path)?;

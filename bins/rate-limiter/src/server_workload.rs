@@ -14,7 +14,11 @@ use std::{
 
 use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, PreciseClock, Time};
-use rate_limiter::{BatchStore, Decision, DynStore, Limit, RedisStore, Request, Result, lease::Leased};
+use parking_lot::Mutex;
+use rate_limiter::{
+    BatchStore, Decision, DynStore, Limit, RedisStore, Request, Result,
+    lease::{LeaseStats, Leased},
+};
 
 use crate::{
     burst::WorstBurst,
@@ -53,6 +57,8 @@ pub(crate) struct RunState {
     worst_burst: WorstBurst,
     /// The number of grants that fewer replicas acknowledged than were requested.
     under_acknowledged: AtomicU64,
+    /// The counters of leases at the end of the warm-up.
+    warmup_leases: Mutex<LeaseStats>,
     clock: PreciseClock,
     start: Time,
 }
@@ -76,6 +82,7 @@ impl ServerWorkload {
             is_shared,
             tally,
             under_acknowledged,
+            warmup_leases: Mutex::default(),
             clock,
             start,
         };
@@ -93,7 +100,7 @@ impl ServerWorkload {
 impl RunState {
     /// Adds the facts about decisions and permits to the report.
     pub(crate) fn add_facts(&self, report: &mut Report) {
-        let Counts { allowed, denied } = self.tally.total();
+        let Counts { allowed, denied } = self.tally.measured();
         report.add_fact("decisions", allowed + denied);
 
         let percent = 100.0 * allowed as f64 / (allowed + denied).max(1) as f64;
@@ -103,16 +110,23 @@ impl RunState {
         match &self.strategy {
             Strategy::Leased(leased) => {
                 let stats = leased.stats();
+                let warmup = *self.warmup_leases.lock();
                 report.add_fact(
                     "requests for permits",
-                    format!("{}, {} failed", stats.trips, stats.failed),
+                    format!(
+                        "{}, {} failed",
+                        stats.trips - warmup.trips,
+                        stats.failed - warmup.failed
+                    ),
                 );
 
                 report.add_fact(
                     "permits leased",
                     format!(
                         "{}, {} given back, {} lost",
-                        stats.leased, stats.given_back, stats.lost
+                        stats.leased - warmup.leased,
+                        stats.given_back - warmup.given_back,
+                        stats.lost - warmup.lost
                     ),
                 );
             }
@@ -128,7 +142,7 @@ impl RunState {
 
         if self.batch > 1 {
             let seconds = report.summary.elapsed_s;
-            let decisions = report.summary.operations as f64 * self.batch as f64;
+            let decisions = (allowed + denied) as f64;
             let value = format!("{:.0}, {} at a time", decisions / seconds, self.batch);
             report.add_fact("decisions a second", value);
         }
@@ -255,6 +269,15 @@ impl Workload for ServerWorkload {
             Some(message) => Outcome::Error(FAILED, message),
             None if keys.len() > 1 => Outcome::Class(BATCH),
             None => Outcome::Class(last_class),
+        }
+    }
+
+    fn begin_measurement(&self) {
+        let state = &*self.state;
+        state.tally.begin_measurement();
+        state.under_acknowledged.store(0, Ordering::Relaxed);
+        if let Strategy::Leased(leased) = &state.strategy {
+            *state.warmup_leases.lock() = leased.stats();
         }
     }
 

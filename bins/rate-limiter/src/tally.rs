@@ -36,6 +36,8 @@ pub(crate) struct Tally {
     workers: Mutex<Vec<WorkerTally>>,
     /// The number of failed decisions, which may or may not have taken tokens.
     failed: AtomicU64,
+    /// The counts of all keys at the end of the warm-up.
+    warmup: Mutex<Counts>,
 }
 
 /// The counts of one worker that it has not carried into the [`Tally`]. Only that worker writes them.
@@ -66,6 +68,7 @@ impl Tally {
             shared: (0..keys).map(|_| Default::default()).collect(),
             workers: Mutex::default(),
             failed: AtomicU64::new(0),
+            warmup: Mutex::default(),
         }
     }
 
@@ -148,8 +151,22 @@ impl Tally {
         totals
     }
 
-    /// The counts of all keys together.
-    pub(crate) fn total(&self) -> Counts {
+    /// Ends the warm-up. The checks still cover it.
+    pub(crate) fn begin_measurement(&self) {
+        *self.warmup.lock() = self.total();
+    }
+
+    /// The counts of all keys together, without the warm-up.
+    pub(crate) fn measured(&self) -> Counts {
+        let total = self.total();
+        let warmup = self.warmup.lock();
+        Counts {
+            allowed: total.allowed - warmup.allowed,
+            denied: total.denied - warmup.denied,
+        }
+    }
+
+    fn total(&self) -> Counts {
         let mut total = Counts::default();
         for counts in self.by_key() {
             total.allowed += counts.allowed;
@@ -159,9 +176,9 @@ impl Tally {
         total
     }
 
-    /// The share of the decisions that were grants.
+    /// The share of the measured decisions that were grants.
     pub(crate) fn admitted(&self) -> Measurement {
-        let Counts { allowed, denied } = self.total();
+        let Counts { allowed, denied } = self.measured();
         Measurement::share("admitted", "admitted", allowed, allowed + denied)
     }
 

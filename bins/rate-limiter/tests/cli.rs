@@ -2,10 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::process::{Command, ExitCode, Stdio};
+use std::{
+    fs,
+    process::{Command, ExitCode, Stdio},
+    time::Duration,
+};
 
-use serde_json::Value;
-use testkit::{Backend, Binary, Test, tests};
+use serde_json::{Value, json};
+use testkit::{Backend, Binary, RedisServer, Scratch, Test, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_rate-limiter"));
 
@@ -23,12 +27,17 @@ fn main() -> ExitCode {
         a_reader_that_leaves_early_is_not_an_error,
         an_interrupted_run_gives_the_partial_report,
         an_interrupt_at_any_moment_is_not_lost,
+        a_trace_shows_whom_each_algorithm_would_have_denied,
+        keys_of_a_trace_stay_text,
+        the_warm_up_counts_for_no_figure,
     ];
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
     let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created_and_each_run_has_its_own_quotas];
     let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions];
+    let on_own_redis = tests![|test, program| test(program); a_full_server_fails_the_run, a_server_that_forgets_breaks_an_invariant];
     suite
+        .and(on_own_redis.on_own_redis(Test::setup))
         .and(on_redis.on(Backend::Redis, Test::setup()))
         .and(on_postgres.on(
             Backend::Postgres,
@@ -99,6 +108,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--duration 0s", "above zero"),
         ("--duration 5", "with a unit"),
         ("--hold-rate 0.9", "--rate"),
+        ("--quota 1/s --quota 2/s", "only with --trace"),
+        ("--top 3", "--trace"),
+        ("--trace log --backend redis", "replays in memory"),
+        ("--trace log --fail-on p99<1s", "measures no speed"),
     ] {
         BINARY.refuses(args, 2, why);
     }
@@ -160,7 +173,7 @@ fn a_missing_keyspace_is_created_and_each_run_has_its_own_quotas(url: &str) {
 #[cfg(feature = "scylla")]
 fn drop_keyspace(url: &str, keyspace: &str) {
     // Schema changes are slow on a busy server.
-    let timeout = std::time::Duration::from_secs(60);
+    let timeout = Duration::from_secs(60);
     let config = backends::Config::parse(url).unwrap().request_timeout(timeout);
     let statement = format!("DROP KEYSPACE IF EXISTS {keyspace}");
 
@@ -253,6 +266,7 @@ fn batches_on_redis_are_counted_as_decisions(url: &str) {
 
     assert!(has_server_ceiling(&report), "{report:#}");
     assert!(report.measure("server_memory").unwrap() > 100_000.0);
+    assert!(report.measure("server_memory_added") < report.measure("server_memory"));
 }
 
 fn virtual_time_gives_the_same_outcome_at_any_concurrency() {
@@ -347,4 +361,104 @@ fn an_interrupt_at_any_moment_is_not_lost() {
         let killed = ended.code.is_none() && ended.stdout.is_empty();
         assert!(killed || ended.code == Some(130), "after {delay} ms: {ended:?}");
     }
+}
+
+fn a_trace_shows_whom_each_algorithm_would_have_denied() {
+    let scratch = Scratch::new().unwrap();
+    let log = scratch.path().join("access.log");
+    let log = log.display();
+    assert_eq!(BINARY.run(&format!("--example-trace '{log}'")).code, Some(0));
+    BINARY.refuses(&format!("--example-trace '{log}'"), 1, "exists");
+    BINARY.refuses(&format!("--trace '{log}' --json '{log}'"), 2, "would overwrite");
+
+    let (code, report, said) =
+        BINARY.report(&format!("--trace '{log}' --quota 60/min --quota '1/s burst 999'"));
+    assert_eq!(code, 0, "{said}");
+    let results = report["results"].as_array().unwrap();
+    assert_eq!(results.len(), 7 + 4, "windows have no burst");
+    assert!(results[7..].iter().all(|row| row["denied_requests"] == 0));
+
+    let denials = |algorithm: &str| {
+        let row = results.iter().find(|row| row["algorithm"] == algorithm).unwrap();
+        let clients = row["most_denied"].as_array().unwrap().iter();
+        Value::from_iter(clients.map(|client| json!([client["key"], client["denied"]])))
+    };
+
+    // The crawler sends 1,000 requests in 500 s, and the scanner 600 in 120 s. A bucket grants its burst of
+    // 60, and one for each second that has passed.
+    let [crawler, scanner, partner] = ["203.0.113.7", "203.0.113.66", "192.0.2.10"];
+    assert_eq!(
+        denials("token-bucket"),
+        json!([[crawler, 441], [scanner, 421], [partner, 4]])
+    );
+    // The partner sends 80 across the turn of a minute, four times.
+    assert_eq!(denials("fixed-window"), json!([[crawler, 480], [scanner, 480]]));
+    assert_eq!(
+        denials("sliding-window-log"),
+        json!([[crawler, 480], [scanner, 480], [partner, 80]])
+    );
+}
+
+fn keys_of_a_trace_stay_text() {
+    let scratch = Scratch::new().unwrap();
+    let keys = scratch.path().join("keys");
+    let page = scratch.path().join("page.html");
+    fs::write(&keys, "<img>\x1b[2J\n".repeat(3)).unwrap();
+
+    let flags = format!("--trace - --rate 10 --quota 1/s --report '{}'", page.display());
+    let output = BINARY
+        .command(&flags)
+        .stdin(fs::File::open(keys).unwrap())
+        .output()
+        .unwrap();
+
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        text.contains(r"<img>\u{1b}[2J") && !text.contains('\x1b'),
+        "{text}"
+    );
+    let page = fs::read_to_string(page).unwrap();
+    assert!(page.contains("&lt;img&gt;") && !page.contains("<img"), "{page}");
+}
+
+fn the_warm_up_counts_for_no_figure() {
+    // The warm-up takes the only token.
+    let (code, report, said) =
+        BINARY.report("--virtual-time --rate 1k --warmup 1s --requests 10 --keys 1 --quota 1/h");
+    assert_eq!((code, report.measure("admitted")), (0, Some(0.0)), "{said}");
+}
+
+fn a_full_server_fails_the_run(program: &str) {
+    let server = RedisServer::builder(program)
+        .arg("--maxmemory")
+        .arg("1")
+        .start()
+        .unwrap();
+    let (code, report, said) = BINARY.report(&format!("--backend {} --requests 1k", server.url()));
+    assert_eq!(
+        (code, &report["completed"]["count"]),
+        (1, &json!(0)),
+        "{said}{report:#}"
+    );
+}
+
+fn a_server_that_forgets_breaks_an_invariant(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    let run = BINARY.start(&format!(
+        "--backend {} --duration 1h --keys 1 --quota 1/h --concurrency 1",
+        server.url()
+    ));
+
+    // The state is written by each grant. The last grant may not be counted before the interruption.
+    let forget =
+        "local key = redis.call('KEYS', 'rate-limiter:*')[1] return key and redis.call('DEL', key) or 0";
+    for _ in 0..3 {
+        testkit::eventually(Duration::from_secs(60), "the key has a state", || {
+            server.command(&["EVAL", forget, "0"]).unwrap().integer() == Some(1)
+        });
+    }
+
+    let ended = run.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(ended.stdout.contains("1 of 1 keys above"), "{ended:?}");
 }

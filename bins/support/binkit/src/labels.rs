@@ -59,6 +59,7 @@ const RATE_LIMITER: &[Label] = &[
     Label::new("permits_leased", "permits leased"),
     Label::new("under_acknowledged", "grants that fewer than * replicas acknowledged"),
     Label::new("decisions_per_s", "decisions a second"),
+    Label::new("server_memory_added", "server memory added"),
     Label::new("bare_array", "clock and compare-and-swap in a bare array"),
     Label::new("server", "bare SELECT on the same server"),
 ];
@@ -119,6 +120,8 @@ const BOTH_CACHES: &[Label] = &[
     Label::new("database_calls_avoided", "database calls saved").shown_as("database calls avoided"),
     Label::new("keys_per_s", "keys a second"),
     Label::new("entries_in_memory", "entries in memory"),
+    Label::new("baseline", "without the *"),
+    Label::new("server_memory_added", "server memory added"),
     Label::new("store_read_times", "store: reads"),
     Label::new("store_fill_times", "store: leases and fills"),
     Label::new("store_invalidation_times", "store: invalidations"),

@@ -11,6 +11,7 @@
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | `Leftovers` | removes the keys that a run has left on Redis |
+//! | [`MemoryGrowth`] | the memory that a run adds to Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
@@ -32,6 +33,7 @@ pub mod keyspace;
 pub mod labels;
 #[cfg(feature = "redis")]
 mod leftovers;
+mod memory_growth;
 mod name;
 #[cfg(feature = "redis")]
 mod redis;
@@ -46,5 +48,6 @@ pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
 #[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
+pub use memory_growth::MemoryGrowth;
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};

@@ -13,7 +13,7 @@ use bench::{
     resp,
 };
 use binkit::{Backend, defaults};
-use cache::{Builder, Cache, Memory, Policy};
+use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
 use crate::database::Db;
@@ -73,11 +73,10 @@ impl EntryArgs {
         ))
     }
 
-    /// Returns a line for the report with the number of entries in a store that [`memory`](Self::memory) has
-    /// created for this many rows.
+    /// Returns a line for the report with the `stats` of a store that [`memory`](Self::memory) has created for
+    /// this many rows.
     #[must_use]
-    pub fn fact<V: Clone + Send + Sync + 'static>(&self, rows: u64, store: &Memory<u64, V>) -> Fact {
-        let stats = store.stats();
+    pub fn fact(&self, rows: u64, stats: &MemoryStats) -> Fact {
         let capacity = self.capacity(rows);
         let value = format!(
             "{} of {capacity}; {} evicted, {} expired",

@@ -1,9 +1,13 @@
 //! The load driver for caches: its flags, and timed stores and databases.
 
 mod args;
+mod baseline;
 mod bits;
 pub mod database;
+mod measured;
 mod reads;
+mod replay;
+mod run;
 mod source;
 mod store;
 
@@ -12,8 +16,12 @@ pub use self::{
         Capacity, EntryArgs, SizeArgs, check_conflicts, check_run, parse_policy, parse_positive,
         run_with_defaults,
     },
+    baseline::baseline,
     bits::Bits,
+    measured::{MeasuredPhase, ReadMemoryStats, measures},
     reads::EntryReads,
+    replay::ReplayCache,
+    run::drive,
     source::{TimedSource, settled},
     store::TimedStore,
 };

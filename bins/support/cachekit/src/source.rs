@@ -21,6 +21,8 @@ pub struct TimedSource<S> {
     /// Counts and times the loads of rows.
     pub loads: Stage,
     writes: Stage,
+    /// The writes that `writes` has forgotten at the end of the warm-up.
+    earlier_writes: AtomicU64,
     failed_writes: AtomicU64,
 }
 
@@ -38,8 +40,17 @@ impl<S> TimedSource<S> {
             inner,
             loads,
             writes,
+            earlier_writes: AtomicU64::new(0),
             failed_writes: AtomicU64::new(0),
         })
+    }
+
+    /// Forgets the times so far. No write may be in progress.
+    pub(crate) fn reset_times(&self) {
+        self.earlier_writes
+            .fetch_add(self.writes.calls(), Ordering::Relaxed);
+        self.writes.reset();
+        self.loads.reset();
     }
 
     /// The time that the calls took.
@@ -107,7 +118,7 @@ where
     T: Store<u64, V>,
 {
     let source = cache.source();
-    let write_calls = source.writes.calls();
+    let write_calls = source.earlier_writes.load(Ordering::Relaxed) + source.writes.calls();
     let database_writes = write_calls.saturating_sub(source.failed_writes.load(Ordering::Relaxed));
     let queued = cache.pending() as u64;
 

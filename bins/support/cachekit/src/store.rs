@@ -1,14 +1,17 @@
 //! Times the calls of a store of cache entries, and injects the loss of invalidations.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use bench::{BoxError, Fact, Rng, Stage};
 use cache::{
-    Ack, Acks, Capability, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Result,
-    Store,
+    Ack, Acks, Capability, Entry, Error, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken,
+    Result, Store,
 };
 
 /// A store whose calls are timed. On request, it loses some of the invalidations.
@@ -24,6 +27,8 @@ pub struct TimedStore<T> {
     /// Called when `get` has found an entry.
     on_hit: fn(),
     loss: Loss,
+    /// The cache only counts the errors of its store.
+    first_error: OnceLock<String>,
 }
 
 /// Invalidations that are reported as delivered, although they are lost.
@@ -55,6 +60,7 @@ impl<T> TimedStore<T> {
             invalidations: stage()?,
             on_hit,
             loss,
+            first_error: OnceLock::new(),
         })
     }
 
@@ -79,6 +85,25 @@ impl<T> TimedStore<T> {
     /// Stops losing invalidations.
     pub fn recover(&self) {
         self.loss.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    /// `; the first: ...`, with the message of the first read, lease or fill that has failed; or nothing.
+    pub fn first_error_suffix(&self) -> String {
+        self.first_error
+            .get()
+            .map_or_else(String::new, |error| format!("; the first: {error}"))
+    }
+
+    /// Forgets the times so far.
+    pub(crate) fn reset_times(&self) {
+        for stage in [&self.reads, &self.fills, &self.invalidations] {
+            stage.reset();
+        }
+    }
+
+    #[cold]
+    fn remember(&self, error: &Error) {
+        self.first_error.get_or_init(|| error.to_string());
     }
 
     /// Lines for the report with the time that each kind of call took.
@@ -114,8 +139,10 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
 
     async fn get(&self, key: &u64) -> Result<Option<Entry<V>>> {
         let found = self.reads.time(self.inner.get(key)).await;
-        if let Ok(Some(_)) = &found {
-            (self.on_hit)();
+        match &found {
+            Ok(Some(_)) => (self.on_hit)(),
+            Ok(None) => {}
+            Err(error) => self.remember(error),
         }
         found
     }
@@ -125,11 +152,13 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
     }
 
     async fn lease(&self, key: &u64, request: LeaseRequest) -> Result<LeaseResponse<Entry<V>>> {
-        self.fills.time(self.inner.lease(key, request)).await
+        let response = self.fills.time(self.inner.lease(key, request)).await;
+        response.inspect_err(|error| self.remember(error))
     }
 
     async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<V>) -> Result<FillResponse> {
-        self.fills.time(self.inner.fill(key, token, fill)).await
+        let response = self.fills.time(self.inner.fill(key, token, fill)).await;
+        response.inspect_err(|error| self.remember(error))
     }
 
     async fn renew(&self, key: &u64, token: LeaseToken, ttl: Duration) -> Result<bool> {

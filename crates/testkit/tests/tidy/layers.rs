@@ -76,7 +76,7 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
 
     let allowed = match to_name {
         "testkit" => kind == DependencyKind::Development,
-        "bench" | "binkit" | "cachekit" | "servicekit" => is_binary,
+        "bench" | "binkit" | "cachekit" | "servicekit" | "tracekit" => is_binary,
         "launcher" => is_binary || name == "testkit",
         // `patterns` includes every binary.
         _ if name == "patterns" => true,

@@ -1,0 +1,281 @@
+//! `--trace`: whom a limit would have denied among a user's own clients.
+//!
+//! The times of the file are the clock. The replay calls the pure rule of each algorithm, which every backend
+//! mirrors, on one state for each client. A store would add nothing but a bound on the number of clients.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use anyhow::{bail, ensure};
+use bench::{ExitStatus, Usage, format::grouped};
+use clap::CommandFactory;
+use rate_limiter::{
+    Algorithm, Decision, Limit, Quota,
+    backend::{LimitState, Rule, State},
+};
+use serde::Serialize;
+use tracekit::{KeyKind, Needs, Report, Table, Times, Trace, TraceArgs, percent};
+
+use crate::{Args, all_algorithms::Algorithms};
+
+const DEFAULT_PER_MINUTE: u64 = 60;
+/// The least number of requests between two searches for states that can be dropped.
+const MIN_SWEEP_INTERVAL: u64 = 1 << 20;
+
+/// The result of one algorithm with one quota.
+#[derive(Serialize)]
+struct Row {
+    quota: String,
+    algorithm: &'static str,
+    denied_requests: u64,
+    denied_share: f64,
+    /// Requests that a queue admitted for later.
+    delayed_requests: u64,
+    denied_clients: u64,
+    most_denied: Vec<Client>,
+    /// The number of each denied client and its denials, in the order of the numbers.
+    #[serde(skip)]
+    denials: Vec<(u32, u64)>,
+}
+
+#[derive(Serialize)]
+struct Client {
+    #[serde(skip)]
+    number: u32,
+    key: String,
+    requests: u64,
+    denied: u64,
+}
+
+struct Replay {
+    trace: Trace,
+    /// The number of requests of each client.
+    requests: Vec<u64>,
+    /// The requests a second, which replace the times of the file.
+    rate: Option<f64>,
+    /// The number of clients to name.
+    top: usize,
+}
+
+pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    args.trace
+        .check(&args.run, !args.backend.is_memory())
+        .map_err(Usage)?;
+    TraceArgs::note_ignored(
+        &args.given,
+        &Args::command(),
+        &["algorithm", "quota", "top", "rate"],
+    );
+
+    let mut notes = Vec::new();
+    let quotas = match &args.quota[..] {
+        [] => vec![Quota::per_minute(DEFAULT_PER_MINUTE)?],
+        quotas => quotas.to_vec(),
+    };
+    let mut limits = Vec::new();
+    for quota in &quotas {
+        limits.push(limits_of(args, *quota, &mut notes)?);
+    }
+
+    let mut replay = Replay::new(args)?;
+    notes.extend(replay.notes(&quotas));
+
+    let mut tables = Vec::new();
+    let mut results = Vec::new();
+    for (quota, limits) in quotas.iter().zip(limits) {
+        let mut rows = Vec::new();
+        for (algorithm, limit) in limits {
+            rows.push(replay.run(algorithm, *quota, &limit)?);
+        }
+
+        tables.push(replay.totals(*quota, &rows));
+        tables.extend(replay.most_denied(*quota, &rows));
+        results.extend(rows);
+    }
+
+    let report = Report {
+        benchmark: "rate-limiter",
+        notes,
+        results,
+        tables,
+        plot: None,
+    };
+    report.write(&replay.trace, &args.run.output)?;
+    Ok(ExitStatus::Ok)
+}
+
+/// The limit of each algorithm that the flags choose. Of all algorithms, those that cannot have this quota
+/// are left out with a note.
+fn limits_of(args: &Args, quota: Quota, notes: &mut Vec<String>) -> anyhow::Result<Vec<(Algorithm, Limit)>> {
+    let chosen = if args.given.contains("algorithm") {
+        &args.algorithm
+    } else {
+        &Algorithms::All
+    };
+    let mut limits = Vec::new();
+    let mut refused = Vec::new();
+    let mut reason = String::new();
+
+    for algorithm in chosen.as_slice() {
+        match Limit::new(*algorithm, quota) {
+            Ok(limit) => limits.push((*algorithm, limit)),
+            Err(error) if matches!(chosen, Algorithms::All) => {
+                refused.push(algorithm.as_str());
+                reason = error.to_string();
+            }
+            Err(error) => bail!(Usage(format!("--quota: {error}"))),
+        }
+    }
+
+    ensure!(!limits.is_empty(), Usage(format!("--quota: {reason}")));
+    if !refused.is_empty() {
+        notes.push(format!("{quota} is not for {}: {reason}", refused.join(", ")));
+    }
+    Ok(limits)
+}
+
+impl Replay {
+    fn new(args: &Args) -> anyhow::Result<Self> {
+        let times = match args.run.rate {
+            Some(_) => Times::Unused,
+            None => Times::Required("add --rate N to replay N requests a second"),
+        };
+        let keys = KeyKind::Clients;
+        let mut trace = Trace::read(&args.trace, &args.run, Needs { keys, times })?;
+
+        let mut requests = vec![0; trace.key_count()];
+        trace.replay("counting", |request| requests[request.key as usize] += 1)?;
+
+        Ok(Self {
+            trace,
+            requests,
+            rate: args.run.rate,
+            top: args.top,
+        })
+    }
+
+    fn notes(&self, quotas: &[Quota]) -> Option<String> {
+        if let Some(rate) = self.rate {
+            return Some(format!("the requests arrive evenly, {rate} a second (--rate)"));
+        }
+
+        // Requests that share a time arrive at once. That matters only if the period has few steps.
+        let step = self.trace.coarse_step()?;
+        let is_too_coarse = quotas.iter().any(|quota| quota.period() < 10 * step);
+        is_too_coarse
+            .then(|| format!("the times are in steps of {step:?}, so bursts look sharper than they were"))
+    }
+
+    fn run(&mut self, algorithm: Algorithm, quota: Quota, limit: &Limit) -> anyhow::Result<Row> {
+        let clients = self.requests.len();
+        let mut states = vec![LimitState::default(); clients];
+        let mut denied = vec![0; clients];
+        let mut delayed_requests = 0;
+
+        let sweep_interval = MIN_SWEEP_INTERVAL.max(clients as u64);
+        let mut index: u64 = 0;
+        self.trace.replay(&format!("{algorithm}, {quota}"), |request| {
+            let now = self
+                .rate
+                .map_or(request.micros, |rate| (index as f64 * 1e6 / rate) as u64);
+            match limit.take(&mut states[request.key as usize], now, 1) {
+                Decision::Allowed { delay, .. } => delayed_requests += u64::from(!delay.is_zero()),
+                _ => denied[request.key as usize] += 1,
+            }
+
+            index += 1;
+            if index.is_multiple_of(sweep_interval) {
+                drop_expired(&mut states, now);
+            }
+        })?;
+
+        let denials: Vec<(u32, u64)> = (0..).zip(denied).filter(|(_, denied)| *denied > 0).collect();
+        let denied_requests = denials.iter().map(|(_, denied)| denied).sum();
+        Ok(Row {
+            quota: quota.to_string(),
+            algorithm: algorithm.as_str(),
+            denied_requests,
+            denied_share: denied_requests as f64 / self.trace.requests() as f64,
+            delayed_requests,
+            denied_clients: denials.len() as u64,
+            most_denied: self.top_clients(denials.clone()),
+            denials,
+        })
+    }
+
+    fn top_clients(&self, mut denials: Vec<(u32, u64)>) -> Vec<Client> {
+        denials.sort_by_key(|(_, denied)| Reverse(*denied));
+
+        let client = |(number, denied)| Client {
+            number,
+            key: self.trace.key_text(number).into_owned(),
+            requests: self.requests[number as usize],
+            denied,
+        };
+        denials.into_iter().take(self.top).map(client).collect()
+    }
+
+    fn totals(&self, quota: Quota, rows: &[Row]) -> Table {
+        let headings = [
+            "algorithm",
+            "denied requests",
+            "share",
+            "denied clients",
+            "share",
+            "delayed requests",
+        ];
+        let mut table = Table::new(format!("What {quota} would have denied"), &headings);
+
+        for row in rows {
+            table.rows.push(vec![
+                row.algorithm.to_owned(),
+                grouped(row.denied_requests),
+                percent(row.denied_requests, self.trace.requests()),
+                grouped(row.denied_clients),
+                percent(row.denied_clients, self.requests.len() as u64),
+                grouped(row.delayed_requests),
+            ]);
+        }
+        table
+    }
+
+    /// The clients with the most denials under any algorithm; `None` if there are none.
+    fn most_denied(&self, quota: Quota, rows: &[Row]) -> Option<Table> {
+        let candidates = rows.iter().flat_map(|row| &row.most_denied);
+        let mut clients = Vec::from_iter(candidates.map(|client| client.number).collect::<BTreeSet<_>>());
+        clients.sort_by_key(|client| Reverse(rows.iter().map(|row| row.denials_of(*client)).max()));
+        clients.truncate(self.top);
+
+        let mut table = Table::new(
+            format!("Whom {quota} would have denied most"),
+            &["client", "requests"],
+        );
+        table
+            .headings
+            .extend(rows.iter().map(|row| row.algorithm.to_owned()));
+
+        for client in clients {
+            let mut cells = vec![
+                self.trace.printable_key(client),
+                grouped(self.requests[client as usize]),
+            ];
+            cells.extend(rows.iter().map(|row| grouped(row.denials_of(client))));
+            table.rows.push(cells);
+        }
+        (!table.rows.is_empty()).then_some(table)
+    }
+}
+
+impl Row {
+    fn denials_of(&self, client: u32) -> u64 {
+        let found = self.denials.binary_search_by_key(&client, |(number, _)| *number);
+        found.map_or(0, |index| self.denials[index].1)
+    }
+}
+
+/// Resets the clients whose quota is full again. A sliding window log would otherwise keep the last requests
+/// of every client that ever came.
+fn drop_expired(states: &mut [LimitState], now: u64) {
+    for state in states.iter_mut().filter(|state| state.fresh_at() <= now) {
+        *state = LimitState::default();
+    }
+}

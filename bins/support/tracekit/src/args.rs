@@ -1,0 +1,119 @@
+//! The flags that name a trace and say how to read it.
+
+use std::{
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use bench::RunArgs;
+use binkit::GivenFlags;
+use clap::{Args, Command, ValueEnum};
+
+use crate::time::{Day, TimeFormat};
+
+/// The file to replay, and how to read it.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Your own traffic")]
+pub struct TraceArgs {
+    /// Replay the requests in this file instead of generated ones: an access log of nginx or Apache, JSON
+    /// lines, CSV, or one key a line; plain or gzip; - is standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) trace: Option<PathBuf>,
+    /// Field that has the key: a name, the number of a column, or several like ip,path [default: the client
+    /// for a limiter, the URL or key for a cache]
+    #[arg(long, value_name = "FIELD", requires = "trace")]
+    pub(crate) trace_key: Option<String>,
+    /// Field that has the time, or several like date,time [default: found by its name]
+    #[arg(long, value_name = "FIELD", requires = "trace")]
+    pub(crate) trace_time: Option<String>,
+    /// How times are written: s, ms, us, ns, days (of a spreadsheet), iso, or a pattern like
+    /// '%d/%m/%Y %H:%M:%S' [default: found from the first lines]
+    #[arg(long, value_name = "FORMAT", requires = "trace")]
+    pub(crate) trace_time_format: Option<TimeFormat>,
+    /// Format of the file [default: found from the first lines]
+    #[arg(long, value_name = "FORMAT", requires = "trace")]
+    pub(crate) trace_format: Option<Format>,
+    /// Replay only this day, in the time zone of the file: yesterday, today, or a date like 2026-12-31
+    #[arg(long, value_name = "DAY", requires = "trace")]
+    pub(crate) trace_day: Option<Day>,
+}
+
+/// The values of `--trace-format`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    AccessLog,
+    Json,
+    Csv,
+    Keys,
+}
+
+binkit::shown_as_flags!(Format);
+
+impl TraceArgs {
+    /// Whether a trace is to be replayed.
+    #[must_use]
+    pub const fn is_given(&self) -> bool {
+        self.trace.is_some()
+    }
+
+    /// These flags as arguments for another command.
+    #[must_use]
+    pub fn to_flags(&self) -> Vec<OsString> {
+        let time_format = self.trace_time_format.as_ref().map(ToString::to_string);
+        let format = self.trace_format.map(|format| format.to_string());
+        let day = self.trace_day.map(|day| day.to_string());
+        let flags = [
+            ("--trace=", self.trace.clone().map(OsString::from)),
+            ("--trace-key=", self.trace_key.clone().map(OsString::from)),
+            ("--trace-time=", self.trace_time.clone().map(OsString::from)),
+            ("--trace-time-format=", time_format.map(OsString::from)),
+            ("--trace-format=", format.map(OsString::from)),
+            ("--trace-day=", day.map(OsString::from)),
+        ];
+
+        flags
+            .into_iter()
+            .filter_map(|(flag, value)| Some(OsString::from_iter([flag.into(), value?])))
+            .collect()
+    }
+
+    /// Refuses the flags that a replay cannot honour. `uses_server` says whether they name a server.
+    ///
+    /// # Errors
+    ///
+    /// Returns one line for the user.
+    pub fn check(&self, run: &RunArgs, uses_server: bool) -> Result<(), String> {
+        if uses_server {
+            return Err(
+                "--trace replays in memory, by the clock of the file; leave the server out".to_owned(),
+            );
+        }
+        if run.output.hgrm.is_some() || !run.fail_on.is_empty() {
+            return Err("--trace measures no speed, so --hgrm and --fail-on do not go with it".to_owned());
+        }
+
+        let mut reports = [&run.output.json, &run.output.report].into_iter().flatten();
+        if let Some(path) = reports.find(|path| self.is_trace_file(path)) {
+            return Err(format!("a report would overwrite the trace {}", path.display()));
+        }
+        run.output.check()
+    }
+
+    /// Names on standard error the flags of `command` that were given, but play no part in a replay. `used`
+    /// has the fields of the binary that do.
+    pub fn note_ignored(given: &GivenFlags, command: &Command, used: &[&str]) {
+        const ALWAYS_USED: [&str; 4] = ["backend", "json", "report", "quiet"];
+
+        let ignored = command.get_arguments().filter(|flag| {
+            let id = flag.get_id().as_str();
+            !id.starts_with("trace") && !ALWAYS_USED.contains(&id) && !used.contains(&id)
+        });
+        given.note_ignored("--trace", ignored);
+    }
+
+    fn is_trace_file(&self, path: &Path) -> bool {
+        let trace = self.trace.as_ref().and_then(|trace| fs::canonicalize(trace).ok());
+        trace.is_some_and(|trace| trace.is_file() && fs::canonicalize(path).is_ok_and(|path| path == trace))
+    }
+}

@@ -1,0 +1,204 @@
+//! The results of a replay: as text, as JSON, and as a page.
+
+use bench::{
+    Output,
+    html::{self, escape},
+};
+use serde::Serialize;
+
+use crate::{Trace, summary::Summary};
+
+/// All binaries have the version of the workspace.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const SCHEMA: u32 = 1;
+
+/// What a replay has found. `R` is one element of `results` in the JSON report.
+#[derive(Debug)]
+pub struct Report<R> {
+    /// The name of the binary.
+    pub benchmark: &'static str,
+    /// What the replay has assumed, or left out.
+    pub notes: Vec<String>,
+    /// The results for programs.
+    pub results: Vec<R>,
+    /// The results for people.
+    pub tables: Vec<Table>,
+    /// A plot above the tables of the page.
+    pub plot: Option<html::LinePlot>,
+}
+
+/// A table of plain text. Its first column names the rows, and the others have numbers.
+#[derive(Debug)]
+pub struct Table {
+    /// What the table shows.
+    pub title: String,
+    /// The name of each column.
+    pub headings: Vec<String>,
+    /// The cells of each row.
+    pub rows: Vec<Vec<String>>,
+}
+
+#[derive(Serialize)]
+struct Document<'a, R> {
+    /// Tells this report from that of a load test.
+    kind: &'static str,
+    schema: u32,
+    benchmark: &'static str,
+    version: &'static str,
+    trace: &'a Summary,
+    notes: &'a [String],
+    results: &'a [R],
+}
+
+impl<R: Serialize> Report<R> {
+    /// Prints the report, and writes the files of `--json` and `--report`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error of an output. The others are still attempted.
+    pub fn write(&self, trace: &Trace, output: &Output) -> anyhow::Result<()> {
+        let notes = [trace.summary.notes(), self.notes.clone()].concat();
+        let mut results = vec![output.print(&self.text(trace, &notes)).map_err(Into::into)];
+
+        if let Some(path) = &output.json {
+            let document = Document {
+                kind: "trace",
+                schema: SCHEMA,
+                benchmark: self.benchmark,
+                version: VERSION,
+                trace: &trace.summary,
+                notes: &notes,
+                results: &self.results,
+            };
+            results.push(bench::write_file(path, &serde_json::to_string_pretty(&document)?));
+        }
+        if let Some(path) = &output.report {
+            results.push(bench::write_file(path, &self.page(trace, &notes)));
+        }
+
+        results
+            .into_iter()
+            .collect::<Result<(), _>>()
+            .map_err(anyhow::Error::from_boxed)
+    }
+
+    fn text(&self, trace: &Trace, notes: &[String]) -> String {
+        let summary = &trace.summary;
+        let headline = summary.headline(trace.kind);
+        let mut text = format!("{}: {headline}\n  read as {}\n", summary.file, summary.read_as);
+
+        for note in notes {
+            text += &format!("  {note}\n");
+        }
+        for table in &self.tables {
+            text += &format!("\n{}\n{}", table.title, table.text());
+        }
+        text
+    }
+
+    fn page(&self, trace: &Trace, notes: &[String]) -> String {
+        let summary = &trace.summary;
+        let headline = escape(&summary.headline(trace.kind));
+        let mut body = format!(
+            "<p class=\"lead\">{headline}. Read as {}.</p>\n",
+            escape(&summary.read_as)
+        );
+
+        if !notes.is_empty() {
+            let items: String = notes
+                .iter()
+                .map(|note| format!("<li>{}</li>\n", escape(note)))
+                .collect();
+            body += &format!("<ul class=\"notes\" style=\"overflow-wrap: anywhere\">\n{items}</ul>\n");
+        }
+        if let Some(plot) = &self.plot {
+            body += &format!("<section>\n{}</section>\n", plot.render());
+        }
+        for table in &self.tables {
+            let headings: Vec<&str> = table.headings.iter().map(String::as_str).collect();
+            let cells = html::table(&table.title, &headings, &table.rows);
+            body += &format!(
+                "<section>\n<h2>{}</h2>\n{cells}</section>\n",
+                escape(&table.title)
+            );
+        }
+
+        html::page(
+            &format!("{}: a replay of {}", self.benchmark, summary.file),
+            &body,
+        )
+    }
+}
+
+impl Table {
+    /// A table without rows.
+    #[must_use]
+    pub fn new(title: impl Into<String>, headings: &[&str]) -> Self {
+        Self {
+            title: title.into(),
+            headings: headings.iter().map(|&heading| heading.to_owned()).collect(),
+            rows: Vec::new(),
+        }
+    }
+
+    /// A heading has one word a line, so that many columns fit a terminal.
+    fn text(&self) -> String {
+        let words: Vec<Vec<&str>> = self
+            .headings
+            .iter()
+            .map(|heading| heading_lines(heading))
+            .collect();
+        let height = words.iter().map(Vec::len).max().unwrap_or_default();
+
+        let mut lines: Vec<Vec<&str>> = Vec::new();
+        for from_bottom in (0..height).rev() {
+            let cells = words
+                .iter()
+                .map(|words| words.iter().rev().nth(from_bottom).copied());
+            lines.push(cells.map(Option::unwrap_or_default).collect());
+        }
+        lines.extend(
+            self.rows
+                .iter()
+                .map(|row| row.iter().map(String::as_str).collect()),
+        );
+
+        let mut widths = vec![0; self.headings.len()];
+        for (column, cell) in lines.iter().flat_map(|cells| cells.iter().enumerate()) {
+            widths[column] = widths[column].max(cell.chars().count());
+        }
+
+        lines.iter().map(|cells| aligned(cells, &widths)).collect()
+    }
+}
+
+/// Breaks a long heading after its spaces and hyphens.
+fn heading_lines(heading: &str) -> Vec<&str> {
+    const MAX_UNBROKEN: usize = 8;
+
+    if heading.len() <= MAX_UNBROKEN {
+        return vec![heading];
+    }
+    heading.split_inclusive([' ', '-']).map(str::trim_end).collect()
+}
+
+fn aligned(cells: &[&str], widths: &[usize]) -> String {
+    let mut line = String::new();
+    for (column, (cell, width)) in cells.iter().zip(widths).enumerate() {
+        line += &match column {
+            0 => format!("  {cell:<width$}"),
+            _ => format!("  {cell:>width$}"),
+        };
+    }
+    format!("{}\n", line.trim_end())
+}
+
+/// Formats `part` of `whole` as `12.34 %`. A part that is not zero never looks like it.
+#[must_use]
+pub fn percent(part: u64, whole: u64) -> String {
+    let percent = 100.0 * part as f64 / whole.max(1) as f64;
+    if part > 0 && percent < 0.005 {
+        return "<0.01 %".to_owned();
+    }
+    format!("{percent:.2} %")
+}

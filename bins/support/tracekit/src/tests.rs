@@ -1,0 +1,314 @@
+//! Reads the same requests in each format, and files that must be refused.
+
+use std::io::{Cursor, Write};
+
+use clap::Parser;
+use flate2::{Compression, write::GzEncoder};
+
+use crate::{KeyKind, Needs, Times, Trace, TraceArgs, text::printable};
+
+/// 2026-03-14 10:00:00 UTC.
+const START: u64 = 1_773_482_400;
+
+const CLIENTS: Needs = Needs {
+    keys: KeyKind::Clients,
+    times: Times::Required("add times"),
+};
+const OBJECTS: Needs = Needs {
+    keys: KeyKind::Objects,
+    times: Times::Unused,
+};
+
+const LOG: &str = r#"192.0.2.1 - - [14/Mar/2026:11:00:00 +0100] "GET /a?x=1 HTTP/1.1" 200 5 "-" "one \"1\"" "203.0.113.9, 10.0.0.1"
+192.0.2.2 - ann [14/Mar/2026:11:00:02 +0100] "POST /b HTTP/1.1" 201 5
+192.0.2.1 - - [14/Mar/2026:11:00:01 +0100] "GET /c HTTP/1.1" 404 - "-" "cut off
+"#;
+
+#[derive(Parser)]
+struct Flags {
+    #[command(flatten)]
+    trace: TraceArgs,
+}
+
+fn args(flags: &[&str]) -> TraceArgs {
+    Flags::parse_from(["test", "--trace", "-"].iter().chain(flags)).trace
+}
+
+/// Reads with a buffer that puts a request in order if it is at most 4 lines late.
+fn read(file: impl AsRef<[u8]>, flags: &[&str], needs: Needs) -> anyhow::Result<Trace> {
+    let mut trace = Trace::new(needs.keys, 4, true);
+    trace.fill(Box::new(Cursor::new(file.as_ref().to_vec())), &args(flags), needs)?;
+    Ok(trace)
+}
+
+/// Each request as `key@second`, or as `key` if there are no times.
+fn requests(trace: &mut Trace) -> String {
+    let mut all = Vec::new();
+    trace.replay("", |request| all.push(request)).unwrap();
+
+    let shown = all
+        .iter()
+        .map(|request| match request.micros.checked_sub(START * 1_000_000) {
+            Some(micros) => format!("{}@{}", trace.key_text(request.key), micros as f64 / 1e6),
+            None => trace.key_text(request.key).into_owned(),
+        });
+    shown.collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn check(file: impl AsRef<[u8]>, flags: &[&str], needs: Needs, expected: &str) {
+    let mut trace = read(file, flags, needs).unwrap();
+    assert_eq!(
+        requests(&mut trace),
+        expected,
+        "read as {}",
+        trace.summary.read_as
+    );
+    assert_eq!(trace.summary.unread_lines, 0, "{:?}", trace.summary.unread);
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn an_access_log_is_read_however_it_was_saved() {
+    let (first, second) = LOG.as_bytes().split_at(100);
+    let with_prefix = |prefix: &str| LOG.replace("192.0.2.", &format!("{prefix}192.0.2.")).into_bytes();
+
+    for file in [
+        LOG.as_bytes().to_vec(),
+        [gzip(first), gzip(second)].concat(),
+        format!("\u{feff}{}\r\n\x1a", LOG.replace('\n', "\r\n")).into_bytes(),
+        LOG.replace('\n', "\r").into_bytes(),
+        format!("\0\0\0\0{LOG}").into_bytes(),
+        format!("\u{feff}{LOG}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect(),
+        LOG.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        with_prefix("example.org:443 "),
+        with_prefix("web-1  | "),
+        LOG.replace(".1 - -", ".1, 10.0.0.1 - -").into_bytes(),
+        LOG.replace("ann", "ann lee").into_bytes(),
+    ] {
+        check(file, &[], CLIENTS, "192.0.2.1@0 192.0.2.1@1 192.0.2.2@2");
+    }
+}
+
+#[test]
+fn the_key_is_any_field_or_several() {
+    for (key, expected) in [
+        ("user", "ann@2"),
+        ("forwarded-for", "203.0.113.9@0"),
+        ("agent", r#"one \"1\"@0 cut off@1"#),
+        ("Method,path", "GET /a@0 GET /c@1 POST /b@2"),
+    ] {
+        check(LOG, &["--trace-key", key], CLIENTS, expected);
+    }
+}
+
+#[test]
+fn a_cache_gets_the_urls_of_reads_and_learns_which_exist() {
+    let mut trace = read(LOG, &[], OBJECTS).unwrap();
+    assert_eq!(requests(&mut trace), "/a?x=1 /c");
+    assert_eq!(trace.found_keys(), Some(&[true, false][..]));
+    assert_eq!(trace.summary.other_methods, 1);
+}
+
+#[test]
+fn json_and_tables_give_the_same_requests() {
+    for file in [
+        "{\"ts\":1773482400,\"request\":{\"remote_ip\":\"a\"}}\n{\"request\":{\"remote_ip\":\"b\"},\"ts\":1773482401.5}",
+        "{\"@timestamp\":\"2026-03-14T10:00:00Z\",\"user\":\"a\"}\n{\"@timestamp\":\"2026-03-14T12:00:01.5+02:00\",\"user\":\"b\"}",
+        "time,client\n1773482400000,a\n1773482401500,b",
+        "time\tname\n1773482400000000000\ta\n1773482401500000000\tb",
+        "Requests by client\n\nClient IP;Time\n a ;1773482400,0\n;\nClient IP;Time\n\"b\";1773482401,5\n",
+        "note,key,timestamp\n\"x,\n\"\"y\"\"\",a,2026-03-14 10:00:00\n,b,2026-03-14 10:00:01.500",
+        "Date,Time,User\n3/14/26,10:00:00 AM,a\n3/14/26,10:00:01.5 AM,b",
+        "time|ip\n14.03.2026 10:00:00|a\n14.03.2026 10:00:01.5|b",
+        "#Version: 1.0\n#Fields: date time c-ip\n2026-03-14 10:00:00 a\n2026-03-14 10:00:01.5 b",
+    ] {
+        check(file, &[], CLIENTS, "a@0 b@1.5");
+    }
+
+    let by_number = ["--trace-key", "2", "--trace-time", "1"];
+    check(
+        "1773482400  a 9\n1773482401.5 b 9",
+        &by_number,
+        CLIENTS,
+        "a@0 b@1.5",
+    );
+    check(
+        "when,who\n1773482400,a\n1773482401.5,b",
+        &by_number,
+        CLIENTS,
+        "a@0 b@1.5",
+    );
+    check(
+        "time,ip\n46095.416666667,a",
+        &["--trace-time-format", "days"],
+        CLIENTS,
+        "a@0",
+    );
+    check(
+        "time,ip\n1773482400,192.0.2.1:4711\n1773482400,[::1]:80",
+        &[],
+        CLIENTS,
+        "192.0.2.1@0 ::1@0",
+    );
+}
+
+#[test]
+fn a_list_has_one_key_a_line() {
+    check(
+        "/user\n/a,b\n\n# comment\n#tag\n\"/user\" \n",
+        &[],
+        OBJECTS,
+        "/user /a,b #tag /user",
+    );
+    check("Key\n7\n8", &[], OBJECTS, "7 8");
+    check(
+        "new york\nle mans",
+        &["--trace-format", "keys"],
+        OBJECTS,
+        "new york le mans",
+    );
+    check(b"caf\xe9\ncaf\xe8", &[], OBJECTS, "caf\u{e9} caf\u{e8}");
+}
+
+#[test]
+fn unreadable_lines_are_named_and_the_others_are_read() {
+    let long = "x".repeat(2 << 20);
+    let file = format!("time,ip\n1,a\n2,\"b\n3,c\nsoon,d\n5,e,f\n{long}\n7,g\n8,h\n");
+    let mut trace = read(file, &[], CLIENTS).unwrap();
+
+    assert_eq!(requests(&mut trace), "a c g h");
+    let lines: Vec<u64> = trace.summary.unread.iter().map(|unread| unread.line).collect();
+    assert_eq!(lines, [3, 5, 6, 7]);
+    assert!(
+        trace
+            .summary
+            .notes()
+            .iter()
+            .any(|note| note.starts_with("line 5: \"soon\" is not a time"))
+    );
+}
+
+#[test]
+fn requests_are_put_in_order_across_the_buffer() {
+    // Each group of four is reversed, and the last line belongs at the start.
+    let seconds = (1..=200).map(|index| (index + 1) ^ 3).chain([0]);
+    let file: String = seconds.map(|second| format!("{second},k{second}\n")).collect();
+    let mut trace = read(format!("time,key\n{file}"), &[], CLIENTS).unwrap();
+
+    let mut times = Vec::new();
+    trace.replay("", |request| times.push(request.micros)).unwrap();
+    assert!(times.is_sorted());
+    assert_eq!((times.len(), trace.key_count()), (200, 200));
+    assert_eq!(trace.summary.unread[0].line, 202);
+}
+
+#[test]
+fn a_day_is_that_of_the_time_zone_of_the_file() {
+    let file = "time,ip\n2026-03-14T23:59:59+14:00,a\n2026-03-15T00:00:00+14:00,b";
+    check(file, &["--trace-day", "2026-03-15"], CLIENTS, "b@0");
+
+    let now = jiff::Timestamp::now().as_second();
+    let file: String = (0..4)
+        .map(|day| format!("{},k{day}\n", now - day * 86_400))
+        .collect();
+    let trace = read(format!("time,ip\n{file}"), &["--trace-day", "yesterday"], CLIENTS).unwrap();
+    // The day may have changed since `now`.
+    let expected = if jiff::Timestamp::now().as_second() / 86_400 == now / 86_400 {
+        "k1"
+    } else {
+        "k0"
+    };
+    assert_eq!((trace.requests(), &*trace.key_text(0)), (1, expected));
+}
+
+#[test]
+fn what_is_in_doubt_is_refused_with_the_remedy() {
+    let packed = gzip(LOG.as_bytes());
+    let newest_first: String = (0..50).rev().map(|second| format!("{second},a\n")).collect();
+    let newest_first = format!("time,ip\n{newest_first}");
+
+    let cases: [(&[u8], &[&str], &str); 16] = [
+        (b"\n\n", &[], "it is empty"),
+        (b"time,ip\n", &[], "it has no requests"),
+        (b"a\nb", &[], "the file has no times; add times"),
+        (b"\x01\x02\x03\n\x04\x05", &[], "not a text file"),
+        (b"\x28\xb5\x2f\xfd", &[], "zstdcat"),
+        (&packed[..packed.len() - 9], &[], "cut off"),
+        (b"[\n{\"ip\": 1}\n]", &[], "jq -c"),
+        (b"time,op,lbn\n1,2,3", &[], "--trace-key: op, lbn"),
+        (b"time,ip,ip\n1,a,b", &[], "2 (ip) or 3 (ip)"),
+        (b"2026/03/14 [error] 7#7: oh\n", &[], "--trace-format keys"),
+        (
+            b"time,ip\n01/02/2026 10:00,a",
+            &[],
+            "'%d/%m/%Y %H:%M', or '%m/%d/%Y %H:%M'",
+        ),
+        (b"time,ip\n46095.5,a", &[], "seconds or a day of a spreadsheet"),
+        (newest_first.as_bytes(), &[], "sort the file"),
+        (LOG.as_bytes(), &["--trace-key", "token"], "they have ip, user"),
+        (
+            LOG.as_bytes(),
+            &["--trace-time-format", "ms"],
+            "most lines cannot be read",
+        ),
+        (
+            LOG.as_bytes(),
+            &["--trace-day", "2026-03-15"],
+            "the last is from 2026-03-14",
+        ),
+    ];
+    for (file, flags, reason) in cases {
+        let message = format!("{:#}", read(file, flags, CLIENTS).expect_err(reason));
+        assert!(message.contains(reason), "{message}");
+    }
+}
+
+#[test]
+fn a_key_cannot_command_a_terminal() {
+    assert_eq!(
+        printable("\x1b[2J\u{202e}\u{9b}ä\"".as_bytes()),
+        r#"\u{1b}[2J\u{202e}\u{9b}ä""#
+    );
+
+    let long = printable(format!("{}end", "é".repeat(500)).as_bytes());
+    assert!(long.chars().count() == 60 && long.ends_with("éend"), "{long}");
+}
+
+#[test]
+fn the_flags_can_be_passed_on() {
+    let given = args(&[
+        "--trace-key=-a",
+        "--trace-time=b",
+        "--trace-time-format=ms",
+        "--trace-format=csv",
+        "--trace-day=today",
+    ]);
+    let passed = Flags::parse_from(["test".into()].into_iter().chain(given.to_flags())).trace;
+    assert_eq!(passed.to_flags().len(), 6);
+    assert_eq!(passed.to_flags(), given.to_flags());
+}
+
+#[test]
+fn no_damage_causes_a_panic() {
+    let samples: [&[u8]; 3] = [
+        LOG.as_bytes(),
+        b"title\ntime;key\n1;\"a\nb\"\n2,5;c\n3;d",
+        b"{\"ts\":1773482400.25,\"a\":{\"ip\":\"[::1]:80\"}}\n{\"ts\":1773482401}",
+    ];
+    testkit::check_mutations(&samples, |file| {
+        if let Ok(mut trace) = read(file, &[], CLIENTS) {
+            let mut count = 0;
+            trace.replay("", |_| count += 1).unwrap();
+            assert_eq!(count, trace.requests());
+        }
+    });
+}

@@ -1,0 +1,333 @@
+//! Reads a trace from its first line to its last, and replays it.
+
+use std::{borrow::Cow, env, fs::File, io, path::Path, time::Duration};
+
+use anyhow::{Context, bail, ensure};
+use bench::{RunArgs, format::grouped};
+
+use crate::{
+    KeyKind, Needs, Request, TraceArgs,
+    fields::{Fields, Names, cell, is_read, joined},
+    keys::Keys,
+    layout::{Cells, Layout},
+    lines::{Input, Line, Lines},
+    progress::Progress,
+    spool::{MAX_DISPLACEMENT, Spool},
+    summary::Summary,
+    text::{counted, decode, printable, quoted},
+    time::{Day, Time},
+};
+
+const LINES_PER_PROGRESS: u64 = 100_000;
+
+/// The requests of a file, ready to be replayed.
+#[derive(Debug)]
+pub struct Trace {
+    pub(crate) summary: Summary,
+    pub(crate) kind: KeyKind,
+    keys: Keys,
+    /// For each key, whether a request found it. `None` if the file has no HTTP status.
+    found: Option<Vec<bool>>,
+    spool: Spool,
+    progress: Progress,
+}
+
+impl Trace {
+    /// Reads the file that `args` name.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that begins with the name of the file if it cannot be read, if a field or the format
+    /// of its times is in doubt, if most of its lines are unreadable, or if it has no request.
+    pub fn read(args: &TraceArgs, run: &RunArgs, needs: Needs) -> anyhow::Result<Self> {
+        let path = args.trace.as_deref().context("no trace is given")?;
+        let (name, input): (String, Input) = if path == Path::new("-") {
+            ("standard input".to_owned(), Box::new(io::stdin()))
+        } else {
+            let name = path.display().to_string();
+            (name.clone(), Box::new(File::open(path).context(name)?))
+        };
+
+        let mut trace = Self::new(needs.keys, MAX_DISPLACEMENT, run.quiet);
+        let result = trace.fill(input, args, needs);
+        trace.progress.clear();
+        result.with_context(|| name.clone())?;
+
+        trace.summary.file = name;
+        Ok(trace)
+    }
+
+    pub(crate) fn new(kind: KeyKind, max_displacement: usize, is_quiet: bool) -> Self {
+        Self {
+            summary: Summary::default(),
+            kind,
+            keys: Keys::default(),
+            found: None,
+            spool: Spool::new(max_displacement),
+            progress: Progress::new(is_quiet),
+        }
+    }
+
+    pub(crate) fn fill(&mut self, input: Input, args: &TraceArgs, needs: Needs) -> anyhow::Result<()> {
+        let mut lines = Lines::new(input)?;
+        let (layout, fields) = examine(&lines.sample()?, args, needs)?;
+        self.summary.read_as = describe(&layout, &fields, &lines.wrappers);
+        self.found = fields.status.map(|_| Vec::new());
+
+        let mut reader = Reader {
+            trace: self,
+            fields,
+            day: args.trace_day,
+            last_time: None,
+            too_late: 0,
+        };
+        while let Some(mut line) = lines.next()? {
+            layout.complete(&mut line, &mut lines)?;
+            match layout.cells(&line) {
+                Ok(Some(cells)) => reader.add(&line, &cells)?,
+                Ok(None) => {}
+                Err(reason) => reader.trace.summary.add_unread(&line, reason),
+            }
+
+            if line.number.is_multiple_of(LINES_PER_PROGRESS) {
+                reader
+                    .trace
+                    .progress
+                    .show(&format!("reading line {}", grouped(line.number)));
+            }
+        }
+
+        reader.finish(lines.count)
+    }
+
+    /// Calls `visit` for each request. A terminal shows `label` meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the temporary file cannot be read.
+    pub fn replay(&mut self, label: &str, visit: impl FnMut(Request)) -> anyhow::Result<()> {
+        self.progress.show(&format!("replaying: {label}"));
+        let result = self.spool.replay(visit);
+        self.progress.clear();
+        result.with_context(spool_failure)
+    }
+
+    /// The number of requests, which is at least 1.
+    #[must_use]
+    pub const fn requests(&self) -> u64 {
+        self.summary.requests
+    }
+
+    /// The number of distinct keys, which is at least 1.
+    #[must_use]
+    pub const fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The bytes of the key with this number.
+    #[must_use]
+    pub fn key(&self, key: u32) -> &[u8] {
+        self.keys.get(key)
+    }
+
+    /// The whole key as text, for JSON.
+    #[must_use]
+    pub fn key_text(&self, key: u32) -> Cow<'_, str> {
+        decode(self.key(key))
+    }
+
+    /// The key for a table: shortened, and with escapes for control characters.
+    #[must_use]
+    pub fn printable_key(&self, key: u32) -> String {
+        printable(self.key(key))
+    }
+
+    /// For each key, whether some request for it had another status than 404 and 410. `None` if the file has
+    /// no status.
+    #[must_use]
+    pub fn found_keys(&self) -> Option<&[bool]> {
+        self.found.as_deref()
+    }
+
+    /// Whether the requests have times.
+    #[must_use]
+    pub const fn has_times(&self) -> bool {
+        self.summary.first_time.is_some()
+    }
+
+    /// A second or a minute, if all times are whole ones.
+    #[must_use]
+    pub fn coarse_step(&self) -> Option<Duration> {
+        self.summary.coarse_step().map(Duration::from_micros)
+    }
+}
+
+/// Finds the format and the fields from the first lines.
+fn examine(sample: &[Line], args: &TraceArgs, needs: Needs) -> anyhow::Result<(Layout, Fields)> {
+    ensure!(!sample.is_empty(), "it is empty");
+    let layout = Layout::detect(sample, args.trace_format, &Names::new(args))?;
+
+    let rows: Vec<Cells<'_>> = sample
+        .iter()
+        .filter_map(|line| layout.cells(line).ok()?)
+        .collect();
+    if rows.is_empty() {
+        let unread = sample
+            .iter()
+            .find_map(|line| Some((line.number, layout.cells(line).err()?)));
+        let cause = unread.map(|(number, reason)| format!("; line {number}: {reason}"));
+        bail!(
+            "read as {}, it has no requests{}",
+            layout.describe(),
+            cause.unwrap_or_default()
+        );
+    }
+
+    let fields = Fields::choose(&layout, &rows, args, needs)?;
+    Ok((layout, fields))
+}
+
+fn describe(layout: &Layout, fields: &Fields, wrappers: &[&str]) -> String {
+    let mut text = layout.describe();
+    if !wrappers.is_empty() {
+        text += &format!(" ({})", wrappers.join(", "));
+    }
+    if !matches!(layout, Layout::Keys { .. }) {
+        text += &format!("; {}", fields.describe());
+    }
+    text
+}
+
+fn spool_failure() -> String {
+    let directory = env::temp_dir();
+    format!(
+        "the requests cannot be kept in {}; TMPDIR chooses another directory",
+        directory.display()
+    )
+}
+
+/// Adds the requests of lines to a trace.
+struct Reader<'a> {
+    trace: &'a mut Trace,
+    fields: Fields,
+    day: Option<Day>,
+    /// The latest time that was parsed, and its text. A busy log repeats it for many lines.
+    last_time: Option<(Vec<u8>, Time)>,
+    /// The number of requests that were too far out of order.
+    too_late: u64,
+}
+
+impl Reader<'_> {
+    fn add(&mut self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<()> {
+        let time = match self.time(cells) {
+            Ok(time) => time,
+            Err(reason) => {
+                self.trace.summary.add_unread(line, reason);
+                return Ok(());
+            }
+        };
+        let Some(key) = self.key_to_replay(cells, time) else {
+            return Ok(());
+        };
+
+        let trace = &mut *self.trace;
+        let micros = time.map_or(0, |time| time.micros);
+        if trace.spool.is_too_late(micros) {
+            self.too_late += 1;
+            trace.summary.add_unread(line, "too far out of order".to_owned());
+            return Ok(());
+        }
+
+        let key = trace.keys.number(&key)?;
+        if let (Some(found), Some(status)) = (&mut trace.found, self.fields.status) {
+            found.resize(trace.keys.len(), false);
+            found[key as usize] |= !matches!(cell(cells, status), b"404" | b"410");
+        }
+
+        if let Some(time) = time {
+            trace.summary.add_time(time);
+        }
+        trace.summary.requests += 1;
+        trace
+            .spool
+            .push(Request { micros, key })
+            .with_context(spool_failure)
+    }
+
+    /// The time of a request; `None` if times are not read.
+    fn time(&mut self, cells: &Cells<'_>) -> Result<Option<Time>, String> {
+        let Some((indexes, format)) = &self.fields.time else {
+            return Ok(None);
+        };
+
+        let text = joined(cells, indexes);
+        if let Some((last_text, time)) = &self.last_time
+            && *last_text == *text
+        {
+            return Ok(Some(*time));
+        }
+
+        let time = format
+            .read(&text)
+            .ok_or_else(|| format!("{} is not a time {}", quoted(&text), format.describe()))?;
+        self.last_time = Some((text.into_owned(), time));
+        Ok(Some(time))
+    }
+
+    /// The key of a request, or `None` if the request is left out, which is counted.
+    fn key_to_replay<'c>(&mut self, cells: &'c Cells<'_>, time: Option<Time>) -> Option<Cow<'c, [u8]>> {
+        let summary = &mut self.trace.summary;
+        if self.day.zip(time).is_some_and(|(day, time)| !day.contains(time)) {
+            summary.other_days += 1;
+            return None;
+        }
+        if self
+            .fields
+            .method
+            .is_some_and(|method| !is_read(cell(cells, method)))
+        {
+            summary.other_methods += 1;
+            return None;
+        }
+
+        let key = self.fields.key(cells);
+        summary.without_key += u64::from(key.is_none());
+        key
+    }
+
+    /// Refuses a trace whose results would mislead.
+    fn finish(self, lines: u64) -> anyhow::Result<()> {
+        let summary = &mut self.trace.summary;
+        summary.lines = lines;
+        summary.keys = self.trace.keys.len() as u64;
+
+        if self.too_late * 100 > summary.requests {
+            bail!(
+                "{} are more than {} lines out of order; sort the file by time, or join files from the oldest to the newest",
+                counted(self.too_late, "request"),
+                grouped(MAX_DISPLACEMENT as u64)
+            );
+        }
+
+        let read = summary.requests + summary.without_key + summary.other_methods + summary.other_days;
+        if summary.unread_lines > read {
+            bail!(
+                "most lines cannot be read as {}; {}",
+                summary.read_as,
+                summary.unread[0].describe()
+            );
+        }
+
+        if summary.requests == 0 {
+            let last = self
+                .last_time
+                .map(|(_, time)| format!("; the last is from {time}"));
+            bail!(
+                "nothing to replay: {}{}",
+                summary.notes().join("; "),
+                last.unwrap_or_default()
+            );
+        }
+        self.trace.spool.finish().with_context(spool_failure)
+    }
+}
