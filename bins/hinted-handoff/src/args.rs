@@ -3,13 +3,16 @@
 //! A *target* is a simulated service with outages. A *hint* is a request that is stored while its target is
 //! down, and delivered later. Targets recognize duplicates with the help of a Bloom filter.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bench::{
-    ExitStatus, Report, RunArgs, Usage,
+    Durability, ExitStatus, Report, RunArgs, Usage,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, count_in};
+use binkit::{Backend, count_in, servers};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -19,6 +22,7 @@ const EXAMPLES: &str = "\
 Examples:
   hinted-handoff                             100k requests and 3 outages; hints are stored on disk
   hinted-handoff --requests 10M              ten million requests
+  hinted-handoff --all-hints --duration 5s   what the backend can do: every request is stored, and then replayed
   hinted-handoff --kill                      the process is killed halfway and continues
   hinted-handoff --rate 50k --duration 10s   latency at a given load, with and without a replay
   hinted-handoff --bits 4 --positions 3      a Bloom filter with many false positives, without any loss
@@ -44,7 +48,7 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
     version,
     after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP),
     mut_arg("requests", |arg| arg.default_value("100k")),
-    mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64]")),
+    mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64, or 256 with --all-hints]")),
 )]
 pub struct Args {
     /// Where hints are stored; memory means a directory on this machine
@@ -65,6 +69,10 @@ pub struct Args {
     /// Length of an outage
     #[arg(long, default_value = "300ms", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) outage: Duration,
+    /// Keep all targets down until the last request, and then replay; the throughput counts hints that were
+    /// stored and replayed
+    #[arg(long, conflicts_with_all = ["outages", "outage", "kill"])]
+    pub(crate) all_hints: bool,
     /// End the process by SIGKILL halfway, and continue with what is on disk
     #[arg(long, conflicts_with = "duration")]
     pub(crate) kill: bool,
@@ -103,9 +111,9 @@ impl Args {
         self.filter_plan()?;
         self.run.require_real_time("outages need a real clock")?;
 
-        // The requests are shared out among the keys beforehand, and a warm-up would use them up.
-        if self.run.warmup.is_some() && self.run.duration.is_none() {
-            return Err("--warmup needs --duration".to_owned());
+        // The second process derives what remains to be sent from what was handled, and a warm-up adds to that.
+        if self.run.warmup.is_some() && self.kill {
+            return Err("--warmup does not go with --kill".to_owned());
         }
 
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
@@ -132,8 +140,28 @@ impl Args {
 
     /// The number of requests in flight: `--concurrency`, or else the default for the backend.
     pub(crate) fn concurrency(&self) -> usize {
+        /// Every request then waits for the backend, as in the load tests of other stores.
+        const FOR_ALL_HINTS: usize = 256;
+
+        if self.all_hints {
+            return self.run.concurrency.unwrap_or(FOR_ALL_HINTS.min(self.keys));
+        }
+
         let run = binkit::defaults::concurrency("hinted-handoff", self.backend, &self.run);
         run.concurrency.unwrap_or_else(bench::cpus)
+    }
+
+    /// Whether the number of requests is known beforehand.
+    pub(crate) fn has_request_count(&self) -> bool {
+        self.run.duration.is_none() && self.run.warmup.is_none()
+    }
+
+    /// What a stored hint survives. Without a server, it is in `directory`.
+    pub(crate) async fn durability(&self, directory: &Path) -> Result<Durability, Usage> {
+        if self.backend.is_memory() {
+            return Ok(binkit::folder::durability(directory));
+        }
+        Ok(servers::durability(&self.backend.config(self.url.as_deref())?).await)
     }
 
     /// The Redis server or cluster that stores the hints; `None` for other backends.
@@ -144,13 +172,13 @@ impl Args {
         }
     }
 
-    /// The size and the number of hash functions of the Bloom filter. A run that ends by time is planned for
-    /// ten million requests.
+    /// The size and the number of hash functions of the Bloom filter. A run whose number of requests is
+    /// unknown is planned for at least ten million.
     pub(crate) fn filter_plan(&self) -> Result<Plan, String> {
-        let requests = if self.run.duration.is_some() {
-            10_000_000
-        } else {
+        let requests = if self.has_request_count() {
             self.run.requests
+        } else {
+            self.run.requests.max(10_000_000)
         };
 
         let plan = match self.total_bits {
@@ -176,8 +204,11 @@ impl Args {
         report.add_flag("backend", self.backend);
         report.add_flag("targets", self.targets);
         report.add_flag("keys", self.keys);
-        report.add_flag("outages", self.outages);
-        report.add_flag("outage", seconds(self.outage));
+        report.add_switch("all-hints", self.all_hints);
+        if !self.all_hints {
+            report.add_flag("outages", self.outages);
+            report.add_flag("outage", seconds(self.outage));
+        }
         report.add_flag("bits", self.filter_plan().map_or(self.bits, |plan| plan.bits()));
         report.add_optional_flag("total-bits", self.total_bits);
         report.add_flag("payload", self.payload);

@@ -31,7 +31,7 @@ use crate::{
 const SAMPLE_EVERY: u64 = 16;
 /// Few requests are delivered during a replay, so all of them are timed.
 const SAMPLE_EVERY_DURING_REPLAY: u64 = 1;
-/// The number of requests in a run that ends by time, which must never run out of them.
+/// The number of requests in a run that has a duration or a warm-up, which must never run out of them.
 const UNLIMITED_REQUESTS: u64 = u64::MAX / 2;
 
 /// Runs the benchmark with these flags.
@@ -72,9 +72,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let target_ceiling = ceilings::target(args, &runtime, &config, plan)?;
     let backend_ceiling = ceilings::backend(args, &runtime, &config, directory.path(), &run_name)?;
 
-    let workload = RequestWorkload {
-        state: Arc::clone(&state),
-    };
+    let durability = runtime.block_on(args.durability(directory.path()))?;
+    let workload = RequestWorkload::new(Arc::clone(&state), args.all_hints, durability);
     let status = binkit::drive("hinted-handoff", &run_args, &config, workload, |report| {
         args.describe(report);
         report.ceilings.push(target_ceiling);
@@ -107,7 +106,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 fn run_args(args: &Args, schedule: &Schedule) -> RunArgs {
     let mut run_args = args.run.clone();
     run_args.concurrency = Some(args.concurrency());
-    if args.run.duration.is_none() {
+    if args.has_request_count() {
         run_args.requests = schedule.total_remaining().max(1);
     }
     run_args
@@ -135,9 +134,10 @@ async fn open_targets(
     };
     let handled_log = Arc::new(HandledLog::open(plan, store, args.keys).await?);
 
-    let total_requests = match args.run.duration {
-        Some(_) => UNLIMITED_REQUESTS,
-        None => args.run.requests,
+    let total_requests = if args.has_request_count() {
+        args.run.requests
+    } else {
+        UNLIMITED_REQUESTS
     };
     // The schedule continues each key after its last handled request.
     let handled_by_key = (0..args.keys).map(|key| handled_log.handled(key)).collect();
@@ -157,9 +157,9 @@ async fn open_targets(
 
     let outages = Outages::new(
         down_flags,
-        args.outages,
+        if args.all_hints { 0 } else { args.outages },
         args.outage,
-        schedule.total_remaining(),
+        schedule.total_remaining().min(args.run.requests),
         args.run.duration,
     );
 

@@ -13,6 +13,7 @@ mod outages;
 mod receiver;
 mod report;
 mod schedule;
+mod transit;
 mod workload;
 
 pub use args::Args;

@@ -21,6 +21,8 @@ pub(crate) struct Outages {
     planned: u64,
     /// How often an outage was triggered. Only the first `planned` of them take place.
     triggered: AtomicU64,
+    /// Whether the measurement has begun. A warm-up has no planned outages.
+    has_started: AtomicBool,
     sent_requests: AtomicU64,
     /// The tasks that begin and end outages.
     timers: Mutex<JoinSet<()>>,
@@ -58,13 +60,15 @@ impl Outages {
             trigger,
             planned,
             triggered: AtomicU64::new(0),
+            has_started: AtomicBool::new(false),
             sent_requests: AtomicU64::new(0),
             timers: Mutex::default(),
         })
     }
 
-    /// Starts the task that begins outages by time, if the run ends by time.
-    pub(crate) fn start_timer(self: &Arc<Self>) {
+    /// Starts to count requests, or the time if the run ends by time.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.has_started.store(true, Ordering::Relaxed);
         let Trigger::Time(period) = self.trigger else {
             return;
         };
@@ -80,6 +84,10 @@ impl Outages {
 
     /// Counts a request, and begins an outage if one is due.
     pub(crate) fn on_request(&self) {
+        if !self.has_started.load(Ordering::Relaxed) {
+            return;
+        }
+
         let sent = self.sent_requests.fetch_add(1, Ordering::Relaxed) + 1;
         if let Trigger::Requests(period) = self.trigger
             && sent.is_multiple_of(period)
@@ -104,6 +112,13 @@ impl Outages {
             sleep(length).await;
             is_down.store(false, Ordering::Release);
         });
+    }
+
+    /// Takes all targets down, until [`wait_for_end`](Self::wait_for_end).
+    pub(crate) fn take_all_down(&self) {
+        for is_down in &self.down_flags {
+            is_down.store(true, Ordering::Release);
+        }
     }
 
     /// Waits for the end of all outages that have begun.

@@ -15,12 +15,13 @@ use streams::{
     inbox::{Id, InboxStore, Sequences},
 };
 
-use crate::messages;
+use crate::{messages, transit::Transit};
 
 /// The requests that all targets have handled.
 #[derive(Debug)]
 pub(crate) struct HandledLog {
     pub(crate) inbox: Inbox<HandledRequests>,
+    pub(crate) transit: Transit,
     /// For each key, the sequence number of its last handled request; 0 if there is none.
     last_sequences: Box<[AtomicU64]>,
     out_of_order: AtomicU64,
@@ -45,7 +46,7 @@ pub(crate) struct Receiver {
 
 impl HandledLog {
     /// Opens the log with the requests that are in `store`. `plan` is the size of the Bloom filter.
-    pub(crate) async fn open(plan: Plan, store: HandledRequests, keys: usize) -> Result<Self> {
+    pub(crate) async fn open(plan: Plan, store: HandledRequests, keys: usize) -> anyhow::Result<Self> {
         let mut last_sequences = vec![0_u64; keys];
         let mut out_of_order = 0;
 
@@ -58,6 +59,7 @@ impl HandledLog {
 
         Ok(Self {
             inbox: Inbox::open_exclusive(plan, store).await?,
+            transit: Transit::new().map_err(anyhow::Error::from_boxed)?,
             // Requests are numbered from 1, so the last number of a key is also the count of its requests.
             handled_before: last_sequences.iter().sum(),
             last_sequences: last_sequences.into_iter().map(AtomicU64::new).collect(),
@@ -80,6 +82,11 @@ impl HandledLog {
         self.last_sequences[key].load(Ordering::Acquire)
     }
 
+    /// Number of handled requests of all keys.
+    pub(crate) fn total_handled(&self) -> u64 {
+        (0..self.keys()).map(|key| self.handled(key)).sum()
+    }
+
     /// Requests that were handled out of order, or without an earlier one of their key.
     pub(crate) fn out_of_order(&self) -> u64 {
         self.out_of_order.load(Ordering::Acquire)
@@ -90,6 +97,8 @@ impl HandledLog {
         let Some(last) = self.last_sequences.get(id.publisher as usize) else {
             return;
         };
+
+        self.transit.end(id);
 
         let previous = last.swap(id.sequence, Ordering::AcqRel);
         if id.sequence != previous + 1 {

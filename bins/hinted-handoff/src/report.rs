@@ -12,12 +12,24 @@ use crate::{Args, workload::RunState};
 
 /// Adds facts from the parts of the run. `plan` is the size of the Bloom filter.
 pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Report) {
-    let outages = format!("{} of {} s", state.outages.begun(), args.outage.as_secs_f64());
+    let outages = if args.all_hints {
+        "one of all targets, until the last request".to_owned()
+    } else {
+        format!("{} of {} s", state.outages.begun(), args.outage.as_secs_f64())
+    };
     report.add_fact("outages", outages);
 
     add_hints(state, report);
     add_filter(plan, state, report);
     add_live_latency(state, report);
+
+    // In other runs, this is the latency of the headline.
+    if args.all_hints {
+        let times = &state.handled_log.transit.times;
+        report
+            .stages
+            .extend(times.report("until replayed, with the outage"));
+    }
 }
 
 fn add_hints(state: &RunState, report: &mut Report) {

@@ -7,11 +7,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Stage, Unit, Workload,
-    format::grouped,
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, MeasurementUnit, Outcome,
+    Rng, RunFacts, Stage, Unit, Workload, format::grouped,
 };
-use streams::{Error, Handoff, handoff::Sent};
-use tokio::time::timeout;
+use clock::{Clock, PreciseClock, Time};
+use parking_lot::Mutex;
+use streams::{Error, Handoff, handoff::Sent, inbox::Id};
+use tokio::time::{sleep, timeout};
 
 use crate::{
     messages::Messages,
@@ -22,7 +24,25 @@ use crate::{
 
 /// One operation sends one request.
 pub(crate) struct RequestWorkload {
-    pub(crate) state: Arc<RunState>,
+    state: Arc<RunState>,
+    /// Whether the targets are down for as long as requests are sent.
+    all_hints: bool,
+    durability: Durability,
+    measured: Mutex<MeasuredPhase>,
+}
+
+/// The counts from before the measured phase, and the times of its steps.
+#[derive(Clone, Copy, Default)]
+struct MeasuredPhase {
+    handled_before: u64,
+    hinted_before: u64,
+    lost_before: u64,
+    started_at: Time,
+    /// The following times are taken only with `--all-hints`. This one is until the last hint was stored.
+    storing: Duration,
+    /// From the return of the targets until a probe has noticed it.
+    probing: Duration,
+    replaying: Duration,
 }
 
 /// The state of the run, which the report also uses.
@@ -40,8 +60,8 @@ pub(crate) struct RunState {
     pub(crate) during_replay: Stage,
 }
 
-/// Hints that are not delivered after this time are considered lost.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// The remaining hints of a target are considered lost if none is delivered for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before a refused request is sent again, at most [`MAX_RETRIES`] times.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRIES: usize = 1_000;
@@ -53,12 +73,18 @@ const FAILED: u8 = 2;
 
 impl RunState {
     /// Sends the next request of a free key, and repeats it after errors.
-    async fn send(&self) -> Result<Sent, Error> {
+    async fn send(&self, due: Option<Time>) -> Result<Sent, Error> {
         let reserved = self.schedule.reserve_key().await;
         // Counting the request may begin the next outage.
         self.outages.on_request();
         // A key always goes to the same target.
         let target = &self.targets[reserved.key % self.targets.len()];
+
+        let id = Id {
+            publisher: reserved.key as u64,
+            sequence: reserved.sequence(),
+        };
+        self.handled_log.transit.begin(id, due);
 
         let mut retries = 0;
         loop {
@@ -83,7 +109,7 @@ impl RunState {
                 // The request may have been delivered already. The receiver recognizes the duplicate.
                 Err(_) if retries < MAX_RETRIES => {
                     retries += 1;
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -94,9 +120,39 @@ impl RunState {
     async fn drain(&self) {
         self.outages.wait_for_end().await;
         for target in &self.targets {
-            // After a timeout, `check_all_handled` reports the remaining hints as lost.
-            let _ = timeout(DRAIN_TIMEOUT, target.drained()).await;
+            // After a stall, `check_all_handled` reports the remaining hints as lost.
+            let mut waiting = target.waiting();
+            while timeout(STALL_TIMEOUT, target.drained()).await.is_err() && target.waiting() < waiting {
+                waiting = target.waiting();
+            }
         }
+    }
+
+    /// Brings the targets back, and waits until a hint is replayed, or none is left.
+    async fn wait_for_replay(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+        let replayed = || {
+            self.targets
+                .iter()
+                .map(|target| target.stats().replayed)
+                .sum::<u64>()
+        };
+        let before = replayed();
+        self.outages.wait_for_end().await;
+
+        let first_replay = async {
+            while replayed() == before && self.targets.iter().any(|target| target.waiting() > 0) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // `drain` deals with a replay that does not begin.
+        let _ = timeout(STALL_TIMEOUT, first_replay).await;
+    }
+
+    /// The number of hints that this process has stored.
+    fn hinted(&self) -> u64 {
+        self.targets.iter().map(|target| target.stats().hinted).sum()
     }
 
     /// The number of accepted requests that no target has handled.
@@ -113,9 +169,7 @@ impl RunState {
 
     fn check_all_handled(&self, was_interrupted: bool) -> Invariant {
         let accepted = self.schedule.total_accepted();
-        let handled: u64 = (0..self.handled_log.keys())
-            .map(|key| self.handled_log.handled(key))
-            .sum();
+        let handled = self.handled_log.total_handled();
         let lost = self.lost();
 
         // After an interruption, a request may have been handled although its sender no longer waited for it.
@@ -149,8 +203,51 @@ impl RunState {
     }
 }
 
+impl RequestWorkload {
+    pub(crate) fn new(state: Arc<RunState>, all_hints: bool, durability: Durability) -> Self {
+        // A warm-up stores hints too.
+        if all_hints {
+            state.outages.take_all_down();
+        }
+
+        Self {
+            state,
+            all_hints,
+            durability,
+            measured: Mutex::default(),
+        }
+    }
+
+    /// The number of requests that were handled in the measured phase.
+    fn handled(&self) -> u64 {
+        let before = self.measured.lock().handled_before;
+        self.state.handled_log.total_handled().saturating_sub(before)
+    }
+
+    /// The rates of the two steps of a run with `--all-hints`.
+    fn step_rates(&self) -> [Measurement; 2] {
+        let measured = *self.measured.lock();
+        let hints = self.handled() as f64;
+
+        [
+            ("stored_per_s", "hints stored a second", measured.storing),
+            ("replayed_per_s", "hints replayed a second", measured.replaying),
+        ]
+        .map(|(id, name, time)| {
+            // An interrupted run may lack the times.
+            let per_s = if time.is_zero() {
+                0.0
+            } else {
+                hints / time.as_secs_f64()
+            };
+            Measurement::new(id, name, per_s, MeasurementUnit::Ratio)
+        })
+    }
+}
+
 impl Workload for RequestWorkload {
-    type Worker = ();
+    /// In an open loop, when the next request was due.
+    type Worker = Option<Time>;
     type Input = ();
     type Output = Result<Sent, Error>;
 
@@ -175,22 +272,42 @@ impl Workload for RequestWorkload {
         Unit::new("requests")
     }
 
-    async fn worker(&self, id: usize) -> Result<(), BoxError> {
-        // All workers share one timer, which the first of them starts.
-        if id == 0 {
-            self.state.outages.start_timer();
+    async fn worker(&self, _id: usize) -> Result<Option<Time>, BoxError> {
+        Ok(None)
+    }
+
+    fn begin_measurement(&self) {
+        let state = &*self.state;
+        *self.measured.lock() = MeasuredPhase {
+            handled_before: state.handled_log.total_handled(),
+            hinted_before: state.hinted(),
+            lost_before: state.lost(),
+            started_at: PreciseClock::new().now(),
+            ..MeasuredPhase::default()
+        };
+
+        state.handled_log.transit.times.reset();
+        state.without_replay.reset();
+        state.during_replay.reset();
+
+        state.outages.start();
+        if self.all_hints {
+            state.outages.take_all_down();
         }
-        Ok(())
+    }
+
+    fn due(&self, next_due: &mut Option<Time>, due: Time) {
+        *next_due = Some(due);
     }
 
     /// An operation needs no input: `send` takes its key from the schedule.
     fn input(&self, _index: u64, _rng: &mut Rng) {}
 
-    async fn op(&self, (): &mut (), (): &()) -> Result<Sent, Error> {
-        self.state.send().await
+    async fn op(&self, due: &mut Option<Time>, (): &()) -> Result<Sent, Error> {
+        self.state.send(*due).await
     }
 
-    fn settle(&self, (): &mut (), (): (), sent: Result<Sent, Error>) -> Outcome {
+    fn settle(&self, _: &mut Option<Time>, (): (), sent: Result<Sent, Error>) -> Outcome {
         match sent {
             Ok(Sent::Delivered) => Outcome::Class(DELIVERED),
             Ok(Sent::Hinted) => Outcome::Class(HINTED),
@@ -198,8 +315,48 @@ impl Workload for RequestWorkload {
         }
     }
 
+    async fn drain(&self) {
+        if !self.all_hints {
+            return self.state.drain().await;
+        }
+
+        let clock = PreciseClock::new();
+        let stored_at = clock.now();
+        self.state.wait_for_replay().await;
+        let replay_began_at = clock.now();
+        self.state.drain().await;
+
+        let mut measured = self.measured.lock();
+        measured.storing = stored_at.since(measured.started_at);
+        measured.probing = replay_began_at.since(stored_at);
+        measured.replaying = clock.now().since(replay_began_at);
+    }
+
+    fn completed(&self) -> Option<Completion> {
+        let measured = *self.measured.lock();
+        let lost = self.state.lost().saturating_sub(measured.lost_before);
+
+        // A hint waits for as long as the outage lasts, and until the next probe. With `--all-hints`, these
+        // times would hide the backend, so the latency is that of storing a hint.
+        let completion = if self.all_hints {
+            Completion::new("hints", self.handled()).with_idle(measured.probing)
+        } else {
+            Completion::new("requests", self.handled())
+                .with_latency(self.state.handled_log.transit.times.latency())
+        };
+        Some(completion.with_failed(lost))
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.durability.clone())
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        binkit::wait(self.state.drain());
+        // The runner cuts the drain short after Ctrl-C, and waiting hints are not lost.
+        if run.interrupted {
+            binkit::wait(self.state.drain());
+        }
+
         vec![
             self.state.check_all_handled(run.interrupted),
             self.state.check_order(),
@@ -209,12 +366,16 @@ impl Workload for RequestWorkload {
     fn measures(&self) -> Vec<Measurement> {
         let state = &*self.state;
         let duplicates = state.handled_log.inbox.stats().repeated;
-        let hints = state.targets.iter().map(|target| target.stats().hinted).sum();
+        let hints = state.hinted() - self.measured.lock().hinted_before;
 
-        vec![
+        let mut measures = vec![
             Measurement::count("duplicates", "duplicates suppressed", duplicates),
             Measurement::count("lost", "lost", state.lost()),
             Measurement::count("hints", "hints written", hints),
-        ]
+        ];
+        if self.all_hints {
+            measures.extend(self.step_rates());
+        }
+        measures
     }
 }

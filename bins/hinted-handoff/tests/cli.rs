@@ -2,9 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Report, Test, tests};
+use testkit::{Backend, Binary, RedisServer, Report, Test, eventually, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_hinted-handoff"));
 
@@ -14,13 +14,19 @@ fn main() -> ExitCode {
         what_makes_no_sense_is_refused_with_a_reason,
         every_request_is_handled_once_and_in_order_through_outages,
         a_process_that_is_killed_goes_on_where_it_was,
+        the_clock_runs_until_the_hints_are_replayed,
     ];
 
     #[cfg(not(feature = "kafka"))]
     let suite = suite.and(tests![a_backend_that_is_not_built_in_is_named_with_the_command]);
 
     let on_postgres = tests![|test, url| test(url); hints_can_be_in_postgres];
+    let on_own_redis = tests![|test, program| test(&RedisServer::builder(program).start()?);
+        with_all_hints_each_counted_request_has_passed_through_the_server,
+        hints_that_the_server_loses_break_an_invariant,
+    ];
     suite
+        .and(on_own_redis.on_own_redis(Test::setup))
         .and(on_postgres.on(
             Backend::Postgres,
             Test::setup_if(cfg!(feature = "postgres"), "postgres"),
@@ -33,7 +39,8 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--keys 0", "use 1 to"),
         ("--keys 10 --targets 11", "no more than --keys"),
         ("--keys 10 --concurrency 11", "at least --concurrency"),
-        ("--warmup 1s", "needs --duration"),
+        ("--warmup 1s --kill", "does not go with --kill"),
+        ("--all-hints --outages 2", "cannot be used with"),
         ("--bits 0.5", "1 to 64 bits"),
         ("--positions 40", "1 to 32 positions"),
         ("--payload 8", "from 16 bytes"),
@@ -81,6 +88,52 @@ fn every_request_is_handled_once_and_in_order_through_outages() {
         let report = check(&format!("--requests 5k --outage 50ms {args}"));
         assert!(report.count("kept as a hint") > 0, "{args}: {report:#}");
     }
+}
+
+fn the_clock_runs_until_the_hints_are_replayed() {
+    // The outage begins halfway, and takes longer than the other half of the requests.
+    let report = check("--requests 400 --targets 1 --outages 1 --outage 500ms --warmup 50ms");
+
+    let completed = &report["completed"];
+    assert_eq!(completed["count"], 400, "{report:#}");
+    assert!(completed["elapsed_s"].as_f64() >= Some(0.5), "{completed:#}");
+    assert!(
+        completed["latency"]["max_ns"].as_u64() > Some(250_000_000),
+        "{completed:#}"
+    );
+}
+
+fn with_all_hints_each_counted_request_has_passed_through_the_server(server: &RedisServer) {
+    let report = check(&format!("--backend {} --all-hints --requests 2k", server.url()));
+    assert_eq!(report["completed"]["unit"], "hints");
+    assert_eq!(report["completed"]["count"], 2_000);
+    assert!(report.measure("replayed_per_s") > Some(0.0), "{report:#}");
+    assert_eq!(report["durability"]["survives"], "server-restart");
+
+    let commands = server.command(&["INFO", "commandstats"]).unwrap().text();
+    assert!(commands.contains("cmdstat_xadd:calls=2000,"), "{commands}");
+}
+
+fn hints_that_the_server_loses_break_an_invariant(server: &RedisServer) {
+    let flags = "--all-hints --targets 1 --keys 1 --duration 1h";
+    let running = BINARY.start(&format!("--backend {} {flags}", server.url()));
+
+    // A hint that is deleted as soon as it is stored may have been fetched already. One beyond the buffer of
+    // the replay has not.
+    let delete_newest = "local hints = redis.call('KEYS', '*:0}:streams1')
+        for _, stream in ipairs(hints) do
+            if redis.call('TYPE', stream).ok == 'stream' and redis.call('XLEN', stream) > 1500 then
+                return redis.call('XTRIM', stream, 'MAXLEN', 0)
+            end
+        end";
+    eventually(Duration::from_secs(60), "hints are deleted", || {
+        server
+            .command(&["EVAL", delete_newest, "0"])
+            .is_ok_and(|deleted| deleted.integer() > Some(0))
+    });
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
 }
 
 fn hints_can_be_in_postgres(url: &str) {
