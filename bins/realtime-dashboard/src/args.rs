@@ -49,7 +49,7 @@ pub struct Args {
     /// Number of leaders to show
     #[arg(long, default_value = "20", value_name = "K", value_parser = count_in::<usize>(1..=1_000))]
     pub(crate) k: usize,
-    /// Score updates per operation [default: 1 in memory, else 512]
+    /// Score updates per operation [default: 1 in memory or with --rate, else 512]
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=8_192))]
     pub(crate) batch: Option<usize>,
     /// Share of the operations that read the rank of a participant
@@ -115,7 +115,9 @@ impl Args {
     }
 
     pub(crate) fn batch(&self) -> usize {
-        let default = if self.backend.is_memory() { 1 } else { 512 };
+        // Batches would turn an even rate into bursts.
+        let is_single = self.backend.is_memory() || self.run.rate.is_some();
+        let default = if is_single { 1 } else { 512 };
         self.batch.unwrap_or(default)
     }
 

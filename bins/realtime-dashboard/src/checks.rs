@@ -49,7 +49,11 @@ async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
     let repeat_all = async {
         for worker in workers.clone() {
             // A report without new scores sends only the worker's unconfirmed ones.
-            while run.report_with_unconfirmed(worker, Vec::new()).await.is_err() {
+            while run
+                .report_with_unconfirmed(worker, Vec::new(), None)
+                .await
+                .is_err()
+            {
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -58,7 +62,7 @@ async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
     if timeout(FINISH_TIMEOUT, repeat_all).await.is_err() {
         // One more attempt gives the error to show.
         for worker in workers {
-            run.report_with_unconfirmed(worker, Vec::new()).await?;
+            run.report_with_unconfirmed(worker, Vec::new(), None).await?;
         }
     }
 

@@ -7,12 +7,14 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
 
 use backends::Redis;
-use bench::{Ceiling, Config, ExitStatus, Fact, Report, Rng, RunArgs, Usage, format::grouped};
+use bench::{
+    Ceiling, Config, Durability, ExitStatus, Fact, Report, Rng, RunArgs, Survives, Usage, format::grouped,
+};
 use binkit::{Backend, Part, Runtime, alone, servers};
 use leaderboard::{Board, Leaderboard, Limits, RedisBoard, Score, page::Page};
 use parking_lot::Mutex;
@@ -124,7 +126,7 @@ impl LoadTest<'_> {
         let bus_replica = BusReplica {
             replica,
             points: vec![0; self.args.participants as usize],
-            scores: 0,
+            transit: Arc::new(crate::transit::Transit::new().map_err(anyhow::Error::from_boxed)?),
         };
 
         // An operation is one message, with a byte for the version and 8 bytes for each score.
@@ -143,6 +145,17 @@ impl LoadTest<'_> {
         let status = result?;
         removal?;
         Ok(status)
+    }
+
+    /// What an acknowledged update survives.
+    fn durability(&self) -> Result<Durability, Usage> {
+        let Args { backend, url, .. } = self.args;
+        if backend.is_memory() {
+            return Ok(Durability::new(Survives::Nothing, "in memory"));
+        }
+
+        let server = backend.config(url.as_deref())?;
+        Ok(self.runtime.block_on(servers::durability(&server)))
     }
 
     fn limits(&self) -> Limits {
@@ -173,6 +186,7 @@ impl LoadTest<'_> {
             batch: args.batch(),
             read_share: args.reads,
             is_remote: args.backend != Backend::Memory,
+            transit: bus_replica.as_ref().map(|bus| Arc::clone(&bus.transit)),
             is_over: watch::Sender::new(false),
             watcher: Mutex::default(),
             observations: Mutex::default(),
@@ -204,6 +218,8 @@ impl LoadTest<'_> {
 
         let workload = ScoreWorkload {
             state: Arc::clone(&state),
+            durability: self.durability()?,
+            warmup_updates: AtomicU64::new(0),
         };
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }

@@ -17,6 +17,7 @@ mod page_times;
 mod pages;
 mod run_state;
 mod serve;
+mod transit;
 mod watcher;
 mod workload;
 

@@ -7,11 +7,12 @@ use std::sync::{Arc, atomic::Ordering};
 
 use backends::Result;
 use bench::Keys;
+use clock::Time;
 use leaderboard::{Board, Score};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
 
-use crate::{game::Game, gate::Gate, observations::Observations, page_times::PageTimes};
+use crate::{game::Game, gate::Gate, observations::Observations, page_times::PageTimes, transit::Transit};
 
 pub(crate) struct RunState<B> {
     /// The board under test.
@@ -28,6 +29,8 @@ pub(crate) struct RunState<B> {
     pub(crate) read_share: f64,
     /// Whether reports go over a network.
     pub(crate) is_remote: bool,
+    /// The reports on their way, if the board is built from the messages of a bus.
+    pub(crate) transit: Option<Arc<Transit>>,
     /// Tells the watcher to show the leaders a last time, and end.
     pub(crate) is_over: watch::Sender<bool>,
     /// The task that reads the leaders during the run.
@@ -41,8 +44,13 @@ pub(crate) struct RunState<B> {
 
 impl<B: Board> RunState<B> {
     /// Reports new scores of a worker, together with those of its earlier reports that failed. It does no
-    /// harm if the board has some of them already.
-    pub(crate) async fn report_with_unconfirmed(&self, worker: usize, scores: Vec<Score>) -> Result<()> {
+    /// harm if the board has some of them already. `due` is when the report was due, in an open loop.
+    pub(crate) async fn report_with_unconfirmed(
+        &self,
+        worker: usize,
+        scores: Vec<Score>,
+        due: Option<Time>,
+    ) -> Result<()> {
         let state = &self.gate.workers[worker];
         let scores = {
             let mut unconfirmed = state.unconfirmed.lock();
@@ -53,6 +61,9 @@ impl<B: Board> RunState<B> {
             return Ok(());
         }
 
+        if let Some(transit) = &self.transit {
+            transit.begin(&scores, due);
+        }
         self.board.report(&scores).await?;
 
         state.unconfirmed.lock().clear();

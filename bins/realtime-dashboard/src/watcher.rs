@@ -15,7 +15,13 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use crate::{game, observations::Observations, page_times::BOARD_NUMBER_LABEL, run_state::RunState};
+use crate::{
+    game,
+    observations::Observations,
+    page_times::BOARD_NUMBER_LABEL,
+    run_state::RunState,
+    transit::{IDLE_TIMEOUT, Transit},
+};
 
 /// The task that reads the board.
 pub(crate) struct Watcher<B> {
@@ -33,8 +39,7 @@ pub(crate) struct BusReplica {
     pub(crate) replica: Replica,
     /// The highest points of each participant so far.
     pub(crate) points: Vec<u32>,
-    /// The number of scores so far.
-    pub(crate) scores: u64,
+    pub(crate) transit: Arc<Transit>,
 }
 
 /// Measures the lag and the rate of updates, which the page shows above the leaders.
@@ -47,9 +52,6 @@ struct Meter {
     updates_before_window: u64,
     updates_per_s: f64,
 }
-
-/// If nothing comes over the bus for this long, nothing is in flight.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<B: Board + 'static> Watcher<B> {
     /// Reads the board until the run is over, and once more then.
@@ -182,7 +184,7 @@ impl<B: Board + 'static> Watcher<B> {
         // Read until as many scores have arrived as the workers have sent successfully (`gate.updates()`),
         // and the points equal those of the game. An error or a long silence ends the wait early.
         let has_all_points = |bus: &BusReplica| bus.points.iter().copied().eq(self.state.game.points());
-        while bus.scores < self.state.gate.updates() || !has_all_points(bus) {
+        while bus.transit.applied() < self.state.gate.updates() || !has_all_points(bus) {
             if !matches!(timeout(IDLE_TIMEOUT, bus.apply_next()).await, Ok(Ok(()))) {
                 return;
             }
@@ -194,8 +196,10 @@ impl BusReplica {
     /// Waits for the next message, and adds its scores to the board and to `points`.
     async fn apply_next(&mut self) -> Result<()> {
         let closed = || Error::new(ErrorKind::Closed, "pubsub", "next", "the bus was closed");
-        for score in self.replica.next().await?.ok_or_else(closed)? {
-            self.scores += 1;
+        let report = self.replica.next().await?.ok_or_else(closed)?;
+        self.transit.end(report);
+
+        for score in report {
             if let Some(points) = self.points.get_mut(score.participant as usize) {
                 *points = score.points.max(*points);
             }

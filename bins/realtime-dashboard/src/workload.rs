@@ -2,11 +2,17 @@
 
 use std::{
     slice,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use backends::Result;
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Outcome, Rng, RunFacts, Workload,
+};
+use clock::Time;
 use leaderboard::{Board, Score};
 
 use crate::{checks, run_state::RunState};
@@ -18,6 +24,15 @@ const FAILED: u8 = 2;
 
 pub(crate) struct ScoreWorkload<B> {
     pub(crate) state: Arc<RunState<B>>,
+    pub(crate) durability: Durability,
+    /// The number of updates in the warm-up.
+    pub(crate) warmup_updates: AtomicU64,
+}
+
+pub(crate) struct Worker {
+    index: usize,
+    /// In an open loop, when the next operation was due.
+    due: Option<Time>,
 }
 
 impl<B> ScoreWorkload<B> {
@@ -29,8 +44,7 @@ impl<B> ScoreWorkload<B> {
 }
 
 impl<B: Board + 'static> Workload for ScoreWorkload<B> {
-    /// The index of the worker.
-    type Worker = usize;
+    type Worker = Worker;
     /// The seed that decides which participant wins how many points.
     type Input = u64;
     /// The class of the outcome.
@@ -59,15 +73,38 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
             .without_class(RANKED)
     }
 
-    async fn worker(&self, id: usize) -> Result<usize, BoxError> {
-        Ok(id)
+    /// Reads come on top of the updates that `--rate` asks for. A run of reads alone counts them instead.
+    fn units_per_operation(&self) -> f64 {
+        let update_share = 1.0 - self.state.read_share;
+        if update_share > 0.0 {
+            self.state.batch as f64 * update_share
+        } else {
+            1.0
+        }
+    }
+
+    async fn worker(&self, index: usize) -> Result<Worker, BoxError> {
+        Ok(Worker { index, due: None })
+    }
+
+    fn begin_measurement(&self) {
+        let state = &*self.state;
+        self.warmup_updates.store(state.gate.updates(), Ordering::Relaxed);
+        state.page_times.to_page.reset();
+        if let Some(transit) = &state.transit {
+            transit.to_board.reset();
+        }
+    }
+
+    fn due(&self, worker: &mut Worker, due: Time) {
+        worker.due = Some(due);
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> u64 {
         rng.next_u64()
     }
 
-    async fn op(&self, worker: &mut usize, seed: &u64) -> Result<u8> {
+    async fn op(&self, worker: &mut Worker, seed: &u64) -> Result<u8> {
         let state = &*self.state;
         let mut rng = Rng::new(*seed, 0);
         if state.read_share > 0.0 && rng.unit() < state.read_share {
@@ -77,10 +114,12 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         }
 
         // The watcher closes the gate to compare the board with the true points, which must not change then.
-        let _gate_pass = state.gate.enter(*worker).await;
+        let _gate_pass = state.gate.enter(worker.index).await;
         if state.is_remote {
             let scores = (0..state.batch).map(|_| self.win(&mut rng)).collect();
-            state.report_with_unconfirmed(*worker, scores).await?;
+            state
+                .report_with_unconfirmed(worker.index, scores, worker.due)
+                .await?;
             return Ok(UPDATED);
         }
 
@@ -90,16 +129,38 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
             state.board.report(slice::from_ref(&score)).await?;
         }
 
-        let updates = &state.gate.workers[*worker].updates;
+        let updates = &state.gate.workers[worker.index].updates;
         updates.fetch_add(state.batch as u64, Ordering::Relaxed);
         Ok(UPDATED)
     }
 
-    fn settle(&self, _: &mut usize, _: u64, result: Result<u8>) -> Outcome {
+    fn settle(&self, _: &mut Worker, _: u64, result: Result<u8>) -> Outcome {
         match result {
             Ok(class) => Outcome::Class(class),
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
+    }
+
+    async fn drain(&self) {
+        if let Some(transit) = &self.state.transit {
+            transit.wait_for(self.state.gate.updates()).await;
+        }
+    }
+
+    /// Without a bus, an update is on the board when its call returns.
+    fn completed(&self) -> Option<Completion> {
+        let transit = self.state.transit.as_ref()?;
+        let acknowledged = self.state.gate.updates();
+        // A report that was repeated after an error may be applied twice.
+        let applied = transit.applied().min(acknowledged);
+        let measured = applied.saturating_sub(self.warmup_updates.load(Ordering::Relaxed));
+
+        let completion = Completion::new("updates", measured).with_failed(acknowledged - applied);
+        Some(completion.with_latency(transit.to_board.latency()))
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.durability.clone())
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {

@@ -72,6 +72,17 @@ fn boards_ranks_and_open_pages_are_those_of_a_count() {
 }
 
 #[test]
+fn the_rate_counts_updates_beside_reads_and_in_batches() {
+    let (code, report, said) =
+        BINARY.report("--participants 1k --rate 1k --batch 10 --reads 50% --duration 200ms");
+    assert_eq!(code, 0, "{said}{report:#}");
+
+    // 200 updates take 20 operations, and as many reads come with them.
+    let operations = report["summary"]["planned"].as_u64().unwrap();
+    assert!((39..=41).contains(&operations), "{report:#}");
+}
+
+#[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY
         .start("--participants 10k --serve 127.0.0.1:0")

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite};
+use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite, eventually};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_realtime-dashboard"));
 
@@ -12,6 +12,12 @@ fn main() -> ExitCode {
         .on_servers(Backend::Redis, true, run)
         .on_servers(Backend::Kafka, cfg!(feature = "kafka"), run)
         .and(Suite::new(vec!["a_server_that_is_killed_loses_no_points"], |case| case).on_own_redis(own))
+        .and(
+            Suite::new(vec!["points_that_the_server_loses_break_an_invariant"], |case| {
+                case
+            })
+            .on_own_redis(|| Setup::compiled(|_: &&str, program: &str| loses_points(program))),
+        )
         .deadline(Duration::from_secs(120))
         .main()
 }
@@ -22,6 +28,15 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     let (code, report, said) = BINARY.report(&flags);
     assert_eq!(code, 0, "{flags}: {said}{report:#}");
     assert_eq!(report.count("failed"), 0, "{flags}: {report:#}");
+
+    // Only a bus acknowledges an update before the board has it.
+    let completed = &report["completed"];
+    assert_eq!(completed["count"], report["work"]["count"], "{flags}");
+    assert_eq!(
+        completed["latency"].is_object(),
+        backend.starts_with("kafka"),
+        "{flags}"
+    );
 
     let ceiling = &report["ceilings"][0];
     assert_eq!(ceiling["id"], "server", "{flags}: {report:#}");
@@ -47,5 +62,27 @@ fn killed(program: &str) -> Result<(), Failed> {
     server.restart()?;
     let ended = running.end();
     assert_eq!(ended.code, Some(0), "{flags}: {}{}", ended.stderr, ended.stdout);
+    Ok(())
+}
+
+fn loses_points(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let flags = format!(
+        "--backend {} --participants 50k --duration 1h --rate 100",
+        server.url()
+    );
+    let running = BINARY.start(&flags);
+
+    let delete_board = "local board = redis.call('KEYS', 'leaderboard:*')[1]
+        return board and redis.call('ZCARD', board) >= 10 and redis.call('DEL', board)";
+    eventually(Duration::from_secs(60), "the board is deleted", || {
+        server
+            .command(&["EVAL", delete_board, "0"])
+            .is_ok_and(|deleted| deleted.integer() == Some(1))
+    });
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(ended.stdout.contains("BROKEN  the final ranks"), "{ended:?}");
     Ok(())
 }
