@@ -3,10 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    KeyDistribution, Report,
+    Durability, KeyDistribution, Report, Survives, Usage,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, count_in, positive};
+use binkit::{Backend, count_in, positive, servers};
 use clap::Args;
 use cqrs::{Checkpoint, Memory};
 
@@ -69,6 +69,17 @@ fn is_built_in(feature: &str) -> bool {
     feature == "redis"
         || (feature == "scylla" && cfg!(feature = "scylla"))
         || (feature == "postgres" && cfg!(feature = "postgres"))
+}
+
+impl ShopArgs {
+    /// What an acknowledged event survives.
+    pub(crate) async fn durability(&self) -> Result<Durability, Usage> {
+        Ok(match (self.backend, &self.folder) {
+            (Backend::Memory, None) => Durability::new(Survives::Nothing, "in memory"),
+            (Backend::Memory, Some(folder)) => binkit::folder::durability(folder),
+            (server, _) => servers::durability(&server.config(self.url.as_deref())?).await,
+        })
+    }
 }
 
 impl crate::Args {

@@ -10,11 +10,11 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Stage, Unit, Workload,
-    format::grouped,
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Keys, Measurement, Outcome, Rng, RunFacts,
+    Stage, Unit, Workload, format::grouped,
 };
 use clock::{Clock, PreciseClock};
-use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, View};
+use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, Follower, View};
 use parking_lot::Mutex;
 
 use crate::{
@@ -51,6 +51,9 @@ pub(crate) struct RunState<S> {
     pub(crate) reads: Stage,
     /// The number of reads that did not show the write that they waited for.
     pub(crate) stale: AtomicU64,
+    /// The number of commands since the warm-up that were done or refused.
+    pub(crate) answered: AtomicU64,
+    pub(crate) durability: Durability,
     pub(crate) end: Mutex<FinalState>,
 }
 
@@ -61,6 +64,8 @@ pub(crate) struct FinalState {
     pub(crate) events: u64,
     /// How long the read models took to catch up.
     pub(crate) catch_up_time: Duration,
+    /// How long it took after that to see that the store has no further event.
+    pub(crate) idle_time: Duration,
 }
 
 pub(crate) struct Client {
@@ -121,16 +126,42 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         Ok(())
     }
 
+    /// Waits until both read models have all stored events, and records how long that took.
+    async fn catch_up(&self) -> cqrs::Result<()> {
+        let clock = PreciseClock::new();
+        let start = clock.now();
+        let mut caught_up_at = start;
+
+        let read_models: [&Follower; 2] = [&self.balances, &self.sales];
+        for read_model in read_models {
+            for shard in 0..self.store.capability().shards {
+                // A store does not tell where a log ends, only whether an event follows a position.
+                loop {
+                    let seen = read_model.status().seen.at(shard);
+                    let unseen = self.store.read_shard(shard, seen, 1).await?;
+                    let Some(next) = unseen.get(0).map(|event| event.position()) else {
+                        break;
+                    };
+
+                    read_model.wait(next, CATCH_UP_TIMEOUT).await?;
+                    caught_up_at = clock.now();
+                }
+            }
+        }
+
+        let mut end = self.end.lock();
+        end.catch_up_time = caught_up_at.since(start);
+        end.idle_time = clock.now().since(caught_up_at);
+        Ok(())
+    }
+
     /// Waits until the read models have caught up, and compares the oracle, the stored events and them.
     async fn check(&self, run: &RunFacts) -> cqrs::Result<Vec<Invariant>> {
-        let clock = PreciseClock::new();
         // Reads and sums up all stored events. `logs.fault` says if their order is wrong.
         let logs = Logs::read(&self.store).await?;
-        let start = clock.now();
         self.balances.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
         self.sales.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
 
-        let catch_up_time = clock.now().since(start);
         let acknowledged_tally = self.oracle.tally();
         let stored = &logs.tally;
 
@@ -143,11 +174,11 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             (*stored == acknowledged_tally, &acknowledged_tally)
         };
 
-        *self.end.lock() = FinalState {
-            streams: logs.streams,
-            events: stored.events,
-            catch_up_time,
-        };
+        {
+            let mut end = self.end.lock();
+            end.streams = logs.streams;
+            end.events = stored.events;
+        }
 
         let acknowledged = grouped(acknowledged_tally.events);
         let stored_count = grouped(stored.events);
@@ -327,6 +358,10 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
 
     /// Adds each command that stored an event to the oracle.
     fn settle(&self, _: &mut Client, input: Input, output: Output) -> Outcome {
+        if !matches!(output, Output::Failed(_)) {
+            self.0.answered.fetch_add(1, Ordering::Relaxed);
+        }
+
         match output {
             Output::Done => {
                 match input {
@@ -351,6 +386,27 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
             Output::Refused => Outcome::Class(REFUSED),
             Output::Failed(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
+    }
+
+    async fn drain(&self) {
+        // `verify` waits again, and reports a read model that does not catch up.
+        let _ = self.0.catch_up().await;
+    }
+
+    fn begin_measurement(&self) {
+        self.0.answered.store(0, Ordering::Relaxed);
+        self.0.reads.reset();
+        *self.0.end.lock() = FinalState::default();
+    }
+
+    /// The clock runs until the read models have the events of all commands.
+    fn completed(&self) -> Option<Completion> {
+        let completion = Completion::new("commands", self.0.answered.load(Ordering::Relaxed));
+        Some(completion.with_idle(self.0.end.lock().idle_time))
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.0.durability.clone())
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Failed, Suite};
+use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite, eventually};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_cqrs"));
 
@@ -12,6 +12,12 @@ fn main() -> ExitCode {
         .on_servers(Backend::Kafka, cfg!(feature = "kafka"), feed)
         .on_servers(Backend::Scylla, cfg!(feature = "scylla"), run)
         .on_servers(Backend::Postgres, cfg!(feature = "postgres"), run)
+        .and(
+            Suite::new(vec!["events_that_the_server_loses_break_an_invariant"], |case| {
+                case
+            })
+            .on_own_redis(|| Setup::compiled(|_: &&str, program: &str| loses_events(program))),
+        )
         // On a busy Cassandra cluster, creating the keyspace and the tables is slow.
         .deadline(Duration::from_secs(300))
         .main()
@@ -30,6 +36,27 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
     ))
 }
 
+fn loses_events(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let running = BINARY.start(&format!(
+        "--backend {} --shards 1 --duration 1h --rate 500",
+        server.url()
+    ));
+
+    let delete_oldest = "local log = redis.call('KEYS', '*:0}:events1')[1]
+        if not log or redis.call('XLEN', log) < 100 then return 0 end
+        return redis.call('XTRIM', log, 'MAXLEN', 90)";
+    eventually(Duration::from_secs(60), "events are deleted", || {
+        server
+            .command(&["EVAL", delete_oldest, "0"])
+            .is_ok_and(|deleted| deleted.integer() > Some(0))
+    });
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    Ok(())
+}
+
 /// Runs the binary, which exits with an error code if an invariant is violated.
 fn pass(flags: &str) -> Result<(), Failed> {
     let (code, report, said) = BINARY.report(&format!("{flags} --requests 1k --concurrency 64"));
@@ -38,5 +65,6 @@ fn pass(flags: &str) -> Result<(), Failed> {
         report.count("done") > report.count("refused") && report.count("failed") == 0,
         "{flags}"
     );
+    assert_eq!(report["completed"]["count"], 1_000, "{flags}");
     Ok(())
 }
