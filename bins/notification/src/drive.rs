@@ -8,17 +8,18 @@ use std::{
 };
 
 use bench::{
-    ExitStatus, Report, RunArgs, Usage,
+    Durability, ExitStatus, Report, RunArgs, Survives, Usage,
     format::{grouped, quantity},
 };
 use binkit::{Runtime, count_in, servers};
 use clap::Args;
 use clock::{Clock, PreciseClock};
-use notification::{Disk, Faults, Memory, Queue, ServerQueue, Settings};
+use notification::{Disk, Faults, Memory, Queue, Settings};
 
 use crate::{
-    ledger::{Ledger, TOGGLING_RECIPIENTS},
-    remote_queue::RemoteQueue,
+    ledger::{LIFETIME, Ledger, TOGGLING_RECIPIENTS, Timed},
+    probes,
+    remote_queue::{Remote, RemoteQueue},
     workload::{BACKLOG_BATCH, FinalState, Load, NotifyWorkload, RunState},
 };
 
@@ -28,9 +29,9 @@ const MAX_COUNT: u64 = 50_000_000;
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// Notifications per call
-    #[arg(long, value_name = "N", default_value = "64", value_parser = count_in::<u64>(1..=MAX_COUNT))]
-    batch: u64,
+    /// Notifications per call [default: 64, or 1 with --rate]
+    #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=MAX_COUNT))]
+    batch: Option<u64>,
     /// Limit of notifications in flight; callers wait until there is capacity. No limit with --reminders
     #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_COUNT))]
     max_in_flight: u64,
@@ -57,25 +58,24 @@ pub(crate) struct BenchArgs {
     run: RunArgs,
 }
 
-/// A queue on a server, which is removed after the run.
-struct Remote {
-    server: RemoteQueue,
-    queue: ServerQueue,
-}
-
 /// Sends notifications, and checks what became of them.
 pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     args.check()?;
     let load = args.load();
-    let config = args.run.config(None).in_batches(load.batch);
+    let run = args.run_args();
+    let config = run.config(None).in_batches(load.batch);
 
     let runtime = Runtime::new()?;
-    let ledger = Ledger::new(args.ledger_window(), args.faults.unwrap_or_default())
-        .map_err(anyhow::Error::from_boxed)?;
+    let ledger = Ledger::new(
+        args.ledger_window(),
+        args.faults.unwrap_or_default(),
+        args.timed(),
+    )
+    .map_err(anyhow::Error::from_boxed)?;
     let (queue, remote) = runtime.block_on(args.open_queue())?;
-    let state = Arc::new(RunState::new(load, queue, ledger)?);
+    let state = Arc::new(RunState::new(load, queue, remote, ledger)?);
 
-    let server = remote.as_ref().map(|remote| &remote.server);
+    let server = state.remote.as_ref().map(|remote| &remote.server);
     // The ceiling is the throughput of the server alone, which the report shows for comparison.
     let ceiling = server.and_then(|server| server.measure_ceiling(&config, load.batch, &runtime));
 
@@ -91,11 +91,15 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
         report.ceilings.extend(ceiling);
     };
 
-    let workload = NotifyWorkload(Arc::clone(&state));
-    let status = binkit::drive("notification", &args.run, &config, workload, complete_report);
+    let workload = NotifyWorkload {
+        state: Arc::clone(&state),
+        durability: runtime.block_on(args.durability(server)),
+        has_faults: args.faults.is_some(),
+    };
+    let status = binkit::drive("notification", &run, &config, workload, complete_report);
 
     // The queue is removed even if the run has failed.
-    if let Some(remote) = remote {
+    if let Some(remote) = &state.remote {
         runtime.block_on(remote.queue.remove())?;
     }
     status
@@ -112,7 +116,7 @@ impl BenchArgs {
             return Err(Usage(format!("--people takes more than {TOGGLING_RECIPIENTS}")));
         }
 
-        if self.load().batch > self.queue_settings().capacity {
+        if self.load().batch as u64 > self.capacity() {
             return Err(Usage("--batch takes no more than --max-in-flight".to_owned()));
         }
 
@@ -126,11 +130,15 @@ impl BenchArgs {
     }
 
     fn load(&self) -> Load {
-        // Ahead of a backlog, each call sends one critical notification.
-        let batch = if self.backlog.is_some() {
-            1
-        } else {
-            self.batch as usize
+        const FULL_SPEED_BATCH: usize = 64;
+
+        let batch = match self.batch {
+            // Ahead of a backlog, each call sends one critical notification.
+            _ if self.backlog.is_some() => 1,
+            Some(batch) => batch as usize,
+            // Batches would turn an even rate into bursts.
+            None if self.run.rate.is_some() => 1,
+            None => FULL_SPEED_BATCH,
         };
 
         Load {
@@ -138,6 +146,47 @@ impl BenchArgs {
             batch,
             backlog: self.backlog,
             reminders: self.reminders,
+        }
+    }
+
+    /// The flags of the runner, with the default number of callers.
+    fn run_args(&self) -> RunArgs {
+        /// A stored queue writes one transaction after the other, with the calls that have come meanwhile. A few
+        /// callers would leave these nearly empty.
+        const CALLERS_WITH_BATCHES: usize = 64;
+
+        if self.folder.is_none() && self.url.is_none() {
+            return self.run.clone();
+        }
+        if self.load().batch == 1 {
+            return binkit::defaults::concurrency_on_disk("notification", &self.run);
+        }
+
+        RunArgs {
+            concurrency: self.run.concurrency.or(Some(CALLERS_WITH_BATCHES)),
+            ..self.run.clone()
+        }
+    }
+
+    fn timed(&self) -> Timed {
+        /// A prime, so that no position in a batch is preferred.
+        const SAMPLE_EVERY: u64 = 61;
+        /// Up to this rate, reading the clock for each message does not slow the run down.
+        const MAX_RATE_FOR_ALL: f64 = 100_000.0;
+
+        match self.run.rate {
+            _ if self.backlog.is_some() => Timed::Critical,
+            Some(rate) if rate <= MAX_RATE_FOR_ALL => Timed::OneIn(1),
+            _ => Timed::OneIn(SAMPLE_EVERY),
+        }
+    }
+
+    /// What an accepted notification survives.
+    async fn durability(&self, server: Option<&RemoteQueue>) -> Durability {
+        match (server, &self.folder) {
+            (Some(server), _) => server.durability().await,
+            (None, Some(folder)) => binkit::folder::durability(folder),
+            (None, None) => Durability::new(Survives::Nothing, "in memory"),
         }
     }
 
@@ -156,19 +205,26 @@ impl BenchArgs {
         self.run.requests.saturating_add(MARGIN).min(MAX_WINDOW)
     }
 
-    fn queue_settings(&self) -> Settings {
+    /// The most notifications of the load that may be in progress.
+    fn capacity(&self) -> u64 {
         // All reminders wait in the queue at the same time.
         let in_flight = if self.reminders {
-            self.run.requests.saturating_add(self.batch)
+            self.run.requests.saturating_add(self.load().batch as u64)
         } else {
             self.max_in_flight
         };
 
         // A full backlog leaves room for as many notifications again, and for the batch that refills it.
         let for_backlog = self.backlog.map_or(0, |backlog| 2 * backlog + BACKLOG_BATCH);
+        in_flight.max(for_backlog)
+    }
+
+    fn queue_settings(&self) -> Settings {
+        let for_probes = if self.url.is_some() { probes::COUNT } else { 0 };
 
         Settings {
-            capacity: in_flight.max(for_backlog) as usize,
+            capacity: (self.capacity() + for_probes) as usize,
+            lifetime: LIFETIME,
             // The status of notifications that have ended is not kept.
             remembered: 0,
             ..Settings::default()
@@ -194,6 +250,7 @@ impl BenchArgs {
             let name = servers::run_name("bench").replace(':', "-");
             let server = RemoteQueue::connect(url, &name, LEASE).await?;
             let queue = server.options()?.settings(settings).clock(clock).open().await?;
+            probes::add(&queue).await?;
             return Ok((Arc::new(queue.clone()), Some(Remote { server, queue })));
         }
 

@@ -2,15 +2,31 @@
 //! not have: after an opt-out, or twice without being marked as a repeat. It also measures how long messages
 //! wait.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
 
 use bench::{BoxError, Stage};
+use clock::{Clock, PreciseClock};
 use notification::{
     BoxFuture, Channel, Faults, Outcome, OutgoingMessage, Priority, Provider, Recording, WorkerConfig,
 };
 
 /// The recipients with numbers below this one opt out and in again all the time.
 pub(crate) const TOGGLING_RECIPIENTS: usize = 64;
+
+/// The notifications of a load test expire this long after their call was due. So the ledger can tell from a
+/// message when that was, even if the call had to wait.
+pub(crate) const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+/// Which messages are timed from their call to their arrival.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Timed {
+    /// Those of one notification in this many.
+    OneIn(u64),
+    Critical,
+}
 
 /// The provider of all three channels.
 #[derive(Debug)]
@@ -31,11 +47,15 @@ pub(crate) struct Ledger {
     pub(crate) critical_wait: Stage,
     /// The wait of a sample of all messages.
     pub(crate) sampled_wait: Stage,
+    timed: Timed,
+    /// The time from when the call of a message was due until the message first arrived.
+    pub(crate) until_sent: Stage,
+    clock: PreciseClock,
 }
 
 impl Ledger {
     /// Creates a ledger that recognizes a repeat as long as fewer than `window` later ids were assigned.
-    pub(crate) fn new(window: u64, faults: Faults) -> Result<Self, BoxError> {
+    pub(crate) fn new(window: u64, faults: Faults, timed: Timed) -> Result<Self, BoxError> {
         const SAMPLE_EVERY: u64 = 64;
 
         Ok(Self {
@@ -47,6 +67,9 @@ impl Ledger {
             marked_repeats: AtomicU64::new(0),
             critical_wait: Stage::new(1)?,
             sampled_wait: Stage::new(SAMPLE_EVERY)?,
+            timed,
+            until_sent: Stage::new(1)?,
+            clock: PreciseClock::new(),
         })
     }
 
@@ -55,9 +78,30 @@ impl Ledger {
         self.arrived.iter().map(ArrivedIds::count).sum()
     }
 
+    /// Forgets the times so far.
+    pub(crate) fn reset_times(&self) {
+        for stage in [&self.critical_wait, &self.sampled_wait, &self.until_sent] {
+            stage.reset();
+        }
+    }
+
+    fn record_time_until_sent(&self, message: &OutgoingMessage) {
+        let is_timed = match self.timed {
+            Timed::OneIn(count) => message.id.is_multiple_of(count),
+            Timed::Critical => message.priority == Priority::Critical,
+        };
+
+        if is_timed {
+            let remaining = message.expires.since(self.clock.now());
+            self.until_sent.record(LIFETIME.saturating_sub(remaining));
+        }
+    }
+
     fn record_arrival(&self, message: &OutgoingMessage) {
         let is_new = self.arrived[message.channel as usize].insert(message.id);
-        if !is_new {
+        if is_new {
+            self.record_time_until_sent(message);
+        } else {
             let repeats = if message.repeat {
                 &self.marked_repeats
             } else {

@@ -7,6 +7,7 @@ mod channels;
 mod demo;
 mod drive;
 mod ledger;
+mod probes;
 mod remote_queue;
 mod serve;
 mod workload;

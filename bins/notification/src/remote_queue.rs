@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
-use bench::{Ceiling, Fact, Usage};
+use bench::{Ceiling, Durability, Fact, Usage};
 use binkit::{Runtime, servers};
 use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
@@ -14,6 +14,12 @@ pub(crate) struct RemoteQueue {
     name: String,
     lease: Duration,
     server: Storage,
+}
+
+/// The queue of a load test on a server, which is removed after the run.
+pub(crate) struct Remote {
+    pub(crate) server: RemoteQueue,
+    pub(crate) queue: ServerQueue,
 }
 
 impl RemoteQueue {
@@ -88,6 +94,11 @@ impl RemoteQueue {
             ));
         }
         ceiling.ok()
+    }
+
+    /// What the server's writes survive.
+    pub(crate) async fn durability(&self) -> Durability {
+        servers::durability(&self.config).await
     }
 
     /// The memory that the server uses, if it reports that.

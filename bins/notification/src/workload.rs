@@ -15,18 +15,32 @@ use std::{
 };
 
 use backends::ErrorKind;
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
+use bench::{
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Outcome, Rng, RunFacts, Workload,
+    format::grouped,
+};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
     Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
     RecipientId, Recipients, Schedule,
 };
-use tokio::{task::yield_now, time::sleep};
+use parking_lot::Mutex;
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
-use crate::ledger::{Ledger, TOGGLING_RECIPIENTS};
+use crate::{
+    ledger::{LIFETIME, Ledger, TOGGLING_RECIPIENTS},
+    probes,
+    remote_queue::Remote,
+};
 
 /// A backlog is filled in small batches, since no other task can use the queue while it is changed.
 pub(crate) const BACKLOG_BATCH: u64 = 128;
+
+/// The number of messages of a notification.
+const CHANNELS: u64 = Channel::ALL.len() as u64;
 
 /// The index of the only category of notifications.
 const CATEGORY: u8 = 0;
@@ -36,13 +50,20 @@ const ACCEPTED: u8 = 0;
 const FAILED: u8 = 1;
 
 /// One operation sends a batch of notifications.
-pub(crate) struct NotifyWorkload(pub(crate) Arc<RunState>);
+pub(crate) struct NotifyWorkload {
+    pub(crate) state: Arc<RunState>,
+    pub(crate) durability: Durability,
+    /// Whether the channels were told to fail.
+    pub(crate) has_faults: bool,
+}
 
 /// What the operations, the tasks beside them and the report share.
 pub(crate) struct RunState {
     pub(crate) load: Load,
     pub(crate) ledger: Arc<Ledger>,
     queue: Arc<dyn Queue>,
+    /// The same queue, if it is on a server.
+    pub(crate) remote: Option<Remote>,
     recipients: Arc<Recipients>,
     /// Started by the first worker.
     center: OnceLock<Center>,
@@ -54,6 +75,13 @@ pub(crate) struct RunState {
     opt_outs: AtomicU64,
     /// The time of the first operation.
     started_at: OnceLock<Time>,
+    /// When the first reminder of the current phase is due.
+    reminders_due: Mutex<Option<Time>>,
+    /// The notifications that the operations of the current phase have sent, and the queue has accepted.
+    accepted: AtomicU64,
+    /// The counts of the queue after the last drain, and before the measured phase.
+    drained: Mutex<Counts>,
+    before: Mutex<Counts>,
     /// Set by `verify`, for the report.
     pub(crate) end: OnceLock<FinalState>,
 }
@@ -90,13 +118,27 @@ impl FinalState {
         self.counts.dropped.iter().flatten().sum()
     }
 
-    /// The messages that were given up, including those that the queue no longer stores.
+    /// The messages that were given up.
     pub(crate) const fn dead_letters(&self) -> u64 {
-        self.counts.dead + self.counts.forgotten
+        dead_letters(&self.counts)
     }
 }
 
 impl Load {
+    /// The number of notifications of the operations that have not ended. Beside a backlog, the counts show only
+    /// those that wait for their first attempt.
+    fn in_progress(&self, counts: &Counts) -> u64 {
+        if self.backlog.is_none() {
+            return counts.open;
+        }
+
+        let by_channel = counts
+            .queued
+            .iter()
+            .map(|queued| queued[Priority::Critical as usize]);
+        by_channel.max().unwrap_or(0)
+    }
+
     /// A random notification. With `due`, it is scheduled for a time within the second after that.
     fn random_notification(&self, rng: &mut Rng, due: Option<Time>) -> Notification {
         // One in a hundred goes to a recipient who may be opting out right now.
@@ -125,17 +167,27 @@ impl Load {
 }
 
 impl RunState {
-    pub(crate) fn new(load: Load, queue: Arc<dyn Queue>, ledger: Ledger) -> backends::Result<Self> {
+    pub(crate) fn new(
+        load: Load,
+        queue: Arc<dyn Queue>,
+        remote: Option<Remote>,
+        ledger: Ledger,
+    ) -> backends::Result<Self> {
         Ok(Self {
             load,
             ledger: Arc::new(ledger),
             queue,
+            remote,
             recipients: Arc::new(Recipients::new([Category::new("news")])?),
             center: OnceLock::new(),
             is_over: AtomicBool::new(false),
             backlog_lock: tokio::sync::Mutex::default(),
             opt_outs: AtomicU64::new(0),
             started_at: OnceLock::new(),
+            reminders_due: Mutex::default(),
+            accepted: AtomicU64::new(0),
+            drained: Mutex::default(),
+            before: Mutex::default(),
             end: OnceLock::new(),
         })
     }
@@ -191,7 +243,7 @@ impl RunState {
 
         loop {
             let _filling = self.backlog_lock.lock().await;
-            let in_progress = self.queue.counts().await?.open;
+            let in_progress = self.counts().await?.open;
             if in_progress >= backlog || self.is_over.load(Ordering::Relaxed) {
                 return Ok(());
             }
@@ -240,22 +292,48 @@ impl RunState {
         }
     }
 
+    /// The counts of the queue, without the probes.
+    async fn counts(&self) -> backends::Result<Counts> {
+        let mut counts = self.queue.counts().await?;
+        if self.remote.is_some() {
+            counts.accepted = counts.accepted.saturating_sub(probes::COUNT);
+            counts.open = counts.open.saturating_sub(probes::COUNT);
+        }
+        Ok(counts)
+    }
+
+    /// Waits until the counts satisfy `is_done`, or the queue fails or stalls. Keeps the last ones in `drained`.
+    async fn wait_until(&self, is_done: impl Fn(&Counts) -> bool) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        /// Longer than the pauses between attempts.
+        const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+        let mut changed_at = Instant::now();
+        while let Ok(counts) = self.counts().await {
+            let previous = std::mem::replace(&mut *self.drained.lock(), counts);
+            if counts != previous {
+                changed_at = Instant::now();
+            }
+
+            if is_done(&counts) || changed_at.elapsed() > STALL_TIMEOUT {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Stops the tasks beside the operations, and waits until nothing is in progress, unless the run was
     /// `interrupted`.
     async fn finish(&self, interrupted: bool) -> FinalState {
-        const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
         self.is_over.store(true, Ordering::Relaxed);
         // Wait for a batch of the backlog that is being added. No other follows, since `is_over` is set.
         drop(self.backlog_lock.lock().await);
 
-        // `open` counts the notifications in progress. A queue that fails gives zero counts, which end the
-        // wait and do not match the messages that have arrived.
-        let mut counts = self.queue.counts().await.unwrap_or_default();
-        while counts.open > 0 && !interrupted {
-            sleep(POLL_INTERVAL).await;
-            counts = self.queue.counts().await.unwrap_or_default();
-        }
+        // Without a backlog, the runner has waited already.
+        let is_drained = interrupted || self.load.backlog.is_none();
+        self.wait_until(|counts| is_drained || counts.open == 0).await;
+        // After a failure of the queue, these are old, and do not match the messages that have arrived.
+        let counts = *self.drained.lock();
 
         let now = PreciseClock::new().now();
         FinalState {
@@ -266,7 +344,8 @@ impl RunState {
 }
 
 impl Workload for NotifyWorkload {
-    type Worker = ();
+    /// In an open loop, when the next call was due.
+    type Worker = Option<Time>;
     /// The seed from which the recipients are chosen.
     type Input = u64;
     type Output = Result<(), backends::Error>;
@@ -285,52 +364,120 @@ impl Workload for NotifyWorkload {
     }
 
     fn unit(&self) -> bench::Unit {
-        bench::Unit::new("notifications").in_batches_of(self.0.load.batch)
+        bench::Unit::new("notifications").in_batches_of(self.state.load.batch)
     }
 
-    async fn worker(&self, id: usize) -> Result<(), BoxError> {
+    async fn worker(&self, id: usize) -> Result<Option<Time>, BoxError> {
         // All workers share one center, which the first one starts.
-        if id == 0 { self.0.start().await } else { Ok(()) }
+        if id == 0 {
+            self.state.start().await?;
+        }
+        Ok(None)
+    }
+
+    fn begin_measurement(&self) {
+        let state = &*self.state;
+        *state.before.lock() = *state.drained.lock();
+        *state.reminders_due.lock() = None;
+        state.accepted.store(0, Ordering::Relaxed);
+        state.ledger.reset_times();
+    }
+
+    fn due(&self, next_due: &mut Option<Time>, due: Time) {
+        *next_due = Some(due);
     }
 
     fn input(&self, _index: u64, rng: &mut Rng) -> u64 {
         rng.next_u64()
     }
 
-    async fn op(&self, (): &mut (), seed: &u64) -> Result<(), backends::Error> {
+    async fn op(&self, due: &mut Option<Time>, seed: &u64) -> Result<(), backends::Error> {
         /// The first reminder is due after this time, when all have been accepted.
         const LEAD_TIME: Duration = Duration::from_secs(2);
 
-        let state = &*self.0;
+        let state = &*self.state;
         let Some(center) = state.center.get() else {
             return Ok(());
         };
 
-        let started_at = *state.started_at.get_or_init(|| center.clock().now());
-        let due = state.load.reminders.then(|| started_at + LEAD_TIME);
+        let called_at = due.unwrap_or_else(|| center.clock().now());
+        state.started_at.get_or_init(|| called_at);
+        let reminders_due = state
+            .load
+            .reminders
+            .then(|| *state.reminders_due.lock().get_or_insert(called_at + LEAD_TIME));
+
         let mut rng = Rng::new(*seed, 0);
-        let notifications: Vec<Notification> = (0..state.load.batch)
-            .map(|_| state.load.random_notification(&mut rng, due))
+        let mut notifications: Vec<Notification> = (0..state.load.batch)
+            .map(|_| state.load.random_notification(&mut rng, reminders_due))
             .collect();
 
-        // While the queue is full, `room` waits for free capacity.
         loop {
+            // The ledger finds the time of the call by the expiry. A reminder is timed from its own due time.
+            if !state.load.reminders {
+                let lifetime = LIFETIME.saturating_sub(center.clock().now().since(called_at));
+                for notification in &mut notifications {
+                    notification.lifetime = Some(lifetime);
+                }
+            }
+
             match center.send_all(&notifications).await {
+                Ok(receipts) => {
+                    state.accepted.fetch_add(receipts.len() as u64, Ordering::Relaxed);
+                    return Ok(());
+                }
+                // While the queue is full, `room` waits for free capacity.
                 Err(error) if error.kind() == ErrorKind::Overloaded => center.queue().room().await,
-                sent => return sent.map(|_| ()),
+                Err(error) => return Err(error),
             }
         }
     }
 
-    fn settle(&self, (): &mut (), _: u64, sent: Self::Output) -> Outcome {
+    fn settle(&self, _: &mut Option<Time>, _: u64, sent: Self::Output) -> Outcome {
         match sent {
             Ok(()) => Outcome::Class(ACCEPTED),
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }
 
+    async fn drain(&self) {
+        let state = &*self.state;
+        state
+            .wait_until(|counts| state.load.in_progress(counts) == 0)
+            .await;
+    }
+
+    /// A notification is complete once its message on each channel was sent, or was not wanted.
+    fn completed(&self) -> Option<Completion> {
+        let state = &*self.state;
+        let drained = *state.drained.lock();
+        let accepted = state.accepted.load(Ordering::Relaxed);
+
+        // The queue counts dead letters by message, and those of a backlog among them.
+        let given_up = match state.load.backlog {
+            Some(_) => 0,
+            None => dead_letters(&drained).saturating_sub(dead_letters(&state.before.lock())),
+        };
+        let failed = (state.load.in_progress(&drained) + given_up.div_ceil(CHANNELS)).min(accepted);
+
+        let completion = Completion::new("notifications", accepted - failed);
+        Some(
+            completion
+                .with_failed(failed)
+                .with_latency(state.ledger.until_sent.latency()),
+        )
+    }
+
+    fn injected_faults(&self) -> Option<String> {
+        self.has_faults.then(|| "--faults".to_owned())
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.durability.clone())
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let state = &*self.0;
+        let state = &*self.state;
         let end = binkit::wait(state.finish(run.interrupted));
         let end = state.end.get_or_init(|| end);
 
@@ -358,13 +505,23 @@ impl Workload for NotifyWorkload {
             invariants.push(counts_add_up(end, state.ledger.arrived()));
         }
 
+        if let Some(Remote { server, queue }) = &state.remote {
+            let waiting = (!run.interrupted).then_some(end.counts.open);
+            invariants.push(binkit::wait(probes::check(server, queue, waiting)));
+        }
+
         invariants
     }
 }
 
+/// The messages that were given up, including those that the queue no longer stores.
+const fn dead_letters(counts: &Counts) -> u64 {
+    counts.dead + counts.forgotten
+}
+
 /// Checks that each message has ended in one way, and that the ledger agrees with the queue.
 fn counts_add_up(end: &FinalState, arrived: u64) -> Invariant {
-    let expected = end.counts.accepted * Channel::ALL.len() as u64;
+    let expected = end.counts.accepted * CHANNELS;
     let sent = end.sent();
     let dropped = end.dropped();
     let dead = end.dead_letters();

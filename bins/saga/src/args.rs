@@ -86,6 +86,7 @@ impl crate::Args {
         };
 
         report.add_flag("log", log);
+        report.add_switch("shop-in-memory", self.shop_in_memory && self.folder.is_some());
         let shop = &self.shop;
         let faults = &self.faults;
         report.add_flag("customers", shop.customers);

@@ -3,14 +3,12 @@
 //! Each saga orders one *piece* of an item. It ends as completed, as *undone* (its steps were compensated),
 //! or as *parked* (a step or a compensation keeps failing, and an operator must decide).
 
-use std::sync::atomic::Ordering;
-
 use bench::Invariant;
 use saga::{ListFilter, Result, SagaLog};
 
 use crate::{
     shop::INITIAL_BALANCE,
-    state::{FinalState, RunState},
+    state::{Ended, FinalState, RunState},
 };
 
 /// A time in microseconds after the end of any lease, at which every running saga counts as due.
@@ -20,6 +18,8 @@ const FAR_FUTURE: u64 = 1 << 53;
 pub(crate) async fn finish_run<L: SagaLog + Clone>(state: &RunState<L>) -> Result<FinalState> {
     let coordinator = &state.coordinator;
     let recovered = coordinator.finish().await?;
+    *state.recovered.lock() += recovered;
+
     // The check needs only to know whether any is left, so one page is enough.
     let unfinished = coordinator
         .log()
@@ -29,7 +29,6 @@ pub(crate) async fn finish_run<L: SagaLog + Clone>(state: &RunState<L>) -> Resul
 
     Ok(FinalState {
         totals: coordinator.ledger().totals().await?,
-        recovered,
         unfinished,
     })
 }
@@ -39,11 +38,7 @@ pub(crate) fn invariants<L>(
     final_state: &FinalState,
     was_interrupted: bool,
 ) -> Vec<Invariant> {
-    let FinalState {
-        totals,
-        recovered,
-        unfinished,
-    } = final_state;
+    let FinalState { totals, unfinished } = final_state;
 
     let initial_money = (state.shop.customers * INITIAL_BALANCE).cast_signed();
     let mut invariants = vec![
@@ -77,8 +72,9 @@ pub(crate) fn invariants<L>(
     // Sagas that were interrupted have taken effect, but were not counted. So the counts are compared only
     // after a complete run.
     if !was_interrupted {
-        let completed = state.completed.load(Ordering::Relaxed) + recovered.completed;
-        let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;
+        let Ended {
+            completed, parked, ..
+        } = state.ended();
         let sold = totals.sold - state.initial_totals.sold;
 
         // A saga is parked here because its refund fails, so its piece is never released.

@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc};
 
 use backends::Disk;
 use bench::{ExitStatus, Usage};
-use binkit::{Backend, Runtime};
+use binkit::{Backend, Runtime, servers};
 use clock::{Clock, WallClock};
 use saga::{Memory, SagaLog};
 
@@ -46,24 +46,38 @@ fn drive_on_disk(args: &Args, runtime: &Runtime, directory: &Path) -> anyhow::Re
     let disk = runtime.block_on(Disk::open(directory))?;
     let backend = backends::Backend::from(disk.clone());
     let open = |name| saga::open(&backend, name);
-    let log = runtime.block_on(open(LOG))?;
+    // The sagas that other runs have left in `LOG` belong to the shop on disk.
+    let name = if args.shop_in_memory {
+        servers::run_name("saga")
+    } else {
+        LOG.to_owned()
+    };
+    let log = runtime.block_on(open(&name))?;
     // A second log, on which bare writes are measured for comparison.
     let ceiling_log = runtime.block_on(open("floor"))?;
 
-    let shop = runtime.block_on(OnDisk::open(&disk, &args.shop))?;
-    let sold = runtime.block_on(shop.max_sold())?;
-    if sold > args.shop.pieces {
-        let text =
-            format!("--pieces: this directory has sold {sold} pieces of an item; use at least as many");
-        return Err(Usage(text).into());
-    }
-    let ledger = Arc::new(Ledger::Disk(shop));
+    let ledger = Arc::new(if args.shop_in_memory {
+        Ledger::Memory(InMemory::new(&args.shop))
+    } else {
+        Ledger::Disk(runtime.block_on(open_shop(args, &disk))?)
+    });
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
     let status = measure_locally(args, runtime, ledger, [log, ceiling_log], id_prefix);
     runtime.block_on(disk.close());
     status
+}
+
+async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
+    let shop = OnDisk::open(disk, &args.shop).await?;
+    let sold = shop.max_sold().await?;
+    if sold > args.shop.pieces {
+        let text =
+            format!("--pieces: this directory has sold {sold} pieces of an item; use at least as many");
+        return Err(Usage(text).into());
+    }
+    Ok(shop)
 }
 
 /// Runs the orders without a server. The first log is for the orders; on the second, bare writes are measured

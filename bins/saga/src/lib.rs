@@ -7,6 +7,7 @@ use binkit::Backend;
 use clap::Parser;
 
 mod args;
+mod audit;
 mod catalog;
 mod ceilings;
 mod check;
@@ -52,6 +53,10 @@ pub struct Args {
     /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first
     #[arg(long, value_name = "DIRECTORY")]
     folder: Option<PathBuf>,
+    /// With --folder, store only a new saga log there, and keep balances and stock in memory, as a run on a
+    /// server does
+    #[arg(long)]
+    shop_in_memory: bool,
     /// Where the saga log is stored during the run; balances and stock are in memory
     #[arg(long, default_value = "memory", value_enum)]
     backend: Backend,

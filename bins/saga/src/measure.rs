@@ -1,14 +1,14 @@
 //! Runs orders on a saga log, and writes the report.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
-use bench::{ExitStatus, Fact, Report, format::grouped};
-use binkit::Runtime;
+use bench::{Durability, ExitStatus, Fact, Report, Survives, Usage, format::grouped};
+use binkit::{Backend, Runtime, servers};
 use parking_lot::Mutex;
 use saga::{History, Recovered, SagaLog};
 
 use crate::{
-    Args, ceilings::Writes, coordinator::Coordinator, shop::Ledger, state::RunState, timeline,
+    Args, audit::Audit, ceilings::Writes, coordinator::Coordinator, shop::Ledger, state::RunState, timeline,
     workload::OrderWorkload,
 };
 
@@ -48,11 +48,14 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         undone: Default::default(),
         parked: Default::default(),
         sample_saga: Mutex::default(),
-        final_state: Mutex::default(),
+        audit: (!args.backend.is_memory()).then(Audit::default),
+        recovered: Mutex::default(),
     });
 
     let workload = OrderWorkload {
         state: Arc::clone(&state),
+        durability: runtime.block_on(durability(args))?,
+        in_warmup: Mutex::default(),
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
@@ -80,6 +83,19 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     section.map(|_| status)
 }
 
+/// What an acknowledged write to the log survives.
+async fn durability(args: &Args) -> Result<Durability, Usage> {
+    if args.backend != Backend::Memory {
+        return Ok(servers::durability(&args.backend.config(args.url.as_deref())?).await);
+    }
+
+    let in_memory = || Durability::new(Survives::Nothing, "in memory");
+    Ok(args
+        .folder
+        .as_deref()
+        .map_or_else(in_memory, binkit::folder::durability))
+}
+
 /// Reports the sagas that an earlier run has `left_over`, the crashes of this run, and how an operator finds
 /// the parked sagas.
 fn add_recovery_facts<L: SagaLog + Clone>(
@@ -88,7 +104,7 @@ fn add_recovery_facts<L: SagaLog + Clone>(
     left_over: Recovered,
     operator_flags: Option<String>,
 ) {
-    let recovered = state.final_state.lock().recovered;
+    let recovered = *state.recovered.lock();
 
     if finished_count(left_over) > 0 {
         report.add_fact(
@@ -105,9 +121,8 @@ fn add_recovery_facts<L: SagaLog + Clone>(
         );
     }
 
-    // A saga is parked if it waits for an operator. The workload counts its own, and recovery the others.
-    let parked = state.parked.load(Ordering::Relaxed) + recovered.parked;
-    if parked > 0
+    // A saga is parked if it waits for an operator.
+    if state.ended().parked > 0
         && let Some(operator_flags) = operator_flags
     {
         report.add_fact(

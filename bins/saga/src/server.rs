@@ -36,7 +36,7 @@ pub(crate) const KINDS: [&str; 7] = [
 ];
 
 /// How long a saga can be shown after it has ended.
-const RETENTION: Duration = Duration::from_secs(10);
+pub(crate) const RETENTION: Duration = Duration::from_secs(10);
 
 pub(crate) type Log = Arc<dyn DynSagaLog>;
 

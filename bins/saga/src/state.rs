@@ -1,12 +1,13 @@
 //! The state that the workload, the final check and the report share.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use saga::{Recovered, SagaId};
 
 use crate::{
     args::{FaultArgs, ShopArgs},
+    audit::Audit,
     coordinator::Coordinator,
     shop::Totals,
 };
@@ -26,15 +27,42 @@ pub(crate) struct RunState<L> {
     pub(crate) parked: AtomicU64,
     /// A saga whose last step was refused. The HTML report shows its history.
     pub(crate) sample_saga: Mutex<Option<SagaId>>,
-    pub(crate) final_state: Mutex<FinalState>,
+    /// Only a log on a server has one.
+    pub(crate) audit: Option<Audit>,
+    /// The sagas that coordinators took over from crashed ones.
+    pub(crate) recovered: Mutex<Recovered>,
+}
+
+/// The numbers of sagas that have ended in each way.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Ended {
+    pub(crate) completed: u64,
+    pub(crate) undone: u64,
+    pub(crate) parked: u64,
+}
+
+impl Ended {
+    pub(crate) const fn total(self) -> u64 {
+        self.completed + self.undone + self.parked
+    }
+}
+
+impl<L> RunState<L> {
+    /// The sagas that have ended so far, whichever coordinator finished them.
+    pub(crate) fn ended(&self) -> Ended {
+        let recovered = *self.recovered.lock();
+        Ended {
+            completed: self.completed.load(Ordering::Relaxed) + recovered.completed,
+            undone: self.undone.load(Ordering::Relaxed) + recovered.undone,
+            parked: self.parked.load(Ordering::Relaxed) + recovered.parked,
+        }
+    }
 }
 
 /// The state after the last saga.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FinalState {
     pub(crate) totals: Totals,
-    /// The sagas that coordinators took over from crashed ones.
-    pub(crate) recovered: Recovered,
     /// Sagas that still run.
     pub(crate) unfinished: usize,
 }

@@ -5,13 +5,25 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{
+    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
+};
+use clock::{Clock, WallClock};
+use parking_lot::Mutex;
 use saga::{Cause, Result, SagaId, SagaLog, SagaOutcome};
 
-use crate::{check, order::Order, state::RunState};
+use crate::{
+    check,
+    order::Order,
+    state::{Ended, RunState},
+};
 
 pub(crate) struct OrderWorkload<L> {
     pub(crate) state: Arc<RunState<L>>,
+    pub(crate) durability: Durability,
+    /// The sagas that have ended before the measurement.
+    pub(crate) in_warmup: Mutex<Ended>,
 }
 
 // Indexes into `classes`.
@@ -67,7 +79,12 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
 
     async fn op(&self, (): &mut (), (index, order): &(u64, Order)) -> Self::Output {
         let id = SagaId::from(format!("{}{index}", self.state.id_prefix));
+        let audited = self.state.audit.as_ref().map(|audit| (audit, WallClock.now()));
         let result = self.state.coordinator.execute(id.clone(), order.clone()).await;
+
+        if let (Some((audit, began_at)), Ok(Some(_))) = (audited, &result) {
+            audit.note(&id, began_at);
+        }
         (id, result)
     }
 
@@ -95,31 +112,66 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
         }
     }
 
+    /// Finishes the sagas of crashed coordinators.
+    async fn drain(&self) {
+        // After an error, `verify` tries again.
+        if self.state.faults.crash_every.is_some()
+            && let Ok(recovered) = self.state.coordinator.finish().await
+        {
+            *self.state.recovered.lock() += recovered;
+        }
+    }
+
+    fn begin_measurement(&self) {
+        *self.in_warmup.lock() = self.state.ended();
+    }
+
+    /// Without crashes, a saga has ended when its call returns.
+    fn completed(&self) -> Option<Completion> {
+        let has_crashes = self.state.faults.crash_every.is_some();
+        has_crashes.then(|| Completion::new("sagas", self.measured().total()))
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.durability.clone())
+    }
+
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let final_state = binkit::wait(check::finish_run(&self.state));
-        match final_state {
-            Ok(final_state) => {
-                *self.state.final_state.lock() = final_state;
-                check::invariants(&self.state, &final_state, run.interrupted)
-            }
+        let state = &*self.state;
+        // This comes first, since the log forgets ended sagas within seconds.
+        let audit = state.audit.as_ref();
+        let audited = audit.map(|audit| binkit::wait(audit.check(state.coordinator.log())));
+
+        let mut invariants = match binkit::wait(check::finish_run(state)) {
+            Ok(final_state) => check::invariants(state, &final_state, run.interrupted),
             Err(error) => vec![Invariant {
                 name: "what is unfinished can be finished".to_owned(),
                 held: false,
                 detail: error.to_string(),
             }],
-        }
+        };
+        invariants.extend(audited);
+        invariants
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        // `settle` has not counted the sagas that a later coordinator finished.
-        let recovered = self.state.final_state.lock().recovered;
-        let completed = self.state.completed.load(Ordering::Relaxed) + recovered.completed;
-        let undone = self.state.undone.load(Ordering::Relaxed) + recovered.undone;
-        let parked = self.state.parked.load(Ordering::Relaxed) + recovered.parked;
-
+        let ended = self.measured();
         vec![
-            Measurement::share("compensated", "compensated", undone, completed + undone + parked),
-            Measurement::count("parked", "parked", parked),
+            Measurement::share("compensated", "compensated", ended.undone, ended.total()),
+            Measurement::count("parked", "parked", ended.parked),
         ]
+    }
+}
+
+impl<L> OrderWorkload<L> {
+    /// The sagas that have ended since the warm-up.
+    fn measured(&self) -> Ended {
+        let all = self.state.ended();
+        let before = *self.in_warmup.lock();
+        Ended {
+            completed: all.completed - before.completed,
+            undone: all.undone - before.undone,
+            parked: all.parked - before.parked,
+        }
     }
 }

@@ -91,6 +91,20 @@ fn runs_that_begin_together_in_a_new_folder_both_hold() {
 }
 
 #[test]
+fn a_shop_in_memory_leaves_that_of_the_directory_alone() {
+    let scratch = Scratch::new().unwrap();
+    let flags = format!("--folder {} --requests 30 --items 1", scratch.path().display());
+
+    let (code, report, said) = BINARY.report(&format!("{flags} --shop-in-memory"));
+    assert_eq!(code, 0, "{said}{report:#}");
+    assert_eq!(report["completed"]["count"], 30);
+    assert_ne!(report["durability"]["survives"], "nothing");
+
+    // This would be refused if the directory had sold anything.
+    assert_eq!(BINARY.report(&format!("{flags} --pieces 3")).0, 0);
+}
+
+#[test]
 fn a_stock_below_the_sales_of_the_directory_is_refused() {
     let scratch = Scratch::new().unwrap();
     let flags = format!("--folder {} --requests 30 --items 1", scratch.path().display());

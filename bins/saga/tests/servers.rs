@@ -1,8 +1,8 @@
 //! Runs with their log on a server, and the commands of an operator there.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite};
+use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite, eventually};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_saga"));
 
@@ -24,6 +24,12 @@ fn main() -> ExitCode {
                 .on(Backend::Kafka, decides_on_kafka())
                 .on(Backend::Scylla, decides_in_cql())
                 .on(Backend::Postgres, decides_in_postgres()),
+        )
+        .and(
+            Suite::new(vec!["sagas_that_the_server_loses_break_an_invariant"], |case| {
+                case
+            })
+            .on_own_redis(|| Setup::compiled(|_: &&str, program: &str| loses_sagas(program))),
         )
         .main()
 }
@@ -155,4 +161,29 @@ fn decides(backend: &str, url: &str) -> Result<(String, String), Failed> {
         there.rsplit('/').next().unwrap_or_default().to_owned(),
         name.to_owned(),
     ))
+}
+
+fn loses_sagas(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let running = BINARY.start(&format!(
+        "--backend {} --duration 1h --rate 100 --concurrency 1",
+        server.url()
+    ));
+
+    // Order 0 is the first to end, and so is in the sample.
+    let keys = |pattern| server.command(&["KEYS", pattern]);
+    eventually(Duration::from_secs(60), "sagas have ended", || {
+        keys("*:h:order-20").is_ok_and(|keys| !keys.items().is_empty())
+    });
+    for key in keys("*:order-?")?.items() {
+        server.command(&["DEL", &key.text()])?;
+    }
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(
+        ended.stdout.contains("BROKEN  the log has the sagas"),
+        "{ended:?}"
+    );
+    Ok(())
 }

@@ -11,7 +11,7 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, Report, RunArgs,
+    Durability, ExitStatus, Report, RunArgs, Survives,
     format::{parse_duration, seconds},
 };
 use binkit::{Backend, count_in};
@@ -125,6 +125,14 @@ impl Args {
             // What each trader begins with: cash in ticks, and shares of each symbol.
             cash: 10_000_000_000,
             shares: 100_000,
+        }
+    }
+
+    /// What an answered order survives. The bus only carries orders, so the journal decides that.
+    pub(crate) fn durability(&self) -> Durability {
+        match &self.journal {
+            Some(journal) => binkit::folder::durability(journal),
+            None => Durability::new(Survives::Nothing, "a temporary journal; see --journal"),
         }
     }
 

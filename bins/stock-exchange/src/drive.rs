@@ -156,6 +156,9 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         answered: AtomicU64::new(0),
         mismatched: AtomicU64::new(0),
         counts,
+        counts_before: Mutex::default(),
+        engine_per_s: engine_ceiling.ops_per_s,
+        durability: args.durability(),
         traders_done,
         prices_delivered,
         exchange_task: Mutex::new(Some(runtime.spawn(exchange_task.run()))),
@@ -215,6 +218,10 @@ fn serve_page(
 /// Adds the figures of the exchange.
 fn add_facts(state: &RunState, report: &mut Report) {
     let counts = *state.counts.lock();
+    report.add_fact(
+        "orders in a round trip",
+        format!("{:.1}", state.orders_per_round_trip()),
+    );
     report.add_fact("trades", grouped(counts.trades));
     report.add_fact(
         "repeated orders",

@@ -41,6 +41,8 @@ pub(crate) type FinalExchange = anyhow::Result<(Exchange, Journal)>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) orders: u64,
+    /// How often the engine has taken orders from the bus. It takes all that wait.
+    pub(crate) round_trips: u64,
     pub(crate) trades: u64,
     pub(crate) refused: u64,
     /// Commands that came again, and were not executed twice.
@@ -138,6 +140,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
     fn count(&self, events: &[Event], repeated: u64, trades: &mut Vec<Trade>) {
         let mut counts = self.counts.lock();
         counts.repeated += repeated;
+        counts.round_trips += 1;
 
         for event in events {
             match event {

@@ -12,7 +12,10 @@ use std::{
 };
 
 use backends::Result;
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload, format::grouped};
+use bench::{
+    BoxError, Class, ClassKind, Durability, Invariant, Measurement, MeasurementUnit, Outcome, Rng, RunFacts,
+    Workload, format::grouped,
+};
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
 };
@@ -41,6 +44,11 @@ pub(crate) struct RunState {
     /// Responses whose number did not follow that of the trader's previous response.
     pub(crate) mismatched: AtomicU64,
     pub(crate) counts: Arc<Mutex<Counts>>,
+    /// The counts at the end of the warm-up.
+    pub(crate) counts_before: Mutex<Counts>,
+    /// The orders a second of the engine alone.
+    pub(crate) engine_per_s: f64,
+    pub(crate) durability: Durability,
     /// Set when all traders have their responses.
     pub(crate) traders_done: watch::Sender<bool>,
     /// Set when all subscribers have the final prices.
@@ -73,6 +81,13 @@ const MAX_RESTING: usize = 8;
 const FINAL_QUOTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RunState {
+    /// The mean number of orders that travel over the bus together.
+    pub(crate) fn orders_per_round_trip(&self) -> f64 {
+        let before = *self.counts_before.lock();
+        let counts = *self.counts.lock();
+        (counts.orders - before.orders) as f64 / (counts.round_trips - before.round_trips).max(1) as f64
+    }
+
     /// Chooses the next command of a trader: the index of a symbol, and the action.
     fn decide(&self, trader_state: &mut TraderState, rng: &mut Rng) -> (u32, Action) {
         let symbol = rng.below(self.symbols.into()) as u32;
@@ -296,6 +311,30 @@ impl Workload for TradeWorkload {
             }
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
+    }
+
+    fn begin_measurement(&self) {
+        *self.0.counts_before.lock() = *self.0.counts.lock();
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.0.durability.clone())
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let ratio = |id, name, value| Measurement::new(id, name, value, MeasurementUnit::Ratio);
+        vec![
+            ratio(
+                "engine_per_s",
+                "orders a second of the engine alone",
+                self.0.engine_per_s,
+            ),
+            ratio(
+                "orders_per_round_trip",
+                "orders in a round trip",
+                self.0.orders_per_round_trip(),
+            ),
+        ]
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {

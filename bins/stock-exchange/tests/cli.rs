@@ -1,8 +1,8 @@
 //! The binary as a user runs it: its exit codes, its messages, its reports, its journal.
 
-use std::fs;
+use std::{fs, time::Duration};
 
-use testkit::{Binary, Scratch};
+use testkit::{Binary, Scratch, eventually};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_stock-exchange"));
 
@@ -61,6 +61,8 @@ fn every_order_is_answered_and_the_books_balance_also_when_the_engine_starts_aga
             report.count("placed") > 0 && report.count("failed") == 0,
             "{report:#}"
         );
+        assert!(report.measure("orders_per_round_trip") > Some(1.0), "{report:#}");
+        assert_eq!(report["durability"]["survives"], "nothing");
         assert_ne!(report.fact("trades"), Some("0"), "{report:#}");
     }
 }
@@ -91,6 +93,26 @@ fn a_journal_is_kept_where_it_was_asked_for_and_continued_by_the_next_run() {
     BINARY.refuses(&run("--traders 6"), 2, "--traders 5 --symbols OAK,");
     fs::write(&path, "something else").unwrap();
     BINARY.refuses(&run(""), 1, "not a journal of an exchange");
+}
+
+#[test]
+fn a_journal_that_loses_orders_breaks_an_invariant() {
+    let scratch = Scratch::new().unwrap();
+    let path = scratch.path().join("x.journal");
+    let running = BINARY.start(&format!("--traders 5 --journal {}", path.display()));
+
+    eventually(Duration::from_secs(60), "the journal has orders", || {
+        fs::metadata(&path).is_ok_and(|file| file.len() > 4_000)
+    });
+    fs::File::options()
+        .write(true)
+        .open(&path)
+        .unwrap()
+        .set_len(2_000)
+        .unwrap();
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
 }
 
 #[test]

@@ -1,21 +1,21 @@
 //! The workload that creates links: one for each number, with a URL that follows from the number. The
-//! [`Ledger`] records their codes for the checks.
+//! ledger records their codes for the checks.
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
-use clock::Time;
+use std::sync::{Arc, OnceLock};
+
+use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, RunFacts, Workload};
 use url_shortener::Created;
 
 use crate::{
-    ledger::{Ledger, URL_LEN, url},
-    store_access::StoreAccess,
+    ledger::{URL_LEN, url},
+    link_check::Links,
 };
 
 pub(crate) struct CreateWorkload {
-    pub(crate) store: StoreAccess,
-    pub(crate) ledger: Ledger,
+    pub(crate) links: Links,
     pub(crate) owners: Box<[Box<str>]>,
-    pub(crate) seed: u64,
-    pub(crate) now: Time,
+    /// The resident memory of the process after the warm-up, in bytes.
+    pub(crate) memory_before: Arc<OnceLock<Option<u64>>>,
 }
 
 #[derive(Hash)]
@@ -70,22 +70,23 @@ impl Workload for CreateWorkload {
         Ok(())
     }
 
+    fn begin_measurement(&self) {
+        self.memory_before.get_or_init(bench::resident_bytes);
+    }
+
     fn input(&self, number: u64, _rng: &mut Rng) -> LinkRequest {
         LinkRequest {
             number,
             owner: self.owner_index(number),
-            url: url(self.seed, number),
+            url: url(self.links.seed, number),
         }
     }
 
     async fn op(&self, (): &mut (), request: &LinkRequest) -> Result<Created, Box<str>> {
         // The generated URLs are ASCII, so the conversion does not fail.
         let url = str::from_utf8(&request.url).unwrap_or_default();
-        match self
-            .store
-            .create(&self.owners[request.owner], url, self.now)
-            .await
-        {
+        let Links { store, now, .. } = &self.links;
+        match store.create(&self.owners[request.owner], url, *now).await {
             // The store returns `None` for a URL that is not valid.
             Ok(created) => created.ok_or_else(|| "the URL was refused".into()),
             Err(error) => Err(error.to_string().into()),
@@ -95,7 +96,7 @@ impl Workload for CreateWorkload {
     fn settle(&self, (): &mut (), request: LinkRequest, created: Result<Created, Box<str>>) -> Outcome {
         match created {
             Ok(Created::New(code)) => {
-                self.ledger.put(request.number, &code);
+                self.links.ledger.put(request.number, &code);
                 Outcome::Class(CREATED)
             }
             Ok(_) => Outcome::Class(EXISTED),
@@ -103,29 +104,14 @@ impl Workload for CreateWorkload {
         }
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        let mut invariants = self.ledger.check();
-
-        // Only memory is fast enough to look up every link again.
-        if let StoreAccess::Memory(store) = &self.store {
-            let mut wrong = 0_u64;
-            for number in 0..self.ledger.end() as u64 {
-                let Some(code) = self.ledger.get(number) else {
-                    continue;
-                };
-                let found = store.resolve(&code, self.now).map(str::as_bytes);
-                if found != Some(&url(self.seed, number)) {
-                    wrong += 1;
-                }
-            }
-
-            invariants.push(Invariant {
-                name: "every code leads to its URL".to_owned(),
-                held: wrong == 0,
-                detail: format!("{wrong} do not"),
-            });
-        }
-
+    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+        let wrong_visits = 0;
+        let mut invariants = self.links.ledger.check();
+        invariants.push(self.links.check(wrong_visits, run.interrupted));
         invariants
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.links.store.durability())
     }
 }

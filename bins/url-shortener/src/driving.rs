@@ -2,8 +2,13 @@
 //! shows the store beside a *ceiling*: the speed of a plain data structure and, with `--url`, of bare
 //! requests to the server in the same run.
 
-use std::{path::PathBuf, sync::atomic::AtomicU64, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
+use anyhow::Context;
 use backends::Scheme;
 use bench::{
     Ceiling, ExitStatus, KeyDistribution, Report, RunArgs,
@@ -17,8 +22,10 @@ use url_shortener::{Key, Memory, Numbering, Shortener};
 
 use crate::{
     baselines::{Array, Table},
+    clean_up,
     create_workload::CreateWorkload,
     ledger::{Ledger, URL_LEN},
+    link_check::Links,
     resolve_workload::ResolveWorkload,
     search_workload::SearchWorkload,
     store_access::{StoreAccess, now},
@@ -38,6 +45,12 @@ pub(crate) struct Args {
     /// scylla://127.0.0.1/short
     #[arg(long, value_name = "URL", conflicts_with = "data")]
     url: Option<String>,
+    /// Remove the links from the server of --url afterwards [default: they stay]
+    #[arg(long)]
+    clean_up: bool,
+    /// Ask the directory or the server for every link, without a cache in front of it
+    #[arg(long)]
+    no_cache: bool,
     /// Number of owners
     #[arg(long, value_name = "N", default_value = "1000", value_parser = parse_count)]
     owners: u64,
@@ -132,6 +145,21 @@ impl Args {
         self.data.is_none() && self.url.is_none()
     }
 
+    /// The server or cluster of `--url`, if it names one.
+    fn server(&self) -> Option<backends::Config> {
+        servers::config("--url", self.url.as_deref()?).ok()
+    }
+
+    /// The links that a phase creates or follows.
+    fn links_in(&self, store: StoreAccess, ledger: Ledger) -> Links {
+        Links {
+            store,
+            ledger,
+            seed: self.run.seed,
+            now: now(),
+        }
+    }
+
     /// Returns these flags with a higher default concurrency if the links are on a disk or a server.
     fn with_defaults(&self) -> Self {
         let mut args = self.clone();
@@ -147,15 +175,30 @@ impl Args {
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_defaults();
     let runtime = Runtime::new()?;
-    let store = match (&args.data, &args.url) {
+    let name = servers::run_name("url-shortener");
+    let mut store = match (&args.data, &args.url) {
         (Some(directory), _) => runtime.block_on(StoreAccess::disk(directory))?,
-        (None, Some(url)) => {
-            runtime.block_on(StoreAccess::server(url, &servers::run_name("url-shortener")))?
-        }
+        (None, Some(url)) => runtime.block_on(StoreAccess::server(url, &name))?,
         (None, None) => StoreAccess::memory(args.run.seed),
     };
+    if args.no_cache {
+        store = store.without_cache();
+    }
 
-    let server = Server::measure(args, &runtime)?;
+    let status = run_phases(args, &runtime, store);
+
+    // The links are removed after a failed run too, whose error then comes first.
+    let removal = match args.server() {
+        Some(server) if args.clean_up => runtime.block_on(clean_up::remove(&server, &name)),
+        _ => Ok(()),
+    };
+    let status = status?;
+    removal.with_context(|| format!("--clean-up: the links called {name} were not removed"))?;
+    Ok(status)
+}
+
+fn run_phases(args: &Args, runtime: &Runtime, store: StoreAccess) -> anyhow::Result<ExitStatus> {
+    let server = Server::measure(args, runtime)?;
     let server = server.as_ref();
 
     // The ledger records the code of each link, for the checks and for the phase that follows links. A run
@@ -173,7 +216,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             create_unmeasured(args, &store, &ledger)?;
             resolve(args, store, ledger, server)
         }
-        Phases::Search => search(args, &runtime, store, server),
+        Phases::Search => search(args, runtime, store, server),
         Phases::All => match create(args, &store, &ledger, server)? {
             ExitStatus::Ok => resolve(args, store, ledger, server),
             failure => Ok(failure),
@@ -192,7 +235,7 @@ struct Server<'a> {
 impl<'a> Server<'a> {
     /// Measures the ceiling. Returns `None` unless `--url` names one server or cluster.
     fn measure(args: &Args, runtime: &'a Runtime) -> anyhow::Result<Option<Self>> {
-        let Some(Ok(config)) = args.url.as_deref().map(|url| servers::config("--url", url)) else {
+        let Some(config) = args.server() else {
             return Ok(None);
         };
 
@@ -243,13 +286,11 @@ fn create_unmeasured(args: &Args, store: &StoreAccess, ledger: &Ledger) -> anyho
 
 fn create_workload(args: &Args, store: &StoreAccess, ledger: &Ledger) -> CreateWorkload {
     CreateWorkload {
-        store: store.clone(),
-        ledger: ledger.clone(),
+        links: args.links_in(store.clone(), ledger.clone()),
         owners: (0..args.owners)
             .map(|owner| format!("owner-{owner}").into())
             .collect(),
-        seed: args.run.seed,
-        now: now(),
+        memory_before: Arc::default(),
     }
 }
 
@@ -269,7 +310,7 @@ fn create(
     )?;
 
     let workload = create_workload(args, store, ledger);
-    let memory_before = resident_bytes();
+    let memory_before = Arc::clone(&workload.memory_before);
 
     binkit::drive("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "create");
@@ -281,7 +322,7 @@ fn create(
         }
 
         if matches!(store, StoreAccess::Memory(_))
-            && let Some(memory_before) = memory_before
+            && let Some(&Some(memory_before)) = memory_before.get()
             && let Some(memory_after) = resident_bytes()
         {
             add_memory_fact(report, memory_after.saturating_sub(memory_before), ledger);
@@ -321,12 +362,10 @@ fn resolve(
     let store_name = store.name();
 
     let workload = ResolveWorkload {
-        store,
-        ledger,
+        links: args.links_in(store, ledger),
         keys,
         batch,
-        seed: args.run.seed,
-        now: now(),
+        wrong_visits: AtomicU64::new(0),
         clicks,
     };
 
@@ -336,6 +375,7 @@ fn resolve(
         report.add_flag("links", links);
         report.add_flag("distribution", args.distribution);
         report.add_flag("batch", batch);
+        report.add_switch("no-cache", args.no_cache);
 
         if args.clicks {
             report.add_flag("clicks", "counted");
@@ -406,6 +446,7 @@ fn search(
         report.add_flag("work", "search");
         report.add_flag("store", store_name);
         report.add_flag("links", links);
+        report.add_switch("no-cache", args.no_cache);
         report.add_fact("first search", nanos(first_search_time.as_nanos() as f64));
         if let Some(server) = server {
             server.add_to(report, 1);

@@ -4,11 +4,13 @@ use bench::{ExitStatus, Usage};
 use clap::{Parser, Subcommand};
 
 mod baselines;
+mod clean_up;
 #[cfg(feature = "kafka")]
 mod clicks;
 mod create_workload;
 mod driving;
 mod ledger;
+mod link_check;
 mod resolve_workload;
 mod search_workload;
 mod serving;
@@ -39,6 +41,8 @@ Examples:
                                                follow 64 links at once, so that memory accesses overlap
   url-shortener bench --work resolve --distribution zipf:1 --clicks
                                                some links are more popular, and each click is counted
+  url-shortener bench --work resolve --url redis://127.0.0.1 --duration 10s --no-cache --clean-up
+                                               each redirect asks Redis; the links are removed afterwards
   url-shortener bench --work search --url redis://127.0.0.1
                                                find links among 100,000 on Redis by a part of their text
   url-shortener bench --data out/bench --requests 100k --concurrency 256

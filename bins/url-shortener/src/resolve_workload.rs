@@ -1,31 +1,32 @@
 //! The workload that follows links, and checks that each leads to its URL. The links were created before; the
-//! [`Ledger`] has the code of the link with each number, and the number gives its URL.
+//! ledger has the code of the link with each number, and the number gives its URL.
 
 use std::{
     pin::pin,
+    sync::atomic::{AtomicU64, Ordering},
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Keys, Outcome, Rng, RunFacts, Workload, format::grouped};
-use clock::Time;
+use bench::{
+    BoxError, Class, ClassKind, Durability, Invariant, Keys, Outcome, Rng, RunFacts, Workload,
+    format::grouped,
+};
 use url_shortener::{ClickTotals, Code, Shortener};
 
 use crate::{
-    ledger::{Ledger, suffix, suffix_of},
-    store_access::StoreAccess,
+    ledger::{suffix, suffix_of},
+    link_check::Links,
 };
 
 pub(crate) struct ResolveWorkload {
-    pub(crate) store: StoreAccess,
-    pub(crate) ledger: Ledger,
+    pub(crate) links: Links,
     /// Chooses the numbers of the links to follow.
     pub(crate) keys: Keys,
     /// The number of links that are followed at once.
     pub(crate) batch: usize,
-    /// The seed from which the URLs of the links were derived.
-    pub(crate) seed: u64,
-    pub(crate) now: Time,
+    /// The number of visits that did not lead to the URL of an acknowledged link.
+    pub(crate) wrong_visits: AtomicU64,
     /// A shortener in memory that only counts the clicks, if that was requested.
     pub(crate) clicks: Option<Shortener>,
 }
@@ -89,12 +90,13 @@ impl Workload for ResolveWorkload {
         };
 
         for _ in 0..self.batch {
-            let number = self.keys.choose(rng);
-            // If the link was not created, use a code that does not exist, so that the visit counts as wrong.
-            // "-" is a valid code, so `codes` and `suffixes` stay aligned.
-            let code = self.ledger.get(number).or_else(|| Code::new("-"));
-            visits.codes.extend(code);
-            visits.suffixes.push(suffix_of(self.seed, number));
+            // A run that ends by time leaves gaps among its last links, and so does a failed creation.
+            let ledger = &self.links.ledger;
+            let mut numbers = self.keys.choose(rng)..ledger.end() as u64;
+            if let Some((number, code)) = numbers.find_map(|number| Some((number, ledger.get(number)?))) {
+                visits.codes.push(code);
+                visits.suffixes.push(suffix_of(self.links.seed, number));
+            }
         }
 
         visits
@@ -110,7 +112,11 @@ impl Workload for ResolveWorkload {
             wrong += usize::from(url.and_then(suffix) != expected);
         };
 
-        let resolved = self.store.resolve(&visits.codes, self.now, check_url).await;
+        let resolved = self
+            .links
+            .store
+            .resolve(&visits.codes, self.links.now, check_url)
+            .await;
         if let Some(shortener) = &self.clicks {
             for code in &visits.codes {
                 shortener.clicked(code, None);
@@ -122,26 +128,37 @@ impl Workload for ResolveWorkload {
     fn settle(&self, (): &mut (), _: Visits, wrong: Result<usize, Box<str>>) -> Outcome {
         match wrong {
             Ok(0) => Outcome::Class(FOUND),
-            Ok(_) => Outcome::Class(WRONG),
+            Ok(wrong) => {
+                self.wrong_visits.fetch_add(wrong as u64, Ordering::Relaxed);
+                Outcome::Class(WRONG)
+            }
             Err(error) => Outcome::Error(FAILED, error),
         }
     }
 
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        let Some(shortener) = &self.clicks else {
-            return Vec::new();
-        };
+        let wrong_visits = self.wrong_visits.load(Ordering::Relaxed);
+        let mut invariants = vec![self.links.check(wrong_visits, run.interrupted)];
+        invariants.extend(self.check_clicks(run));
+        invariants
+    }
 
-        let Some(totals) = wait_for_totals(shortener) else {
-            return Vec::new();
-        };
+    fn durability(&self) -> Option<Durability> {
+        Some(self.links.store.durability())
+    }
+}
+
+impl ResolveWorkload {
+    /// `None` if no clicks were counted.
+    fn check_clicks(&self, run: &RunFacts) -> Option<Invariant> {
+        let totals = wait_for_totals(self.clicks.as_ref()?)?;
 
         // `offered` are all clicks, and `waiting` those that are not in the store yet.
         let not_dropped = totals.counted + totals.waiting;
         let totals_add_up = totals.offered == not_dropped + totals.dropped;
         let all_were_offered = run.interrupted || totals.offered == run.operations * self.batch as u64;
 
-        vec![Invariant {
+        Some(Invariant {
             name: "every click was counted, or reported as dropped".to_owned(),
             held: totals_add_up && all_were_offered,
             detail: format!(
@@ -150,7 +167,7 @@ impl Workload for ResolveWorkload {
                 grouped(not_dropped),
                 grouped(totals.dropped)
             ),
-        }]
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, RunFacts, Workload};
 use tokio::task::JoinSet;
 use url_shortener::{Code, Created};
 
@@ -167,5 +167,9 @@ impl Workload for SearchWorkload {
             missed == 0,
             format!("{missed} do not"),
         )]
+    }
+
+    fn durability(&self) -> Option<Durability> {
+        Some(self.store.durability())
     }
 }

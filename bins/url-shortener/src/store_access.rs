@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc};
 
 use backends::{Disk, Result};
+use bench::{Durability, Survives};
 use clock::{Clock, Time, WallClock};
 use url_shortener::{
     Cached, Change, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, NewLink, Numbering, Target,
@@ -15,8 +16,13 @@ use crate::storage;
 pub(crate) enum StoreAccess {
     /// Called without futures and without allocation.
     Memory(Arc<Memory>),
-    /// Any other store behind a cache, and the name of its backend.
-    Cached(Arc<dyn DynStore>, &'static str),
+    /// A directory or a server.
+    Stored {
+        /// What the workloads call: `backend`, usually behind a cache.
+        store: Arc<dyn DynStore>,
+        backend: Arc<dyn DynStore>,
+        durability: Durability,
+    },
 }
 
 /// The number of links in the cache.
@@ -31,14 +37,34 @@ impl StoreAccess {
     }
 
     pub(crate) async fn disk(directory: &Path) -> Result<Self> {
-        let store: Arc<dyn DynStore> = Arc::new(DiskStore::open(Disk::open(directory).await?).await?);
-        Ok(Self::Cached(Arc::new(Cached::new(store, CACHED_LINKS)?), "disk"))
+        let backend = Arc::new(DiskStore::open(Disk::open(directory).await?).await?);
+        Self::behind_cache(backend, binkit::folder::durability(directory))
     }
 
     pub(crate) async fn server(url: &str, name: &str) -> anyhow::Result<Self> {
-        let store = storage::open_for_bench(url, name).await?;
-        let backend = store.capability().backend;
-        Ok(Self::Cached(Arc::new(Cached::new(store, CACHED_LINKS)?), backend))
+        let backend = storage::open_for_bench(url, name).await?;
+        let durability = match binkit::servers::config("--url", url) {
+            Ok(server) => binkit::servers::durability(&server).await,
+            Err(_) => Durability::new(Survives::Unknown, ""),
+        };
+        Ok(Self::behind_cache(backend, durability)?)
+    }
+
+    fn behind_cache(backend: Arc<dyn DynStore>, durability: Durability) -> Result<Self> {
+        Ok(Self::Stored {
+            store: Arc::new(Cached::new(Arc::clone(&backend), CACHED_LINKS)?),
+            backend,
+            durability,
+        })
+    }
+
+    /// The same links, with every look-up going to the backend.
+    pub(crate) fn without_cache(&self) -> Self {
+        let mut uncached = self.clone();
+        if let Self::Stored { store, backend, .. } = &mut uncached {
+            *store = Arc::clone(backend);
+        }
+        uncached
     }
 
     /// Creates a link; `None` if the URL is not valid.
@@ -59,7 +85,7 @@ impl StoreAccess {
 
         let created = match self {
             Self::Memory(store) => store.create_now(&new, now),
-            Self::Cached(store, _) => store.create(&new, now).await,
+            Self::Stored { store, .. } => store.create(&new, now).await,
         };
         created.map(Some)
     }
@@ -73,7 +99,7 @@ impl StoreAccess {
 
         match self {
             Self::Memory(store) => url_shortener::Store::change(&**store, code, owner, &change).await,
-            Self::Cached(store, _) => DynStore::change(&**store, code, owner, &change).await,
+            Self::Stored { store, .. } => DynStore::change(&**store, code, owner, &change).await,
         }
     }
 
@@ -86,7 +112,7 @@ impl StoreAccess {
     ) -> Result<Vec<Arc<DetailedLink>>> {
         match self {
             Self::Memory(store) => url_shortener::Store::search(&**store, owner, text, None, limit).await,
-            Self::Cached(store, _) => DynStore::search(&**store, owner, text, None, limit).await,
+            Self::Stored { store, .. } => DynStore::search(&**store, owner, text, None, limit).await,
         }
     }
 
@@ -101,7 +127,7 @@ impl StoreAccess {
         match (self, codes) {
             (Self::Memory(store), [code]) => on_url(0, store.resolve(code, now)),
             (Self::Memory(store), codes) => store.resolve_each(codes, now, on_url),
-            (Self::Cached(store, _), codes) => {
+            (Self::Stored { store, .. }, codes) => {
                 for (index, code) in codes.iter().enumerate() {
                     let link = store.find(code).await?.filter(|link| link.is_live(now));
                     on_url(index, link.as_ref().map(|link| &*link.url));
@@ -112,10 +138,18 @@ impl StoreAccess {
         Ok(())
     }
 
-    pub(crate) const fn name(&self) -> &'static str {
+    /// What an acknowledged link survives.
+    pub(crate) fn durability(&self) -> Durability {
+        match self {
+            Self::Memory(_) => Durability::new(Survives::Nothing, "in memory"),
+            Self::Stored { durability, .. } => durability.clone(),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Memory(_) => "memory",
-            Self::Cached(_, name) => name,
+            Self::Stored { backend, .. } => backend.capability().backend,
         }
     }
 }

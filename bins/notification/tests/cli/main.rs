@@ -7,9 +7,10 @@ use std::{
     io::{BufRead, BufReader},
     net::TcpListener,
     process::{ExitCode, Stdio},
+    time::Duration,
 };
 
-use testkit::{Backend, Binary, Scratch, Test, Trials, tests};
+use testkit::{Backend, Binary, RedisServer, Scratch, Test, Trials, eventually, tests};
 
 mod categories;
 mod gateway;
@@ -24,6 +25,8 @@ fn main() -> ExitCode {
         a_secret_is_read_without_what_editors_add,
         a_directory_may_have_a_name_that_begins_with_an_at_sign,
         each_recipient_gets_the_wanted_messages_and_no_others,
+        the_rate_counts_notifications,
+        a_notification_counts_when_it_is_sent,
         an_interrupted_run_gives_the_partial_report,
     ];
 
@@ -37,7 +40,12 @@ fn main() -> ExitCode {
         Test::setup_if(cfg!(feature = "postgres"), "postgres"),
     );
 
-    let mut trials = Trials::from(suite.and(on_servers));
+    let on_own_redis = tests![|test, program| test(&RedisServer::builder(program).start()?);
+        notifications_that_the_server_loses_break_an_invariant,
+    ]
+    .on_own_redis(Test::setup);
+
+    let mut trials = Trials::from(suite.and(on_servers).and(on_own_redis));
     trials.add("categories", categories::trials());
     trials.add("kills", kills::trials());
     trials.main()
@@ -170,9 +178,65 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
     }
 }
 
+fn the_rate_counts_notifications() {
+    for (batch, size) in [("", 1), ("--batch 10", 10)] {
+        let (code, report, said) = BINARY.report(&format!(
+            "bench --rate 200 --duration 250ms --warmup 50ms {batch}"
+        ));
+        assert_eq!(code, 0, "{said} {report:#}");
+
+        // A busy machine may not make all the calls that were due.
+        let calls = |name: &str| report["summary"][name].as_u64().unwrap();
+        assert!(
+            (49..=60).contains(&(calls("planned") * size)),
+            "{batch}: {report:#}"
+        );
+        assert_eq!(
+            report["completed"]["count"],
+            calls("operations") * size,
+            "{batch}"
+        );
+    }
+}
+
+fn a_notification_counts_when_it_is_sent() {
+    // Every notification is accepted at once. Some of their messages are sent by a retry, after 200 ms.
+    let (code, report, said) = BINARY.report("bench --requests 100 --rate 100k --faults 'hang 10%'");
+    assert_eq!(code, 0, "{said} {report:#}");
+
+    let completed = &report["completed"];
+    assert!(completed["elapsed_s"].as_f64() >= Some(0.2), "{completed:#}");
+    assert!(
+        completed["latency"]["max_ns"].as_u64() >= Some(200_000_000),
+        "{completed:#}"
+    );
+}
+
+fn notifications_that_the_server_loses_break_an_invariant(server: &RedisServer) {
+    let running = BINARY.start(&format!("bench --url {} --duration 1h --rate 10", server.url()));
+
+    let delete = "local notices = redis.call('KEYS', '*:notices')[1]
+        return notices and redis.call('DEL', notices)";
+    eventually(Duration::from_secs(60), "notifications are deleted", || {
+        server
+            .command(&["EVAL", delete, "0"])
+            .is_ok_and(|deleted| deleted.integer() == Some(1))
+    });
+
+    let ended = running.interrupt();
+    assert_eq!(ended.code, Some(6), "{ended:?}");
+    assert!(
+        ended.stdout.contains("BROKEN  the next owner of the queue"),
+        "{ended:?}"
+    );
+}
+
 fn a_run_shows_the_ceiling_of_its_server(url: &str) {
     let (code, report, stderr) = BINARY.report(&format!("bench --requests 1k --url {url}"));
     assert_eq!(code, 0, "{stderr} {report:#}");
+
+    // The requests are rounded up to whole batches.
+    assert_eq!(report["completed"]["count"], 1_024, "{report:#}");
 
     // The heading of the page names the backend by this flag.
     let scheme = url.split(':').next().unwrap();

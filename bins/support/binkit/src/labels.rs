@@ -229,6 +229,7 @@ const SAGA: &[Label] = &[
     Label::new("all_finished", "every saga is completed, undone or parked"),
     Label::new("stock_matches_outcomes", "each completed saga has one piece, and no undone one has any"),
     Label::new("recovery_complete", "what is unfinished can be finished"),
+    Label::new("ended_sagas_stored", "the log has the sagas that have just ended"),
     Label::new("finished_from_earlier_run", "finished first, for an earlier run"),
     Label::new("coordinator_crashes", "coordinators that died").shown_as("coordinator crashes"),
     Label::new("sagas_recovered", "sagas that the next one finished")
@@ -276,6 +277,7 @@ const NOTIFICATION: &[Label] = &[
     Label::new("opt_outs_respected", "no message was sent after an opt-out"),
     Label::new("duplicates_marked", "each repeated message was marked as such"),
     Label::new("counts_add_up", "accepted x channels = sent + not wanted + dead letters"),
+    Label::new("waiting_stored", "the next owner of the queue finds the waiting notifications on the server"),
     Label::new("sent", "sent"),
     Label::new("opted_out", "not wanted").shown_as("dropped by preferences"),
     Label::new("failed_attempts", "failed attempts"),
@@ -299,6 +301,7 @@ const STOCK_EXCHANGE: &[Label] = &[
     Label::new("prices_up_to_date", "every price subscriber has the last prices, however slow it is"),
     Label::new("exchange_finished", "the exchange came to its end"),
     Label::new("trades", "trades"),
+    Label::new("orders_per_round_trip", "orders in a round trip"),
     Label::new("duplicates", "repeated orders"),
     Label::new("engine_starts", "lives of the engine").shown_as("starts of the engine"),
     Label::new("fast_subscriber", "prices read by a fast subscriber"),

@@ -8,6 +8,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod client;
 mod kills;
+mod on_servers;
 mod serve;
 #[cfg(feature = "kafka")]
 mod shared;
@@ -24,6 +25,7 @@ fn main() -> ExitCode {
 
     let mut trials = Trials::from(suite);
     trials.add("kills", kills::trials());
+    trials.add("on_servers", on_servers::trials());
     trials.add("serve", serve::trials());
     #[cfg(feature = "kafka")]
     trials.add("shared", shared::trials());
