@@ -182,11 +182,11 @@ impl Setup {
         vec![
             format!("{absent} keys are absent: {reason}"),
             format!(
-                "each filter holds {} rows (--items)",
+                "rows in each filter: {} (--items)",
                 grouped(self.rows.len() as u64)
             ),
             format!(
-                "the cache has {} entries (--capacity) and starts empty; rows {rows}; an absence {absence}",
+                "entries in the cache: {} (--capacity); it starts empty; rows {rows}; an absence {absence}",
                 grouped(self.capacity)
             ),
         ]

@@ -12,6 +12,9 @@ use crate::{Trace, summary::Summary};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SCHEMA: u32 = 1;
 
+/// On a narrow screen, a quoted line may break anywhere, and an IPv4 address must not break.
+const STYLE: &str = ".notes { overflow-wrap: anywhere; }\nmain table tbody th { min-width: 10em; }\n";
+
 /// What a replay has found. `R` is one element of `results` in the JSON report.
 #[derive(Debug)]
 pub struct Report<R> {
@@ -109,7 +112,7 @@ impl<R: Serialize> Report<R> {
                 .iter()
                 .map(|note| format!("<li>{}</li>\n", escape(note)))
                 .collect();
-            body += &format!("<ul class=\"notes\" style=\"overflow-wrap: anywhere\">\n{items}</ul>\n");
+            body += &format!("<ul class=\"notes\">\n{items}</ul>\n");
         }
         if let Some(plot) = &self.plot {
             body += &format!("<section>\n{}</section>\n", plot.render());
@@ -123,10 +126,11 @@ impl<R: Serialize> Report<R> {
             );
         }
 
-        html::page(
+        let page = html::page(
             &format!("{}: a replay of {}", self.benchmark, summary.file),
             &body,
-        )
+        );
+        page.replacen("</style>", &format!("{STYLE}</style>"), 1)
     }
 }
 
