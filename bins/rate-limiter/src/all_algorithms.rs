@@ -77,17 +77,17 @@ fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
     // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
     let worst_burst = report.measure("worst_burst").unwrap_or_default();
-    let verdict = if report.verdict.exit_code == 0 {
-        "held"
-    } else {
-        &report.verdict.text
+    let verdict = match (report.verdict.exit_code, report.completed().failed) {
+        (0, 0) => "held".to_owned(),
+        (0, failed) => format!("held, {} failed", grouped(failed)),
+        _ => report.verdict.text.clone(),
     };
 
     format!(
         "{:<24}{:>14}{:>10}{:>8.1} %{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
         algorithm,
-        grouped(report.work().count),
-        quantity(report.work().per_s),
+        grouped(report.completed().count),
+        quantity(report.completed().per_s),
         100.0 * admitted,
         grouped(worst_burst as u64),
         latency_cell(report, "allowed", 0.5),

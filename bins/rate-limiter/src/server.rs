@@ -66,6 +66,16 @@ pub(crate) fn drive(
         report.add_measure(memory);
     }
 
+    #[cfg(feature = "postgres")]
+    if args.backend == Backend::Postgres
+        && !is_shared
+        && let Err(error) = runtime.block_on(delete_rows(&server, &name))
+    {
+        bench::print_error(&format!(
+            "note: the rows of {name} stay in the table limits1: {error}"
+        ));
+    }
+
     if let Some(path) = &args.server.tally {
         state.write_tally(path)?;
     }
@@ -129,6 +139,16 @@ async fn connect(args: &Args, config: &Config, name: &str) -> anyhow::Result<Str
 async fn postgres(config: &Config, name: &str) -> anyhow::Result<Arc<dyn DynStore>> {
     let postgres = backends::Postgres::connect(config).await?;
     Ok(Arc::new(rate_limiter::PostgresStore::open(postgres, name).await?))
+}
+
+/// Redis and CQL let states expire. In PostgreSQL only a running store removes them, and no later run has this
+/// `name`.
+#[cfg(feature = "postgres")]
+async fn delete_rows(config: &Config, name: &str) -> backends::Result<()> {
+    let postgres = backends::Postgres::connect(config).await?;
+    // The name of a run has only letters, digits, colons and dashes.
+    let statement = format!("DELETE FROM patterns.limits1 WHERE name = '{name}'");
+    postgres.query("remove", &statement, &[]).await.map(drop)
 }
 
 #[cfg(not(feature = "postgres"))]
