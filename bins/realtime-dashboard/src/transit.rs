@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Stage};
+use bench::Stage;
 use clock::{Clock, PreciseClock, Time};
 use leaderboard::Score;
 use parking_lot::Mutex;
@@ -29,7 +29,8 @@ pub(crate) struct Transit {
 }
 
 impl Transit {
-    pub(crate) fn new() -> Result<Self, BoxError> {
+    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only Kafka is such a bus"))]
+    pub(crate) fn new() -> Result<Self, bench::BoxError> {
         Ok(Self {
             clock: PreciseClock::new(),
             starts: Mutex::default(),

@@ -10,9 +10,9 @@ pub(crate) async fn remove(server: &Config, name: &str) -> anyhow::Result<()> {
     match server.scheme() {
         Scheme::Redis | Scheme::RedisCluster => from_redis(server, name).await,
         #[cfg(feature = "postgres")]
-        Scheme::Postgres => from_postgres(server, name).await,
+        Scheme::Postgres => crate::postgres::remove(server, name).await,
         #[cfg(feature = "scylla")]
-        Scheme::Scylla => from_cql(server, name).await,
+        Scheme::Scylla => crate::scylla::remove(server, name).await,
         // No store can be opened on any other server.
         _ => Ok(()),
     }
@@ -37,90 +37,4 @@ async fn from_redis(server: &Config, name: &str) -> anyhow::Result<()> {
     }
 
     Ok(())
-}
-
-#[cfg(feature = "postgres")]
-async fn from_postgres(server: &Config, name: &str) -> anyhow::Result<()> {
-    use std::time::Duration;
-
-    use backends::{Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
-
-    /// Deleting millions of rows takes a while.
-    const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-
-    let postgres = Postgres::connect(&server.clone().request_timeout(REQUEST_TIMEOUT)).await?;
-    let delete = "WITH removed AS (DELETE FROM patterns.short_stores1 WHERE name = $1 RETURNING store)
-        DELETE FROM patterns.short_links1 WHERE store IN (SELECT store FROM removed)";
-    postgres.query("remove", delete, &[(&name, Type::TEXT)]).await?;
-    Ok(())
-}
-
-#[cfg(feature = "scylla")]
-async fn from_cql(server: &Config, name: &str) -> anyhow::Result<()> {
-    /// The tables that a load test writes, with the columns of their partition keys.
-    const TABLES: [(&str, &[&str]); 6] = [
-        ("short1_links", &["name", "code"]),
-        ("short1_details", &["name", "code"]),
-        ("short1_urls", &["name", "owner", "url"]),
-        ("short1_owners", &["name", "owner", "part"]),
-        ("short1_parts", &["name", "kind", "key"]),
-        ("short1_stores", &["name"]),
-    ];
-
-    let cql = backends::Cql::connect(server).await?;
-    for (table, key_columns) in TABLES {
-        Box::pin(delete_partitions(&cql, table, key_columns, name)).await?;
-    }
-    Ok(())
-}
-
-/// Deletes the partitions of `table` whose key begins with `name`. CQL cannot select by a part of a partition
-/// key, so this reads the keys of all partitions.
-#[cfg(feature = "scylla")]
-async fn delete_partitions(
-    cql: &backends::Cql,
-    table: &str,
-    key_columns: &[&str],
-    name: &str,
-) -> anyhow::Result<()> {
-    use std::ops::ControlFlow;
-
-    use backends::scylla_1::prepare;
-    use scylla::{
-        response::PagingState,
-        value::{CqlValue, Row},
-    };
-
-    /// Also the most deletions in flight.
-    const PAGE_SIZE: i32 = 256;
-
-    let session = cql.session()?;
-    let select = format!("SELECT DISTINCT {} FROM {table}", key_columns.join(", "));
-    let mut select = prepare(&session, "remove", select).await?;
-    select.set_page_size(PAGE_SIZE);
-    let delete = format!("DELETE FROM {table} WHERE {} = ?", key_columns.join(" = ? AND "));
-    let delete = prepare(&session, "remove", delete).await?;
-
-    let own_name = Some(CqlValue::Text(name.to_owned()));
-    let mut position = PagingState::start();
-    loop {
-        let (page, next) = session.execute_single_page(&select, (), position).await?;
-
-        let mut deletions = tokio::task::JoinSet::new();
-        for Row { columns } in backends::scylla_1::rows("remove", Ok(page))? {
-            if columns.first() == Some(&own_name) {
-                let cql = cql.clone();
-                let delete = delete.clone();
-                deletions.spawn(async move { cql.write("remove", &delete, columns).await });
-            }
-        }
-        while let Some(deleted) = deletions.join_next().await {
-            deleted??;
-        }
-
-        match next.into_paging_control_flow() {
-            ControlFlow::Continue(next) => position = next,
-            ControlFlow::Break(()) => return Ok(()),
-        }
-    }
 }

@@ -11,7 +11,11 @@ mod create_workload;
 mod driving;
 mod ledger;
 mod link_check;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod resolve_workload;
+#[cfg(feature = "scylla")]
+mod scylla;
 mod search_workload;
 mod serving;
 mod storage;

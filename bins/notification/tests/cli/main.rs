@@ -179,22 +179,16 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
 }
 
 fn the_rate_counts_notifications() {
-    for (batch, size) in [("", 1), ("--batch 10", 10)] {
-        let (code, report, said) = BINARY.report(&format!(
-            "bench --rate 200 --duration 250ms --warmup 50ms {batch}"
-        ));
+    for batch in ["", "--batch 10"] {
+        let (code, report, said) =
+            BINARY.report(&format!("bench --rate 200 --requests 50 --warmup 50ms {batch}"));
         assert_eq!(code, 0, "{said} {report:#}");
 
-        // A busy machine may not make all the calls that were due.
-        let calls = |name: &str| report["summary"][name].as_u64().unwrap();
+        let completed = &report["completed"];
+        assert_eq!(completed["count"], 50, "{batch}");
         assert!(
-            (49..=60).contains(&(calls("planned") * size)),
-            "{batch}: {report:#}"
-        );
-        assert_eq!(
-            report["completed"]["count"],
-            calls("operations") * size,
-            "{batch}"
+            completed["elapsed_s"].as_f64() >= Some(0.19),
+            "{batch}: {completed:#}"
         );
     }
 }
