@@ -43,6 +43,8 @@ pub struct LinePlot {
 pub struct Line {
     name: String,
     points: Vec<Measured>,
+    /// The CSS class that replaces the colour of the line, as HTML.
+    class: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +95,7 @@ impl LinePlot {
     pub fn render(&self) -> String {
         let mut legend = String::new();
         for (index, line) in self.lines.iter().enumerate() {
-            legend += &legend_entry(&line.name, &colour(index), MARKS[index % MARKS.len()]);
+            legend += &legend_entry(&line.name, &line.colour(index), MARKS[index % MARKS.len()]);
         }
         if let Some((name, _)) = &self.goal {
             legend += &legend_entry(name, "goal", "M0 0");
@@ -128,10 +130,10 @@ impl LinePlot {
                     x: x_scale.share(point.x),
                     y: pixels_from_top(y_scale.share(point.y)),
                 };
-                marks += &mark(index, position, point.is_hollow, &self.describe(line, point));
+                marks += &line.mark(index, position, point.is_hollow, &self.describe(line, point));
                 positions.push(position);
             }
-            lines += &plot::line(&format!("{} stroke line", colour(index)), &positions);
+            lines += &plot::line(&format!("{} stroke line", line.colour(index)), &positions);
         }
 
         let mut y_ticks = y_scale.ticks();
@@ -184,6 +186,7 @@ impl Line {
         Self {
             name: name.to_owned(),
             points: points.collect(),
+            class: None,
         }
     }
 
@@ -194,6 +197,29 @@ impl Line {
         }
         self
     }
+
+    /// Takes the colour from a CSS class of the page, which must set the property `--colour`.
+    pub fn coloured_by(mut self, class: &str) -> Self {
+        self.class = Some(escape(class));
+        self
+    }
+
+    /// The CSS class of this line, which has this index in its plot.
+    fn colour(&self, index: usize) -> String {
+        let class = self.class.clone();
+        class.unwrap_or_else(|| format!("colour-{}", index % COLOURS))
+    }
+
+    /// The mark of one point. `title` is HTML.
+    fn mark(&self, index: usize, Point { x, y }: Point, is_hollow: bool, title: &str) -> String {
+        format!(
+            "<svg x=\"{:.2}%\" y=\"{y:.1}\"><path class=\"{} symbol point{}\" d=\"{}\"><title>{title}</title></path></svg>\n",
+            100.0 * x,
+            self.colour(index),
+            if is_hollow { " hollow" } else { "" },
+            MARKS[index % MARKS.len()]
+        )
+    }
 }
 
 fn is_drawable(value: f64) -> bool {
@@ -202,22 +228,6 @@ fn is_drawable(value: f64) -> bool {
 
 fn pixels_from_top(share: f64) -> f64 {
     HEIGHT * (1.0 - share)
-}
-
-/// The CSS class of the line with this index.
-fn colour(index: usize) -> String {
-    format!("colour-{}", index % COLOURS)
-}
-
-/// The mark of a point of the line with this index. `title` is HTML.
-fn mark(index: usize, Point { x, y }: Point, is_hollow: bool, title: &str) -> String {
-    format!(
-        "<svg x=\"{:.2}%\" y=\"{y:.1}\"><path class=\"{} symbol point{}\" d=\"{}\"><title>{title}</title></path></svg>\n",
-        100.0 * x,
-        colour(index),
-        if is_hollow { " hollow" } else { "" },
-        MARKS[index % MARKS.len()]
-    )
 }
 
 fn legend_entry(name: &str, class: &str, mark: &str) -> String {
