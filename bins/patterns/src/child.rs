@@ -5,6 +5,7 @@
 //! time to remove its data from servers.
 
 use std::{
+    cell::Cell,
     env,
     ffi::OsStr,
     fs::{self, File},
@@ -38,6 +39,7 @@ pub(crate) struct Runner {
     directory: Scratch,
     /// The number of signals that have asked this process to end.
     signals: Arc<AtomicU32>,
+    last_pid: Cell<Option<u32>>,
 }
 
 impl Runner {
@@ -49,6 +51,7 @@ impl Runner {
             executable: env::current_exe().context("the path of this executable is unknown")?,
             directory: Scratch::new().context("a temporary directory cannot be created")?,
             signals,
+            last_pid: Cell::new(None),
         })
     }
 
@@ -60,6 +63,16 @@ impl Runner {
     /// Whether this process has received Ctrl-C, `SIGTERM` or `SIGHUP`.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.signals.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether a second signal has asked this process to end without cleaning up.
+    pub(crate) fn is_interrupted_twice(&self) -> bool {
+        self.signals.load(Ordering::Relaxed) > 1
+    }
+
+    /// The process id of the last load test.
+    pub(crate) fn last_pid(&self) -> Option<u32> {
+        self.last_pid.get()
     }
 
     /// The command `patterns ARGUMENTS`. A URL that may have a password is passed in a variable, which the list
@@ -103,6 +116,7 @@ impl Runner {
         command.args(["--quiet", "--json"]).arg(&path);
 
         let mut child = self.spawn(&mut command)?;
+        self.last_pid.set(Some(child.id()));
         let status = self.wait(&mut child, on_poll)?;
 
         let Ok(json) = fs::read(&path) else {

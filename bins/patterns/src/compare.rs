@@ -7,9 +7,12 @@
 //! |---|---|
 //! | what each pattern compares, as data | [`catalog`], with the types of [`pattern`] |
 //! | which cases can run on this machine, and their command lines | [`plan`], [`backend`], [`servers`] |
-//! | running the rounds, each run in a child process | [`rounds`], [`progress`] |
+//! | running the rounds, each run in a child process | [`rounds`], [`case`], [`progress`] |
+//! | what the writes of a case survive | [`durability`] |
+//! | the highest rate within a goal for the latency | [`slo`] |
 //! | the medians of the reports, which `--json` writes | [`results`] |
 //! | showing them | [`columns`], [`findings`], [`text`], [`page`] |
+//! | replaying the user's requests, in place of all that | [`trace`] |
 
 use std::path::Path;
 
@@ -21,8 +24,10 @@ use crate::child::Runner;
 
 mod args;
 mod backend;
+mod case;
 mod catalog;
 mod columns;
+mod durability;
 mod findings;
 mod page;
 mod pattern;
@@ -31,9 +36,12 @@ mod progress;
 mod results;
 mod rounds;
 mod servers;
+mod slo;
 mod text;
+mod trace;
 
 use args::Args;
+use case::Shared;
 use plan::Plan;
 use progress::Progress;
 use results::Results;
@@ -42,10 +50,18 @@ pub(crate) fn command(name: &'static str) -> Command {
     Args::augment_args(Command::new(name))
         .about("Compare the algorithms and backends of a pattern on this machine, in one table")
         .after_help(args::help())
+        // A replay has no runs that these flags could shape.
+        .mut_arg("trace", |trace| {
+            trace.conflicts_with_all(["slo", "requests", "duration", "warmup", "rounds", "durability"])
+        })
 }
 
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let args = Args::from_arg_matches(matches)?;
+    if args.trace.is_given() {
+        return trace::replay(&args);
+    }
+
     let plans = Plan::for_all_patterns(&args)?;
 
     if plans.iter().all(|plan| plan.cases.is_empty()) {
@@ -60,19 +76,22 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     }
 
     let output = args.output();
-    let runner = Runner::new()?;
-    let mut progress = Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet);
+    let mut shared = Shared {
+        runner: Runner::new()?,
+        progress: Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet),
+        runtime: binkit::Runtime::with_threads(1)?,
+    };
     let mut results = Results::new(args.seed);
 
     for plan in &plans {
-        let comparison = rounds::run(plan, &runner, &mut progress);
-        progress.clear();
+        let comparison = rounds::run(plan, &mut shared);
+        shared.progress.clear();
         let table = text::render(&comparison);
         results.comparisons.push(comparison);
 
         // The results are saved after each pattern, so that hours of runs survive a kill or a closed
         // terminal. They count as interrupted until the last pattern is done.
-        let is_interrupted = runner.is_interrupted();
+        let is_interrupted = shared.runner.is_interrupted();
         results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
 
         // If one of saving and printing fails, the other still happens.

@@ -3,12 +3,13 @@
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, Output,
+    ExitStatus, Output, Survives,
     format::{parse_count, parse_duration},
 };
 use clap::value_parser;
+use tracekit::TraceArgs;
 
-use super::{backend::BackendList, catalog::PATTERNS};
+use super::{backend::BackendList, catalog::PATTERNS, durability, slo::Goal};
 
 /// The seed that every command uses without `--seed`.
 pub(super) const DEFAULT_SEED: u64 = 1;
@@ -19,12 +20,16 @@ Examples:
       which algorithm lets which bursts through, and how fast it is
   patterns compare rate-limiter --only token-bucket --backend memory,redis,redis-cluster
       what Redis and Redis Cluster cost; private servers are started for the runs
+  patterns compare saga --backend redis,postgres --slo 'p99<50ms' --report out/saga.html
+      how much each can take within a goal for the latency; a few minutes
   patterns compare cache --report out/cache.html
       the result as one HTML page with plots, too
   patterns compare saga --backend disk,postgres://127.0.0.1/test
       on a server of your own, which is put under full load
   patterns compare rate-limiter -- --keys 1M --distribution uniform
       with your workload
+  patterns compare rate-limiter --trace access.log --quota 60/min
+      whom each algorithm would have denied; cache and cache-filter replay files, too
   patterns compare all --requests 10M
       the main variants of every pattern on every available backend. This takes hours with all servers,
       although durable queues and logs, and limits in a database, get a hundredth of the requests
@@ -46,15 +51,25 @@ pub(super) struct Args {
     #[arg(long, value_name = "VARIANTS", value_delimiter = ',')]
     pub(super) only: Vec<String>,
 
+    /// Find the highest rate at which each row meets this goal for its latency, like 'p99<5ms'
+    #[arg(long, value_name = "GOAL", conflicts_with = "requests")]
+    pub(super) slo: Option<Goal>,
+
     /// Number of requests in each run, like 250k or 10M
     #[arg(long, value_name = "N", value_parser = positive_count)]
     pub(super) requests: Option<u64>,
 
-    /// Length of each run, like 5s [default: 1.2s to 3s, so that a pattern takes about a minute]
+    /// Length of each run, like 5s [default: 1.2s to 3s, so that a pattern takes about a minute; 3s to 5s
+    /// with --slo]
     #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub(super) duration: Option<Duration>,
 
-    /// Number of runs of each row, whose median is shown [default: 3; 2 for long tables; 1 for all]
+    /// Time that each run works before it measures; 0s for none [default: a third of the run, up to 10s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(super) warmup: Option<Duration>,
+
+    /// Number of runs of each row at full load, whose median is shown [default: 3; 2 for long tables; 1 for
+    /// all and with --slo]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1000))]
     pub(super) rounds: Option<u32>,
 
@@ -65,6 +80,11 @@ pub(super) struct Args {
     /// Number of masters of a private Redis Cluster; each has one replica
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u8).range(3..=32))]
     pub(super) masters: u8,
+
+    /// What the writes of a private Redis survive: process-exit, server-restart or power-cut [default: for a
+    /// pattern that stores, as much as on the other backends; otherwise process-exit]
+    #[arg(long, value_name = "EVENT", value_parser = durability::parse)]
+    pub(super) durability: Option<Survives>,
 
     /// Write the result as one HTML page with plots
     #[arg(long, value_name = "FILE")]
@@ -81,6 +101,13 @@ pub(super) struct Args {
     /// Flags of the pattern's own command, for every run; they replace those of the workload
     #[arg(value_name = "FLAGS", last = true)]
     pub(super) flags: Vec<String>,
+
+    #[command(flatten)]
+    pub(super) trace: TraceArgs,
+
+    /// Quota that the rate limiter applies to the trace, like 60/min; may be repeated
+    #[arg(long, value_name = "QUOTA", requires = "trace")]
+    pub(super) quota: Vec<String>,
 }
 
 impl Args {
@@ -116,6 +143,9 @@ impl Args {
                 "requests" | "numOfRequest" => "requests",
                 "duration" | "durations" => "duration",
                 "seed" | "json" | "report" | "quiet" => name,
+                "rate" | "rate-shape" | "drop-late" | "hold-rate" | "virtual-time" if self.slo.is_some() => {
+                    return Err(format!("--slo chooses the rates itself; leave out --{name}"));
+                }
                 _ => continue,
             };
             return Err(format!(

@@ -4,13 +4,16 @@
 //! A *variant* is one choice within a pattern, given by its name, its flags, and advice on when to choose it.
 //! `main()` marks the variants that `compare all` runs. `pattern.rs` explains the other fields.
 //!
-//! Concurrency and batch sizes are absent, because each command chooses what loads its backend.
+//! The concurrency is absent, because each command chooses what loads its backend. `--batch 1` keeps a command
+//! from batching on some backends and not on others.
+
+use bench::Survives;
 
 use super::{
     backend::Kind::{
         self, Disk, Kafka, KafkaCluster, Memory, Postgres, Redis, RedisCluster, Scylla, ScyllaCluster,
     },
-    pattern::{BackendFlags, Length, Measure, Pattern, Unit, Variant},
+    pattern::{BackendFlags, Caveat, Length, Measure, Pattern, Unit, Variant, Volatile},
 };
 
 /// In the order of `compare all`.
@@ -45,6 +48,12 @@ const ALL_BUT_MEMORY: &[Kind] = &[
 ];
 const ALL_BUT_KAFKA: &[Kind] = &[Memory, Disk, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres];
 
+const REDIS_CHANNELS: Volatile = Volatile {
+    backends: &[Redis, RedisCluster],
+    survives: Survives::Nothing,
+    why: "channels store no message",
+};
+
 /// The values for the fields that a pattern below does not set.
 const DEFAULTS: Pattern = Pattern {
     name: "",
@@ -52,6 +61,7 @@ const DEFAULTS: Pattern = Pattern {
     about: "",
     workload: "",
     stress_flags: "",
+    replacing_flags: &[],
     variants: &[Variant::new("", "", "").main()],
     backends: &[Memory],
     slow_backends: &[],
@@ -59,14 +69,18 @@ const DEFAULTS: Pattern = Pattern {
         directory_flag: "--folder",
     },
     length: Length::Duration,
+    without_goal: None,
     is_seeded: true,
     measures: &[],
+    stores: false,
+    volatile: &[],
+    caveats: &[],
 };
 
 const RATE_LIMITER: Pattern = Pattern {
     name: "rate-limiter",
     about: "Clients send as fast as they can, and each has the same quota.",
-    workload: "--quota 100/s --keys 100k",
+    workload: "--quota 100/s --keys 100k --batch 1",
     variants: &[
         Variant::new(
             "token-bucket",
@@ -122,13 +136,19 @@ const RATE_LIMITER: Pattern = Pattern {
             about: "most requests of a client let through in a tenth of that period",
         },
     ],
+    volatile: &[Volatile {
+        backends: &[Postgres],
+        survives: Survives::ProcessExit,
+        why: "the table is unlogged",
+    }],
     ..DEFAULTS
 };
 
 const LEAKY_BUCKET: Pattern = Pattern {
     name: "leaky-bucket",
-    about: "Publishers send bursts into a stream as fast as they can, and the entries leave at a constant rate.",
-    workload: "--rate 20k",
+    about: "Publishers send bursts into a stream, and the entries leave as fast as the backend and the rate allow.",
+    // The rate is above what a server reaches. The entries of a flood would leave one by one at the end.
+    workload: "--rate 1M --flood 0",
     backends: &[Memory, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,
     is_seeded: false,
@@ -137,6 +157,7 @@ const LEAKY_BUCKET: Pattern = Pattern {
         flag: "--publishers",
         per_second: 5_000,
     },
+    without_goal: Some("its entries wait for their turn by design"),
     measures: &[
         Measure {
             id: "rate_used",
@@ -151,6 +172,7 @@ const LEAKY_BUCKET: Pattern = Pattern {
             about: "the most entries that left within 10 ms",
         },
     ],
+    stores: true,
     ..DEFAULTS
 };
 
@@ -186,6 +208,7 @@ const CIRCUIT_BREAKER: Pattern = Pattern {
         flag: "--requests",
         per_second: 1_000_000,
     },
+    without_goal: Some("its time is simulated"),
     measures: &[
         Measure {
             id: "bad_calls_prevented",
@@ -270,6 +293,17 @@ const CACHE: Pattern = Pattern {
         )
         .only_on(DATABASES)
         .main(),
+        Variant::new("none", "--no-cache", "no cache, as the baseline")
+            .only_on(&[Memory])
+            .baseline("batch"),
+        Variant::new(
+            "database-alone",
+            "--no-cache",
+            "this database without a cache, as the baseline",
+        )
+        .only_on(DATABASES)
+        .baseline("batch")
+        .main(),
     ],
     backends: &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster, Postgres],
     backend_flags: BackendFlags::CacheAndDatabase,
@@ -293,6 +327,16 @@ const CACHE: Pattern = Pattern {
             about: "entries that were older than their row after the run",
         },
     ],
+    caveats: &[
+        Caveat {
+            measure: "stale_reads",
+            word: "stale",
+        },
+        Caveat {
+            measure: "stale_entries",
+            word: "stale",
+        },
+    ],
     ..DEFAULTS
 };
 
@@ -301,7 +345,6 @@ const CACHE_FILTER: Pattern = Pattern {
     about: "Most reads ask for absent rows, and a filter answers them before the cache and the database do.",
     workload: "--items 100k",
     variants: &[
-        Variant::new("none", "--filter none", "no filter, as the baseline").only_on(CACHES),
         Variant::new(
             "bloom",
             "--filter bloom",
@@ -355,6 +398,9 @@ const CACHE_FILTER: Pattern = Pattern {
         )
         .only_on(DATABASES)
         .main(),
+        Variant::new("none", "--filter none", "no filter, as the baseline")
+            .baseline("bits positions total-bits fpr memory rebuild-every lose-keys")
+            .main(),
     ],
     backends: &[Memory, Redis, RedisCluster, Scylla, ScyllaCluster],
     backend_flags: BackendFlags::CacheAndDatabase,
@@ -378,6 +424,7 @@ const CACHE_FILTER: Pattern = Pattern {
 const PUBSUB: Pattern = Pattern {
     name: "pubsub",
     about: "Publishers send as fast as they can to subscribers with wildcard patterns.",
+    workload: "--batch 1",
     backends: BROKERS,
     measures: &[Measure {
         id: "lost",
@@ -385,12 +432,20 @@ const PUBSUB: Pattern = Pattern {
         unit: Unit::Count,
         about: "messages that a subscriber was too slow for; it was told of each",
     }],
+    volatile: &[REDIS_CHANNELS],
+    caveats: &[Caveat {
+        measure: "lost",
+        word: "lossy",
+    }],
     ..DEFAULTS
 };
 
 const HINTED_HANDOFF: Pattern = Pattern {
     name: "hinted-handoff",
-    about: "Requests go to targets that have outages; meanwhile they are stored as hints, and replayed later.",
+    about: "Requests for targets that are down are stored as hints, and replayed later.",
+    workload: "--all-hints",
+    replacing_flags: &["outages", "outage", "kill"],
+    without_goal: Some("its hints wait for the end of an outage"),
     backends: &[Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: Kind::ALL,
     backend_flags: BackendFlags::KindAndUrl {
@@ -398,10 +453,16 @@ const HINTED_HANDOFF: Pattern = Pattern {
     },
     measures: &[
         Measure {
-            id: "hints",
-            heading: "hints",
-            unit: Unit::Count,
-            about: "requests that were stored during an outage",
+            id: "stored_per_s",
+            heading: "stored/s",
+            unit: Unit::PerSecond,
+            about: "hints stored a second while the targets were down",
+        },
+        Measure {
+            id: "replayed_per_s",
+            heading: "replayed/s",
+            unit: Unit::PerSecond,
+            about: "hints delivered a second once the targets were back",
         },
         Measure {
             id: "duplicates",
@@ -410,12 +471,14 @@ const HINTED_HANDOFF: Pattern = Pattern {
             about: "requests that arrived again, and were not handled twice",
         },
     ],
+    stores: true,
     ..DEFAULTS
 };
 
 const SAGA: Pattern = Pattern {
     name: "saga",
     about: "Orders take stock and money in several steps; some are refused, and are compensated.",
+    workload: "--shop-in-memory",
     backends: Kind::ALL,
     slow_backends: ALL_BUT_MEMORY,
     measures: &[Measure {
@@ -424,6 +487,7 @@ const SAGA: Pattern = Pattern {
         unit: Unit::Share,
         about: "the orders whose steps were undone",
     }],
+    stores: true,
     ..DEFAULTS
 };
 
@@ -438,6 +502,7 @@ const CQRS: Pattern = Pattern {
         unit: Unit::Seconds,
         about: "how long the read models took to catch up after the last command",
     }],
+    stores: true,
     ..DEFAULTS
 };
 
@@ -445,12 +510,13 @@ const URL_SHORTENER: Pattern = Pattern {
     name: "url-shortener",
     subcommand: Some("bench"),
     about: "Short links are created, and each is checked afterwards.",
-    workload: "--work create",
+    workload: "--work create --clean-up",
     backends: ALL_BUT_KAFKA,
     slow_backends: ALL_BUT_MEMORY,
     backend_flags: BackendFlags::UrlOnly {
         directory_flag: "--data",
     },
+    stores: true,
     ..DEFAULTS
 };
 
@@ -458,18 +524,20 @@ const NOTIFICATION: Pattern = Pattern {
     name: "notification",
     subcommand: Some("bench"),
     about: "Notifications go out on three channels while recipients opt out and in again.",
-    workload: "--people 10k",
+    workload: "--people 10k --batch 1",
     backends: &[Memory, Disk, Redis, RedisCluster, Kafka, KafkaCluster, Postgres],
     slow_backends: ALL_BUT_MEMORY,
     backend_flags: BackendFlags::UrlOnly {
         directory_flag: "--folder",
     },
+    stores: true,
     ..DEFAULTS
 };
 
 const REALTIME_DASHBOARD: Pattern = Pattern {
     name: "realtime-dashboard",
     about: "Participants score points, and each leaderboard that is shown is compared with a recount.",
+    workload: "--batch 1",
     backends: BROKERS,
     ..DEFAULTS
 };
@@ -478,5 +546,6 @@ const STOCK_EXCHANGE: Pattern = Pattern {
     name: "stock-exchange",
     about: "Traders send orders through a message bus to the matching engine.",
     backends: BROKERS,
+    volatile: &[REDIS_CHANNELS],
     ..DEFAULTS
 };

@@ -6,47 +6,114 @@
 use bench::format::{bytes, grouped, nanos, quantity};
 
 use super::{
+    backend::Kind,
+    durability,
     pattern::Unit,
-    results::{Comparison, Figures, Row, SERVER_MEMORY},
+    results::{Comparison, Figures, Row, SERVER_MEMORY_ADDED},
+    slo::Goal,
 };
 
-/// A column with a number for each row.
+const MISSING: &str = "-";
+
+/// A column with a figure for each row.
 pub(super) struct Column {
     pub(super) heading: String,
-    /// What the number means, for the legend.
-    pub(super) about: &'static str,
+    /// What the figure means, for the legend.
+    pub(super) about: String,
     pub(super) figure: Figure,
     unit: Unit,
 }
 
-/// Which number of a row a column shows.
+/// Which figure of a row a column shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Figure {
     Throughput,
     /// Half of the range of the rounds' throughput, as a share of the median.
     Noise,
-    P50,
-    P99,
     /// The number of units in a call.
     Batch,
-    ErrorRate,
+    FullLoadP50,
+    FullLoadP99,
+    EqualRateP50,
+    EqualRateP99,
+    /// The highest rate that meets the goal.
+    SloRate,
+    /// The latency at that rate.
+    SloLatency,
+    FailureRate,
+    /// What the writes survive. It is a word, and has no [value](Column::value).
+    Survives,
     /// The measure with this id.
     Measure(&'static str),
 }
 
 impl Column {
-    /// The columns in which at least one row of the comparison has a number.
+    /// The columns in which at least one row of the comparison has a figure.
     pub(super) fn all_of(comparison: &Comparison) -> Vec<Self> {
-        // The first row with results says what the pattern counts, such as `decisions`.
-        let figures = comparison.rows.iter().find_map(Row::figures);
-        let unit_name = figures.map_or("requests", |figures| &figures.unit);
+        let mut columns = match &comparison.slo {
+            Some(goal) => Self::of_goal(goal, comparison.unit()),
+            None => Self::of_speed(comparison),
+        };
+
+        columns.extend([
+            Self::new(
+                "errors",
+                Figure::FailureRate,
+                Unit::Share,
+                "work that failed at full load, in the worst round; the throughput does not count it",
+            ),
+            Self::new(
+                "client memory",
+                Figure::Measure("client_memory"),
+                Unit::Bytes,
+                "peak memory of the process, with the load generator and its checks",
+            ),
+            Self::new(
+                "server memory",
+                Figure::Measure(SERVER_MEMORY_ADDED),
+                Unit::Bytes,
+                "memory that the first run added on all Redis nodes",
+            ),
+        ]);
+
+        for measure in comparison.definition.measures {
+            let figure = Figure::Measure(measure.id);
+            columns.push(Self::new(measure.heading, figure, measure.unit, measure.about));
+        }
+
+        if comparison.rows.iter().any(|row| row.kind != Kind::Memory) {
+            columns.push(Self::new(
+                "writes survive",
+                Figure::Survives,
+                Unit::Count,
+                "nothing; the exit of the process; a restart of the server, too; or a power cut, too",
+            ));
+        }
+
+        columns.retain(|column| comparison.rows.iter().any(|row| column.cell(row) != MISSING));
+        columns
+    }
+
+    fn of_speed(comparison: &Comparison) -> Vec<Self> {
+        let (p50, p99, load) = match comparison.equal_rate() {
+            Some(rate) => (
+                Figure::EqualRateP50,
+                Figure::EqualRateP99,
+                format!("while each row is offered {}/s", quantity(rate)),
+            ),
+            None => (
+                Figure::FullLoadP50,
+                Figure::FullLoadP99,
+                "at full load".to_owned(),
+            ),
+        };
 
         let mut columns = vec![
             Self::new(
-                &format!("{unit_name}/s"),
+                &format!("{}/s", comparison.unit()),
                 Figure::Throughput,
                 Unit::PerSecond,
-                "throughput at full load",
+                "work completed a second, with the clock running until the backlog is drained",
             ),
             Self::new(
                 "+/-",
@@ -62,49 +129,48 @@ impl Column {
             ),
             Self::new(
                 "p50",
-                Figure::P50,
+                p50,
                 Unit::Nanoseconds,
-                "median latency of a call at full load",
+                &format!("median time until the work took effect, {load}"),
             ),
-            Self::new(
-                "p99",
-                Figure::P99,
-                Unit::Nanoseconds,
-                "99 of 100 calls took no longer",
-            ),
-            Self::new(
-                "client memory",
-                Figure::Measure("client_memory"),
-                Unit::Bytes,
-                "peak memory of the process, with the load generator and its checks",
-            ),
-            Self::new(
-                "server memory",
-                Figure::Measure(SERVER_MEMORY),
-                Unit::Bytes,
-                "memory in use on all Redis nodes after the first round",
-            ),
-            Self::new(
-                "errors",
-                Figure::ErrorRate,
-                Unit::Share,
-                "calls that failed, in the worst round; the throughput counts them, too",
-            ),
+            Self::new("p99", p99, Unit::Nanoseconds, "99 of 100 took no longer"),
         ];
 
-        for measure in comparison.definition.measures {
-            let figure = Figure::Measure(measure.id);
-            columns.push(Self::new(measure.heading, figure, measure.unit, measure.about));
+        // At full load, the latency of a server is the length of a queue. Beside another row it would mislead.
+        let rows = &comparison.rows;
+        if rows.len() > 1 && rows.iter().any(|row| row.kind != Kind::Memory) {
+            columns.retain(|column| !matches!(column.figure, Figure::FullLoadP50 | Figure::FullLoadP99));
         }
-
-        columns.retain(|column| comparison.rows.iter().any(|row| column.value(row).is_some()));
         columns
     }
 
-    fn new(heading: &str, figure: Figure, unit: Unit, about: &'static str) -> Self {
+    fn of_goal(goal: &Goal, unit: &str) -> Vec<Self> {
+        vec![
+            Self::new(
+                &format!("highest {unit}/s"),
+                Figure::SloRate,
+                Unit::PerSecond,
+                &format!("the highest rate whose work was completed with {}", goal.text),
+            ),
+            Self::new(
+                &format!("its {}", goal.percentile),
+                Figure::SloLatency,
+                Unit::Nanoseconds,
+                "the time from when work was due until it took effect, at that rate",
+            ),
+            Self::new(
+                &format!("full-load {unit}/s"),
+                Figure::Throughput,
+                Unit::PerSecond,
+                "work completed a second without regard to the latency",
+            ),
+        ]
+    }
+
+    fn new(heading: &str, figure: Figure, unit: Unit, about: &str) -> Self {
         Self {
             heading: heading.to_owned(),
-            about,
+            about: about.to_owned(),
             figure,
             unit,
         }
@@ -114,22 +180,31 @@ impl Column {
     pub(super) fn value(&self, row: &Row) -> Option<f64> {
         let figures = row.figures()?;
         match self.figure {
-            Figure::Throughput => Some(figures.per_s),
+            Figure::Throughput => Some(figures.completed.per_s),
             Figure::Noise => noise(figures),
-            Figure::P50 => figures.p50_ns,
-            Figure::P99 => figures.p99_ns,
             Figure::Batch => (figures.batch > 1).then_some(figures.batch as f64),
-            Figure::ErrorRate => (figures.error_rate > 0.0).then_some(figures.error_rate),
+            Figure::FullLoadP50 => figures.completed.p50_ns,
+            Figure::FullLoadP99 => figures.completed.p99_ns,
+            Figure::EqualRateP50 => figures.at_equal_rate.as_ref()?.p50_ns,
+            Figure::EqualRateP99 => figures.at_equal_rate.as_ref()?.p99_ns,
+            Figure::SloRate => row.sweep()?.highest_per_s,
+            Figure::SloLatency => row.sweep()?.best()?.latency_ns,
+            Figure::FailureRate => Some(figures.completed.failure_rate),
+            Figure::Survives => None,
             Figure::Measure(id) => figures.measures.get(id).copied(),
         }
     }
 
     /// The text of a row's cell.
     pub(super) fn cell(&self, row: &Row) -> String {
-        match self.value(row) {
-            Some(noise) if self.figure == Figure::Noise => format!("{:.0} %", 100.0 * noise),
-            Some(value) => self.format(value),
-            None => "-".to_owned(),
+        match (self.figure, self.value(row), &row.durability) {
+            (Figure::Survives, _, Some(durability)) => durability::short_name(durability.survives).to_owned(),
+            (Figure::SloRate, None, _) if row.sweep().is_some_and(|sweep| sweep.is_complete) => {
+                "none".to_owned()
+            }
+            (Figure::Noise, Some(noise), _) => format!("{:.0} %", 100.0 * noise),
+            (_, Some(value), _) => self.format(value),
+            (_, None, _) => MISSING.to_owned(),
         }
     }
 
@@ -148,8 +223,9 @@ impl Column {
 
 /// See [`Figure::Noise`]. A single round has none.
 fn noise(figures: &Figures) -> Option<f64> {
-    let half_range = (figures.max_per_s - figures.min_per_s) / 2.0;
-    (figures.rounds > 1 && figures.per_s > 0.0).then(|| half_range / figures.per_s)
+    let work = &figures.completed;
+    let half_range = (work.max_per_s - work.min_per_s) / 2.0;
+    (figures.rounds > 1 && work.per_s > 0.0).then(|| half_range / work.per_s)
 }
 
 /// A share in percent. One below 1 % keeps two significant digits, so that a rare event does not show as 0.

@@ -5,10 +5,16 @@
 
 use std::fmt::Write as _;
 
+use bench::{
+    format::{nanos, quantity},
+    html::{self, Line, LinePlot, escape},
+};
+
 use super::{
     columns::{Column, Figure},
     findings::{self, Section},
     results::{Comparison, Outcome, Results, Row},
+    slo::Goal,
 };
 
 const STYLE: &str = include_str!("page.css");
@@ -47,8 +53,9 @@ pub(super) fn render(results: &Results) -> String {
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"{CONTENT_POLICY}\">\n\
-         <link rel=\"icon\" href=\"data:,\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n\
-         <body>\n<main>\n{body}</main>\n</body>\n</html>\n"
+         <link rel=\"icon\" href=\"data:,\">\n<title>{title}</title>\n<style>\n{STYLE}{plot_style}</style>\n</head>\n\
+         <body>\n<main>\n{body}</main>\n</body>\n</html>\n",
+        plot_style = LinePlot::STYLE
     )
 }
 
@@ -69,6 +76,10 @@ fn article(comparison: &Comparison) -> String {
         html += &table(comparison, &columns);
     }
 
+    if let Some(goal) = &comparison.slo {
+        html += &latency_plot(comparison, goal);
+    }
+
     html += "<div class=\"plots\">\n";
     for column in &columns {
         // The spread between rounds and the batch size describe the measurement, and get no plot.
@@ -84,11 +95,12 @@ fn article(comparison: &Comparison) -> String {
 
     let legend = columns
         .iter()
-        .map(|column| (column.heading.clone(), column.about.to_owned()));
+        .map(|column| (column.heading.clone(), column.about.clone()));
     let commands = comparison
         .rows
         .iter()
         .map(|row| (row.name(), row.command.clone()));
+    html += &collapsed_list("The run at each rate", &steps(comparison));
     html += &collapsed_list("Columns", &legend.collect::<Vec<_>>());
     html += &collapsed_list("The command of each row", &commands.collect::<Vec<_>>());
 
@@ -104,7 +116,7 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
         let _ = write!(
             html,
             "<th scope=\"col\" title=\"{}\">{}</th>",
-            escape(column.about),
+            escape(&column.about),
             escape(&column.heading)
         );
     }
@@ -117,7 +129,8 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
         }
 
         let class = match row.outcome {
-            Outcome::Held { .. } => "good",
+            Outcome::Held { .. } if row.caveats.is_empty() => "good",
+            Outcome::Held { .. } => "caveat",
             Outcome::NotRun => "soft",
             Outcome::Broken { .. } | Outcome::Failed { .. } => "bad",
         };
@@ -139,6 +152,63 @@ fn row_label(comparison: &Comparison, row: &Row) -> String {
         row.variant,
         row.kind.name()
     )
+}
+
+/// Latency against throughput, with a line for each row; empty if no row was run at a rate.
+fn latency_plot(comparison: &Comparison, goal: &Goal) -> String {
+    let mut lines = Vec::new();
+    for row in &comparison.rows {
+        let steps = row.sweep().map_or(&[][..], |sweep| &sweep.steps);
+        // A step without a latency becomes a point that is not drawn.
+        let points = steps
+            .iter()
+            .map(|step| (step.completed_per_s, step.latency_ns.unwrap_or(f64::NAN)));
+
+        let mut line = Line::new(&row.name(), points).hollow_where(|index| steps[index].miss.is_some());
+        // Each backend has its colour throughout the page, which cannot tell variants apart.
+        if row.variant.is_empty() {
+            line = line.coloured_by(row.kind.name());
+        }
+        if !steps.is_empty() {
+            lines.push(line);
+        }
+    }
+    if lines.is_empty() {
+        return String::new();
+    }
+
+    let x = html::Axis::count(&format!("{}/s", comparison.unit())).logarithmic();
+    let y = html::Axis::nanoseconds(goal.percentile).logarithmic();
+    let plot = LinePlot::new("Latency against throughput", x, y)
+        .about(
+            "Each mark is a run at one offered rate, placed at the rate that it completed. A hollow mark missed \
+             the goal, lost work or fell behind.",
+        )
+        .goal(&goal.text, goal.bound_ns);
+    lines.into_iter().fold(plot, LinePlot::line).render()
+}
+
+/// The marks of the [`latency_plot`] in words, for readers who cannot point at them.
+fn steps(comparison: &Comparison) -> Vec<(String, String)> {
+    let percentile = comparison.slo.as_ref().map_or("", |goal| goal.percentile);
+
+    let mut entries = Vec::new();
+    for row in &comparison.rows {
+        for step in row.sweep().into_iter().flat_map(|sweep| &sweep.steps) {
+            let result = match &step.miss {
+                Some(miss) => format!("missed: {miss}"),
+                None => format!(
+                    "held: {percentile} was {}",
+                    nanos(step.latency_ns.unwrap_or_default())
+                ),
+            };
+            entries.push((
+                format!("{} at {}/s", row.name(), quantity(step.offered_per_s)),
+                result,
+            ));
+        }
+    }
+    entries
 }
 
 /// The plot of one column; empty if there is nothing to compare in it.
@@ -163,7 +233,7 @@ fn plot(comparison: &Comparison, column: &Column) -> String {
         "<figure class=\"{class}\" style=\"--steps:{}\">\n<figcaption><h3>{}</h3><p class=\"soft\">{}{scale}</p></figcaption>\n<ul>\n",
         axis.grid_intervals(),
         escape(&column.heading),
-        escape(column.about)
+        escape(&column.about)
     );
     for (row, value) in points {
         let _ = writeln!(
@@ -246,11 +316,4 @@ fn definitions(entries: &[(String, String)]) -> String {
         let _ = writeln!(html, "<dt>{}</dt><dd>{}</dd>", escape(term), escape(explanation));
     }
     html + "</dl>\n"
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }

@@ -4,6 +4,8 @@
 //! Each pattern has a load test, which is a subcommand of `patterns`. A comparison runs it once for each
 //! [`Variant`] on each [`Kind`] of backend, such as memory or Redis.
 
+use bench::Survives;
+
 use super::backend::Kind;
 
 /// The comparison of one pattern.
@@ -19,6 +21,8 @@ pub(super) struct Pattern {
     /// Further pairs that bring out the differences between variants, at the cost of speed. `compare all`
     /// omits them.
     pub(super) stress_flags: &'static str,
+    /// The names of flags with which the user describes another workload. `workload` is then left out.
+    pub(super) replacing_flags: &'static [&'static str],
     /// The choices. A pattern that compares only backends has one, without a name.
     pub(super) variants: &'static [Variant],
     /// The backends that the command supports.
@@ -27,16 +31,41 @@ pub(super) struct Pattern {
     pub(super) slow_backends: &'static [Kind],
     pub(super) backend_flags: BackendFlags,
     pub(super) length: Length,
+    /// Why a goal for the latency makes no sense, if it does not.
+    pub(super) without_goal: Option<&'static str>,
     /// Whether the command has random inputs, and so takes `--seed`.
     pub(super) is_seeded: bool,
     /// The pattern's own columns.
     pub(super) measures: &'static [Measure],
+    /// Whether the pattern exists to keep what it is given. A private Redis then has persistence.
+    pub(super) stores: bool,
+    pub(super) volatile: &'static [Volatile],
+    pub(super) caveats: &'static [Caveat],
+}
+
+/// Backends on which the writes of a pattern survive little, whatever the settings of the server.
+pub(super) struct Volatile {
+    pub(super) backends: &'static [Kind],
+    pub(super) survives: Survives,
+    pub(super) why: &'static str,
+}
+
+/// A harm that breaks no invariant, because the variant does not promise its absence. A row whose `measure`
+/// is above zero in any round has `word` beside its verdict.
+pub(super) struct Caveat {
+    pub(super) measure: &'static str,
+    pub(super) word: &'static str,
 }
 
 impl Pattern {
     /// Whether there is more to choose than the backend.
     pub(super) const fn has_variants(&self) -> bool {
         self.variants.len() > 1
+    }
+
+    /// Whether the command takes `--warmup`, and `--rate` as the rate of an open loop.
+    pub(super) const fn can_be_paced(&self) -> bool {
+        matches!(self.length, Length::Duration)
     }
 
     pub(super) fn variant_names(&self) -> Vec<&'static str> {
@@ -57,6 +86,10 @@ pub(super) struct Variant {
     pub(super) is_main: bool,
     /// Whether a private Redis must write each change to disk for it.
     pub(super) needs_fsync: bool,
+    /// Whether it runs without the filter or cache, so that the others show what they save.
+    pub(super) is_baseline: bool,
+    /// The names of the user's flags that it does not get, because it lacks the part that they configure.
+    pub(super) ignored_flags: &'static str,
 }
 
 impl Variant {
@@ -68,7 +101,14 @@ impl Variant {
             backends: Kind::ALL,
             is_main: false,
             needs_fsync: false,
+            is_baseline: false,
+            ignored_flags: "",
         }
+    }
+
+    /// Whether a database needs a Redis in front of it for this variant.
+    pub(super) fn uses_cache(&self) -> bool {
+        !self.flags.contains("--no-cache")
     }
 
     pub(super) const fn only_on(self, backends: &'static [Kind]) -> Self {
@@ -78,6 +118,14 @@ impl Variant {
     pub(super) const fn main(self) -> Self {
         Self {
             is_main: true,
+            ..self
+        }
+    }
+
+    pub(super) const fn baseline(self, ignored_flags: &'static str) -> Self {
+        Self {
+            is_baseline: true,
+            ignored_flags,
             ..self
         }
     }

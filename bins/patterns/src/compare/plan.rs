@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bench::{
-    Usage,
+    Survives, Usage,
     format::{command_line, seconds},
 };
 
@@ -19,6 +19,7 @@ use super::{
     pattern::{BackendFlags, Length, Pattern, Variant},
     results::LeftOut,
     servers::{Source, Storage, script_url},
+    slo::{Goal, search::USUAL_STEPS},
 };
 use crate::programs;
 
@@ -30,6 +31,14 @@ const MIN_RUN_DURATION: Duration = Duration::from_millis(1200);
 const MAX_RUN_DURATION: Duration = Duration::from_secs(3);
 /// With more cases, the default is two rounds.
 const MAX_CASES_FOR_THREE_ROUNDS: usize = 12;
+/// The same for `--slo`, whose runs must be long enough for a percentile at a low rate.
+const SLO_MEASURING_TIME: Duration = Duration::from_secs(150);
+const MIN_SLO_RUN_DURATION: Duration = Duration::from_secs(3);
+const MAX_SLO_RUN_DURATION: Duration = Duration::from_secs(5);
+const MAX_DEFAULT_WARMUP: Duration = Duration::from_secs(10);
+/// The rates at which `--requests` is taken as a time, for the length of the warm-up.
+const NOMINAL_PER_S_IN_MEMORY: f64 = 3e6;
+const NOMINAL_PER_S_ELSEWHERE: f64 = 1e4;
 
 /// The runs of one pattern.
 pub(super) struct Plan {
@@ -39,7 +48,13 @@ pub(super) struct Plan {
     pub(super) rounds: u32,
     /// The requests of a run; if `None`, the duration applies.
     requests: Option<u64>,
-    duration: Duration,
+    pub(super) duration: Duration,
+    /// The value of `--warmup`.
+    warmup: Option<Duration>,
+    /// The value of `--slo`.
+    pub(super) goal: Option<Goal>,
+    /// The value of `--durability`.
+    pub(super) durability: Option<Survives>,
     seed: u64,
     /// Whether the pattern was selected by `all`, which runs only its main variants.
     is_overview: bool,
@@ -56,6 +71,15 @@ pub(super) struct Case {
     pub(super) cache: Option<(Kind, Source)>,
 }
 
+/// How hard one run drives its backend.
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    /// As fast as it can, unless the user's flags set a rate.
+    Full,
+    /// An open loop.
+    Rate { per_s: f64, duration: Duration },
+}
+
 /// Where the state of one run is.
 pub(super) struct Addresses {
     pub(super) url: Option<String>,
@@ -64,9 +88,9 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// The addresses for a run on started storage. Each round gets a new directory.
-    pub(super) fn new(storage: &Storage, cache: Option<&Storage>, round: u32) -> Self {
-        let directory = storage.directory().map(|parent| parent.join(round.to_string()));
+    /// The addresses for a run on started storage. Each `run` gets a new directory.
+    pub(super) fn new(storage: &Storage, cache: Option<&Storage>, run: u32) -> Self {
+        let directory = storage.directory().map(|parent| parent.join(run.to_string()));
 
         Self {
             url: storage.url(),
@@ -83,13 +107,23 @@ impl Plan {
 
         let is_overview = args.patterns == ["all"];
         let patterns: Vec<_> = if is_overview {
-            PATTERNS.iter().collect()
+            let fits = |pattern: &&Pattern| args.slo.is_none() || pattern.without_goal.is_none();
+            PATTERNS.iter().filter(fits).collect()
         } else {
             let found = args.patterns.iter().map(|name| find_pattern(name));
             found.collect::<Result<_, _>>()?
         };
         check_variants(&args.only, &patterns)?;
         args.check_flags().map_err(Usage)?;
+
+        for pattern in &patterns {
+            if let (Some(_), Some(reason)) = (&args.slo, pattern.without_goal) {
+                return Err(Usage(format!(
+                    "--slo does not go with {}: {reason}",
+                    pattern.name
+                )));
+            }
+        }
 
         let backends = args.backends().map_err(Usage)?;
         let plans: Vec<_> = patterns
@@ -144,16 +178,23 @@ impl Plan {
 
         let rounds = match args.rounds {
             Some(rounds) => rounds,
-            None if is_overview => 1,
+            None if is_overview || args.slo.is_some() => 1,
             None if cases.len() <= MAX_CASES_FOR_THREE_ROUNDS => 3,
             None => 2,
         };
 
+        let duration = match (args.duration, &args.slo) {
+            (Some(duration), _) => duration,
+            (None, Some(_)) => default_slo_duration(cases.len()),
+            (None, None) => default_duration(cases.len(), rounds),
+        };
+
         Self {
             pattern,
-            duration: args
-                .duration
-                .unwrap_or_else(|| default_duration(cases.len(), rounds)),
+            duration,
+            warmup: args.warmup,
+            goal: args.slo.clone(),
+            durability: args.durability,
             cases,
             left_out,
             rounds,
@@ -164,9 +205,38 @@ impl Plan {
         }
     }
 
-    /// The number of runs: one for each case in each round.
+    /// The number of runs that the plan is expected to take.
     pub(super) fn runs(&self) -> usize {
-        self.cases.len() * self.rounds as usize
+        let at_a_rate = match self.goal {
+            Some(_) => USUAL_STEPS,
+            None => usize::from(self.has_equal_rate_runs()),
+        };
+        self.cases.len() * (self.rounds as usize + at_a_rate)
+    }
+
+    /// Whether latencies need runs of their own. In memory they do not: all cases have the same number of
+    /// calls in flight, and an open loop would measure its own timer.
+    pub(super) fn has_equal_rate_runs(&self) -> bool {
+        let leaves_memory = self.cases.iter().any(|case| case.backend.kind != Kind::Memory);
+        let has_own_pace = self.has_user_flag("rate") || self.has_user_flag("virtual-time");
+        self.pattern.can_be_paced() && self.cases.len() > 1 && leaves_memory && !has_own_pace
+    }
+
+    /// A run at this rate. With `--requests`, it has half as many, and so takes as long as the slowest
+    /// case at full load.
+    pub(super) fn load_at(&self, per_s: f64) -> Load {
+        let duration = match self.requests {
+            Some(requests) => {
+                let millis = (1e3 * 0.5 * requests as f64 / per_s).ceil() as u64;
+                Duration::from_millis(millis).min(self.duration)
+            }
+            None => self.duration,
+        };
+        Load::Rate { per_s, duration }
+    }
+
+    fn has_user_flag(&self, name: &str) -> bool {
+        self.user_flags.iter().any(|word| flag_name(word) == Some(name))
     }
 
     /// The flags that all cases share, as they are shown.
@@ -181,20 +251,29 @@ impl Plan {
             cache_url: None,
             directory: format!("out/{}", self.pattern.name),
         };
-        format!("patterns {}", command_line(&self.arguments(case, &addresses)))
+        format!(
+            "patterns {}",
+            command_line(&self.arguments(case, &addresses, Load::Full))
+        )
     }
 
     /// The arguments of `patterns` for a run of `case`.
-    pub(super) fn arguments(&self, case: &Case, addresses: &Addresses) -> Vec<String> {
+    pub(super) fn arguments(&self, case: &Case, addresses: &Addresses, load: Load) -> Vec<String> {
         let mut flags = backend_flags(self.pattern.backend_flags, case, addresses);
         flags.extend(self.workload());
-        flags.extend(self.length_flag(case.backend.kind));
+        flags.extend(match load {
+            Load::Full => self.length_flag(case.backend.kind),
+            Load::Rate { per_s, duration } => {
+                words(&format!("--rate {per_s} --duration {}", seconds(duration)))
+            }
+        });
+        flags.extend(self.warmup_flag(case.backend.kind));
         if self.pattern.is_seeded && self.seed != DEFAULT_SEED {
             flags.extend(words(&format!("--seed {}", self.seed)));
         }
 
         // The variant comes last: a user's flag must not turn it into another one under the same name.
-        let flags = override_flags(flags, &self.user_flags);
+        let flags = override_flags(flags, &self.user_flags_for(case.variant, load));
         let flags = override_flags(flags, &words(case.variant.flags));
 
         let mut arguments = vec![self.pattern.name.to_owned()];
@@ -203,26 +282,69 @@ impl Plan {
         arguments
     }
 
+    /// The flags after `--` that apply to a run of `variant` with this load.
+    fn user_flags_for(&self, variant: &Variant, load: Load) -> Vec<String> {
+        let omitted: &[&str] = match load {
+            // The user's bounds are those of the full load.
+            Load::Rate { .. } => &["fail-on"],
+            Load::Full if self.goal.is_some() => &["arrivals"],
+            Load::Full => &[],
+        };
+        let mut names: Vec<_> = variant.ignored_flags.split_whitespace().collect();
+        names.extend(omitted);
+        without_flags(self.user_flags.clone(), &names)
+    }
+
     /// The flags of the pattern that all of its cases share, before the user's flags override them.
     fn workload(&self) -> Vec<String> {
+        if self
+            .pattern
+            .replacing_flags
+            .iter()
+            .any(|name| self.has_user_flag(name))
+        {
+            return Vec::new();
+        }
         let mut flags = words(self.pattern.workload);
 
         // The stress flags simulate a slow database. If one case has a real one, no case gets them, since all
         // rows must share a workload.
-        let has_database = self.cases.iter().any(|case| case.cache.is_some());
+        let has_database = self.cases.iter().any(|case| case.backend.kind.is_database());
         if !self.is_overview && !has_database {
             flags.extend(words(self.pattern.stress_flags));
         }
         flags
     }
 
-    /// The flag that ends a run, like `--requests 10M` or `--duration 3s`.
-    fn length_flag(&self, kind: Kind) -> Vec<String> {
+    /// The requests of a run on this kind of backend, if `--requests` is given.
+    fn requests_on(&self, kind: Kind) -> Option<u64> {
         // An overview gives slow backends a hundredth of the requests, since all of them would take hours.
         let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
         let divisor = if is_reduced { 100 } else { 1 };
-        let requests = self.requests.map(|requests| requests.div_ceil(divisor));
+        self.requests.map(|requests| requests.div_ceil(divisor))
+    }
 
+    /// By default, the warm-up takes a third of the time of the run, which must be guessed for `--requests`.
+    fn warmup_flag(&self, kind: Kind) -> Vec<String> {
+        let run_s = match self.requests_on(kind) {
+            Some(requests) if kind == Kind::Memory => requests as f64 / NOMINAL_PER_S_IN_MEMORY,
+            Some(requests) => requests as f64 / NOMINAL_PER_S_ELSEWHERE,
+            None => self.duration.as_secs_f64(),
+        };
+        let default = Duration::from_millis((1e3 * run_s / 3.0).round() as u64).min(MAX_DEFAULT_WARMUP);
+        let warmup = self.warmup.unwrap_or(default);
+
+        // A simulated run has nothing to warm, and a killed one cannot continue after a warm-up.
+        let is_cold = self.has_user_flag("virtual-time") || self.has_user_flag("kill");
+        if warmup.is_zero() || !self.pattern.can_be_paced() || is_cold {
+            return Vec::new();
+        }
+        words(&format!("--warmup {}", seconds(warmup)))
+    }
+
+    /// The flag that ends a run, like `--requests 10M` or `--duration 3s`.
+    fn length_flag(&self, kind: Kind) -> Vec<String> {
+        let requests = self.requests_on(kind);
         let flag = match (self.pattern.length, requests) {
             (Length::Duration, None) => format!("--duration {}", seconds(self.duration)),
             (Length::Duration, Some(requests)) => format!("--requests {}", short_count(requests)),
@@ -334,7 +456,7 @@ fn cases_on(
             variant,
             backend: backend.clone(),
             source: source.clone(),
-            cache: cache.clone(),
+            cache: cache.clone().filter(|_| variant.uses_cache()),
         })
         .collect();
 
@@ -373,6 +495,12 @@ fn default_duration(cases: usize, rounds: u32) -> Duration {
     Duration::from_millis(tenths * 100).clamp(MIN_RUN_DURATION, MAX_RUN_DURATION)
 }
 
+/// Divides [`SLO_MEASURING_TIME`] among the runs, in whole seconds.
+fn default_slo_duration(cases: usize) -> Duration {
+    let runs = (cases * (1 + USUAL_STEPS)).max(1) as u64;
+    Duration::from_secs(SLO_MEASURING_TIME.as_secs() / runs).clamp(MIN_SLO_RUN_DURATION, MAX_SLO_RUN_DURATION)
+}
+
 /// The flags that point a command at the backend of `case`.
 fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec<String> {
     let kind = case.backend.kind;
@@ -396,16 +524,18 @@ fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec
             add(directory_flag, Some(&addresses.directory));
         }
         BackendFlags::UrlOnly { .. } => add("--url", Some(url.unwrap_or(&script_url(kind)))),
+        BackendFlags::CacheAndDatabase if kind.is_database() => {
+            add(
+                "--backend",
+                case.cache.as_ref().map(|(cache_kind, _)| cache_kind.name()),
+            );
+            add("--url", addresses.cache_url.as_deref());
+            add("--db", Some(kind.name()));
+            add("--db-url", url);
+        }
         BackendFlags::KindAndUrl { .. } | BackendFlags::CacheAndDatabase => {
-            if let Some((cache_kind, _)) = &case.cache {
-                add("--backend", Some(cache_kind.name()));
-                add("--url", addresses.cache_url.as_deref());
-                add("--db", Some(kind.name()));
-                add("--db-url", url);
-            } else {
-                add("--backend", Some(kind.name()));
-                add("--url", url);
-            }
+            add("--backend", Some(kind.name()));
+            add("--url", url);
         }
     }
 
@@ -416,20 +546,22 @@ fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec
 fn override_flags(flags: Vec<String>, overrides: &[String]) -> Vec<String> {
     let overridden: Vec<_> = overrides.iter().filter_map(|word| flag_name(word)).collect();
 
-    let mut merged = Vec::new();
-    let mut is_kept = true;
-    for word in flags {
-        // A value shares the fate of the flag before it.
-        if let Some(name) = flag_name(&word) {
-            is_kept = !overridden.contains(&name);
-        }
-        if is_kept {
-            merged.push(word);
-        }
-    }
-
+    let mut merged = without_flags(flags, &overridden);
     merged.extend_from_slice(overrides);
     merged
+}
+
+/// Removes the flags with these names, and their values.
+fn without_flags(mut flags: Vec<String>, names: &[&str]) -> Vec<String> {
+    let mut is_kept = true;
+    flags.retain(|word| {
+        // A value shares the fate of the flag before it.
+        if let Some(name) = flag_name(word) {
+            is_kept = !names.contains(&name);
+        }
+        is_kept
+    });
+    flags
 }
 
 /// `keys` for `--keys` and for `--keys=1M`; `None` for a value.
@@ -477,6 +609,9 @@ mod tests {
                 rounds: 1,
                 requests: None,
                 duration: MIN_RUN_DURATION,
+                warmup: None,
+                goal: None,
+                durability: None,
                 // Not the default, so that `--seed` is among the arguments.
                 seed: 7,
                 is_overview: false,
@@ -498,9 +633,12 @@ mod tests {
                         cache: (has_cache && kind.is_database()).then_some((Kind::Redis, Source::Script)),
                     };
 
-                    let arguments = [words("patterns"), plan.arguments(&case, &addresses)].concat();
-                    if let Err(error) = command.try_get_matches_from_mut(&arguments) {
-                        panic!("{arguments:?}: {error}");
+                    let at_a_rate = pattern.can_be_paced().then(|| plan.load_at(100.0));
+                    for load in [Load::Full].into_iter().chain(at_a_rate) {
+                        let arguments = [words("patterns"), plan.arguments(&case, &addresses, load)].concat();
+                        if let Err(error) = command.try_get_matches_from_mut(&arguments) {
+                            panic!("{arguments:?}: {error}");
+                        }
                     }
                 }
             }

@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bench::format::unwrapped;
+use bench::format::{quantity, unwrapped};
 use clock::{Clock, PreciseClock, Time};
+
+use super::plan::Load;
 
 const BAR_WIDTH: usize = 16;
 const ERASE_LINE: &str = "\r\x1b[2K";
@@ -57,9 +59,12 @@ impl Progress {
     }
 
     /// Announces a run by the parts of its name, of which some may be empty.
-    pub(super) fn begin_run(&mut self, name: &[&str]) {
+    pub(super) fn begin_run(&mut self, name: &[&str], load: Load) {
         let parts: Vec<_> = name.iter().copied().filter(|part| !part.is_empty()).collect();
         self.label = parts.join(" ");
+        if let Load::Rate { per_s, .. } = load {
+            self.label += &format!(" at {}/s", quantity(per_s));
+        }
 
         if self.style == Style::Lines {
             let number = self.ended_runs + 1;
@@ -68,7 +73,17 @@ impl Progress {
         self.tick();
     }
 
-    /// Counts a run that has ended or was skipped.
+    /// Expects one more run than was planned.
+    pub(super) fn add_run(&mut self) {
+        self.total_runs += 1;
+    }
+
+    /// Expects fewer runs than were planned.
+    pub(super) fn cancel_runs(&mut self, runs: usize) {
+        self.total_runs = self.total_runs.saturating_sub(runs).max(self.ended_runs);
+    }
+
+    /// Counts a run that has ended.
     pub(super) fn end_run(&mut self) {
         self.ended_runs += 1;
         self.elapsed_at_last_end = self.elapsed();

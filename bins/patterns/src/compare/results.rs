@@ -6,17 +6,22 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use bench::{ExitStatus, ExtendedReport, Machine, Origin};
+use bench::{Durability, ExitStatus, ExtendedReport, Latency, Machine, Origin};
 use serde::{Serialize, Serializer};
 
-use super::{backend::Kind, pattern::Pattern};
+use super::{
+    backend::Kind,
+    pattern::{Pattern, Variant},
+    slo::{Goal, Sweep},
+};
 
 /// The version of the JSON format. It increases when a member is removed or changes its meaning.
 const SCHEMA: u32 = 1;
 
-/// The id of the server's memory among the measures. Only the first round counts for it, since the data of
-/// later rounds accumulate on the same server.
+/// The ids of the memory of all Redis nodes after a run, and of what the run has added to it. Only the first
+/// round counts for them, since later ones may meet its data on the same server.
 pub(super) const SERVER_MEMORY: &str = "server_memory";
+pub(super) const SERVER_MEMORY_ADDED: &str = "server_memory_added";
 
 #[derive(Serialize)]
 pub(super) struct Results {
@@ -41,6 +46,8 @@ pub(super) struct Comparison {
     pub(super) pattern: &'static str,
     /// The flags that all rows share.
     pub(super) workload: String,
+    /// The goal for the latency, if there is one.
+    pub(super) slo: Option<Goal>,
     /// Grouped by backend.
     pub(super) rows: Vec<Row>,
     pub(super) left_out: Vec<LeftOut>,
@@ -57,18 +64,24 @@ pub(super) struct LeftOut {
 /// A variant on a backend.
 #[derive(Serialize)]
 pub(super) struct Row {
+    #[serde(skip)]
+    pub(super) definition: &'static Variant,
     /// Empty for a pattern that compares only backends.
     pub(super) variant: &'static str,
-    #[serde(skip)]
-    pub(super) advice: &'static str,
     /// The name of the kind, or a URL without its login.
     pub(super) backend: String,
     #[serde(serialize_with = "serialize_kind")]
     pub(super) kind: Kind,
     /// What the backend was, in words.
     pub(super) storage: String,
-    /// The command that repeats one run.
+    /// What the writes survive; `None` if no run has ended.
+    pub(super) durability: Option<Durability>,
+    /// The command that repeats one run at full load.
     pub(super) command: String,
+    /// The harms that the invariants of the variant allow, and that a round has shown, such as `stale`.
+    pub(super) caveats: Vec<&'static str>,
+    /// Why keys of a run have stayed on a server.
+    pub(super) cleanup_error: Option<String>,
     #[serde(flatten)]
     pub(super) outcome: Outcome,
 }
@@ -78,7 +91,7 @@ pub(super) struct Row {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub(super) enum Outcome {
     /// All invariants held in every round.
-    Held { figures: Figures },
+    Held { figures: Box<Figures> },
     /// An invariant broke in a round.
     Broken { reason: String },
     /// A run or its server failed.
@@ -87,7 +100,8 @@ pub(super) enum Outcome {
     NotRun,
 }
 
-/// The medians over the rounds of a row.
+/// The medians over the rounds of a row. The members from `unit` to `error_rate` describe the calls, failed
+/// ones included; the table shows [`Work`].
 #[derive(Serialize)]
 pub(super) struct Figures {
     pub(super) rounds: usize,
@@ -109,6 +123,41 @@ pub(super) struct Figures {
     pub(super) error_rate: f64,
     /// The measures of the reports, by their ids.
     pub(super) measures: BTreeMap<String, f64>,
+    pub(super) completed: Work,
+    /// The number of Redis nodes whose memory was counted.
+    pub(super) nodes: usize,
+    pub(super) at_equal_rate: Option<AtRate>,
+    /// The runs for the goal of the comparison.
+    pub(super) slo: Option<Sweep>,
+}
+
+/// The work that a row has completed, with the clock running until its backlog was drained.
+#[derive(Serialize)]
+pub(super) struct Work {
+    /// What is counted, such as `deliveries`.
+    pub(super) unit: String,
+    pub(super) count: u64,
+    /// The throughput in units a second, with that of the slowest and of the fastest round.
+    pub(super) per_s: f64,
+    pub(super) min_per_s: f64,
+    pub(super) max_per_s: f64,
+    /// Whether the user has set a rate, so that the throughput is not that of the full load.
+    pub(super) is_paced: bool,
+    /// The latencies until the work took effect.
+    pub(super) p50_ns: Option<f64>,
+    pub(super) p99_ns: Option<f64>,
+    /// The share that failed, in the worst round.
+    pub(super) failure_rate: f64,
+}
+
+/// The latencies until the work took effect, at a rate that every row of the comparison was offered.
+#[derive(Serialize)]
+pub(super) struct AtRate {
+    pub(super) offered_per_s: f64,
+    pub(super) p50_ns: Option<f64>,
+    pub(super) p99_ns: Option<f64>,
+    /// Why there are no latencies.
+    pub(super) failure: Option<String>,
 }
 
 impl Results {
@@ -145,6 +194,18 @@ impl Results {
 }
 
 impl Comparison {
+    /// What the pattern counts, such as `decisions`.
+    pub(super) fn unit(&self) -> &str {
+        let figures = self.rows.iter().find_map(Row::figures);
+        figures.map_or("requests", |figures| &figures.completed.unit)
+    }
+
+    /// The rate at which the latencies were measured; `None` if they are those of the full load.
+    pub(super) fn equal_rate(&self) -> Option<f64> {
+        let mut figures = self.rows.iter().filter_map(Row::figures);
+        figures.find_map(|figures| Some(figures.at_equal_rate.as_ref()?.offered_per_s))
+    }
+
     pub(super) fn first_row_per_backend(&self) -> Vec<&Row> {
         let mut rows: Vec<_> = self.rows.iter().collect();
         // The rows of a backend are consecutive, so this keeps the first of each.
@@ -154,11 +215,15 @@ impl Comparison {
 }
 
 impl Row {
-    pub(super) const fn figures(&self) -> Option<&Figures> {
+    pub(super) fn figures(&self) -> Option<&Figures> {
         match &self.outcome {
             Outcome::Held { figures } => Some(figures),
             _ => None,
         }
+    }
+
+    pub(super) fn sweep(&self) -> Option<&Sweep> {
+        self.figures()?.slo.as_ref()
     }
 
     /// `gcra on redis`, or the backend alone.
@@ -170,12 +235,13 @@ impl Row {
     }
 
     /// The cell in the column of the invariants.
-    pub(super) const fn verdict(&self) -> &'static str {
+    pub(super) fn verdict(&self) -> String {
         match self.outcome {
-            Outcome::Held { .. } => "held",
-            Outcome::Broken { .. } => "BROKEN",
-            Outcome::Failed { .. } => "run failed",
-            Outcome::NotRun => "not run",
+            Outcome::Held { .. } if self.caveats.is_empty() => "held".to_owned(),
+            Outcome::Held { .. } => format!("held, but {}", self.caveats.join(", ").to_uppercase()),
+            Outcome::Broken { .. } => "BROKEN".to_owned(),
+            Outcome::Failed { .. } => "run failed".to_owned(),
+            Outcome::NotRun => "not run".to_owned(),
         }
     }
 }
@@ -191,7 +257,7 @@ impl Figures {
         let mut measures = BTreeMap::new();
         for measure in first.measures() {
             let id: &str = &measure.id;
-            let rounds = if id == SERVER_MEMORY {
+            let rounds = if [SERVER_MEMORY, SERVER_MEMORY_ADDED].contains(&id) {
                 &reports[..1]
             } else {
                 reports
@@ -199,6 +265,11 @@ impl Figures {
             let values = rounds.iter().filter_map(|report| report.measure(id));
             measures.extend(median(values).map(|value| (id.to_owned(), value)));
         }
+
+        let node_facts = first.facts.iter();
+        let node_facts = node_facts.filter(|fact| first.id(&fact.name) == Some("node_memory"));
+        // Only flags of the user give the rounds a rate.
+        let offered_per_s = first.completed().offered_per_s;
 
         Some(Self {
             rounds: reports.len(),
@@ -209,11 +280,54 @@ impl Figures {
             max_per_s: throughputs.iter().copied().reduce(f64::max)?,
             concurrency: first.summary.concurrency,
             batch: first.work().batch,
-            p50_ns: median_latency(reports, 0.5),
-            p99_ns: median_latency(reports, 0.99),
+            p50_ns: median_latency(reports, 0.5, |report| report.latency()),
+            p99_ns: median_latency(reports, 0.99, |report| report.latency()),
             error_rate: error_rates.reduce(f64::max)?,
             measures,
+            completed: Work::from_reports(reports)?,
+            nodes: node_facts.count(),
+            at_equal_rate: offered_per_s.map(|rate| AtRate::from_reports(rate, reports)),
+            slo: None,
         })
+    }
+}
+
+impl Work {
+    fn from_reports(reports: &[ExtendedReport]) -> Option<Self> {
+        let rounds = reports.iter().map(ExtendedReport::completed);
+        let throughputs = rounds.clone().map(|round| round.per_s);
+
+        Some(Self {
+            unit: reports.first()?.completed().unit.clone(),
+            count: median(rounds.clone().map(|round| round.count as f64))? as u64,
+            per_s: median(throughputs.clone())?,
+            min_per_s: throughputs.clone().reduce(f64::min)?,
+            max_per_s: throughputs.reduce(f64::max)?,
+            is_paced: rounds.clone().any(|round| round.offered_per_s.is_some()),
+            p50_ns: median_latency(reports, 0.5, ExtendedReport::headline_latency),
+            p99_ns: median_latency(reports, 0.99, ExtendedReport::headline_latency),
+            failure_rate: rounds.map(|round| round.failure_rate).reduce(f64::max)?,
+        })
+    }
+}
+
+impl AtRate {
+    pub(super) fn from_reports(offered_per_s: f64, reports: &[ExtendedReport]) -> Self {
+        Self {
+            offered_per_s,
+            p50_ns: median_latency(reports, 0.5, ExtendedReport::headline_latency),
+            p99_ns: median_latency(reports, 0.99, ExtendedReport::headline_latency),
+            failure: None,
+        }
+    }
+
+    pub(super) const fn failed(offered_per_s: f64, reason: String) -> Self {
+        Self {
+            offered_per_s,
+            p50_ns: None,
+            p99_ns: None,
+            failure: Some(reason),
+        }
     }
 }
 
@@ -233,8 +347,14 @@ pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     Some(f64::midpoint(lower, upper))
 }
 
-fn median_latency(reports: &[ExtendedReport], quantile: f64) -> Option<f64> {
-    let latencies = reports.iter().filter_map(|report| report.latency()?.at(quantile));
+fn median_latency(
+    reports: &[ExtendedReport],
+    quantile: f64,
+    latency_of: fn(&ExtendedReport) -> Option<&Latency>,
+) -> Option<f64> {
+    let latencies = reports
+        .iter()
+        .filter_map(|report| latency_of(report)?.at(quantile));
     median(latencies.map(|nanos| nanos as f64))
 }
 

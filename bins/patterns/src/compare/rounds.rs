@@ -1,168 +1,215 @@
-//! Runs the cases of a plan in rounds, and turns their reports into a comparison.
+//! Runs the cases of a plan, and turns their reports into a comparison.
 //!
-//! A *case* is one choice of a pattern on one backend, and a *round* runs each case once. Each case has its
-//! own private servers, which live from its first run to its last. So no case meets the data of another, and
-//! the server's memory after the first round is that of one run.
+//! A *case* is one choice of a pattern on one backend. First, each *round* runs each case once at full load,
+//! which gives the throughput. A latency at full load is mostly the length of a queue, so latencies come from
+//! further runs: at one rate for all cases, or at the rates of a search for `--slo`.
+//!
+//! Each case has its own private servers, so no case meets the data of another.
 
-use bench::ExtendedReport;
+use bench::{ExtendedReport, Survives};
 
 use super::{
-    plan::{Addresses, Case, Plan},
-    progress::Progress,
-    results::{Comparison, Figures, Outcome, Row},
-    servers::Storage,
+    case::{RunningCase, Shared},
+    durability,
+    plan::{Case, Load, Plan},
+    results::{AtRate, Comparison, Figures, Outcome, Row},
+    slo::{
+        Goal, Sweep,
+        search::{Search, USUAL_STEPS, round_rate},
+    },
 };
-use crate::child::Runner;
+
+/// Latencies are compared at this share of the throughput of the slowest case.
+const EQUAL_RATE_SHARE: f64 = 0.5;
 
 /// A case and what has happened to it so far.
 struct CaseState<'a> {
-    case: &'a Case,
-    storage: Option<CaseStorage>,
-    /// The reports of the correct runs.
+    running: RunningCase<'a>,
+    /// The reports of the correct runs at full load.
     reports: Vec<ExtendedReport>,
     /// Set by the first run that failed or broke an invariant. The case does not run again then.
     fault: Option<Outcome>,
+    at_equal_rate: Option<AtRate>,
+    sweep: Option<Sweep>,
 }
 
-/// The servers or directories that were started for a case: that of its backend, and that of a cache if it
-/// has one.
-struct CaseStorage {
-    backend: Storage,
-    cache: Option<Storage>,
-}
+/// Makes all runs of the plan, or as many as end before Ctrl-C.
+pub(super) fn run(plan: &Plan, shared: &mut Shared) -> Comparison {
+    let persistence = durability::of_private_redis(plan, &shared.runtime);
+    let mut states: Vec<_> = plan
+        .cases
+        .iter()
+        .map(|case| CaseState::new(plan, case, persistence))
+        .collect();
 
-/// Runs all rounds, or as many runs as end before Ctrl-C.
-pub(super) fn run(plan: &Plan, runner: &Runner, progress: &mut Progress) -> Comparison {
-    let mut states: Vec<_> = plan.cases.iter().map(CaseState::new).collect();
-
-    for round in 0..plan.rounds {
+    for round in 1..=plan.rounds {
         for state in &mut states {
-            if state.fault.is_none() && !runner.is_interrupted() {
-                let case = state.case;
-                progress.begin_run(&[plan.pattern.name, case.variant.name, &case.backend.label]);
-                state.run(plan, round, runner, progress);
+            state.run_at_full_load(shared);
+            if state.fault.is_some() || round == plan.rounds {
+                state.running.stop();
             }
-
-            // Dropping the storage stops the private servers of the case.
-            if state.fault.is_some() || round + 1 == plan.rounds {
-                state.storage = None;
-            }
-            // A run that was skipped counts as well, so that the progress reaches its end.
-            progress.end_run();
         }
+    }
+
+    if let Some(goal) = &plan.goal {
+        for state in &mut states {
+            state.search(goal, plan, shared);
+        }
+    } else if plan.has_equal_rate_runs() {
+        run_at_equal_rate(&mut states, plan, shared);
     }
 
     Comparison {
         definition: plan.pattern,
         pattern: plan.pattern.name,
         workload: plan.shown_workload(),
+        slo: plan.goal.clone(),
         rows: states.into_iter().map(|state| state.into_row(plan)).collect(),
         left_out: plan.left_out.clone(),
     }
 }
 
+fn run_at_equal_rate(states: &mut [CaseState<'_>], plan: &Plan, shared: &mut Shared) {
+    let slowest = states.iter().filter_map(CaseState::throughput).reduce(f64::min);
+    let rate = round_rate(EQUAL_RATE_SHARE * slowest.unwrap_or_default());
+
+    for state in states {
+        if state.throughput().is_none() {
+            shared.progress.cancel_runs(1);
+            continue;
+        }
+
+        match state.running.run(plan.load_at(rate), shared) {
+            Ok(report) => match failure_in(&report) {
+                None => state.at_equal_rate = Some(AtRate::from_reports(rate, &[report])),
+                Some(reason) => state.at_equal_rate = Some(AtRate::failed(rate, reason)),
+            },
+            // Some workloads have no open loop. Their throughput is right all the same.
+            Err(Outcome::Failed { reason }) => state.at_equal_rate = Some(AtRate::failed(rate, reason)),
+            Err(fault) => state.set_fault(fault),
+        }
+        state.running.stop();
+    }
+}
+
 impl<'a> CaseState<'a> {
-    fn new(case: &'a Case) -> Self {
+    fn new(plan: &'a Plan, case: &'a Case, persistence: Survives) -> Self {
         Self {
-            case,
-            storage: None,
+            running: RunningCase::new(plan, case, persistence),
             reports: Vec::new(),
             fault: None,
+            at_equal_rate: None,
+            sweep: None,
         }
     }
 
-    /// Runs the case once, and records its report or its fault.
-    fn run(&mut self, plan: &Plan, round: u32, runner: &Runner, progress: &mut Progress) {
-        let result = self.ensure_storage(round).and_then(|addresses| {
-            anyhow::ensure!(!runner.is_interrupted(), "interrupted");
-            runner.run_load_test(&plan.arguments(self.case, &addresses), || progress.tick())
-        });
-
-        // A run that was cut short is neither comparable nor a failure.
-        if runner.is_interrupted() {
+    fn run_at_full_load(&mut self, shared: &mut Shared) {
+        if self.fault.is_some() {
+            shared.progress.cancel_runs(1);
             return;
         }
 
-        match result {
-            Ok(report) => match fault_in(&report) {
+        match self.running.run(Load::Full, shared) {
+            Ok(report) => match failure_in(&report) {
                 None => self.reports.push(report),
-                Some(fault) => self.fault = Some(fault),
+                Some(reason) => self.set_fault(Outcome::Failed { reason }),
             },
-            Err(error) => {
-                let reason = format!("{error:#}");
-                self.fault = Some(Outcome::Failed { reason });
-            }
+            Err(fault) => self.set_fault(fault),
         }
     }
 
-    /// Starts the storage before the first run, and returns where it is. On disk, each `round` gets a new
-    /// directory.
-    fn ensure_storage(&mut self, round: u32) -> anyhow::Result<Addresses> {
-        let storage = match &self.storage {
-            Some(storage) => storage,
-            None => self.storage.insert(CaseStorage::start(self.case)?),
+    /// Looks for the highest rate that meets `goal`.
+    fn search(&mut self, goal: &Goal, plan: &Plan, shared: &mut Shared) {
+        let Some(at_full_load) = self.throughput() else {
+            shared.progress.cancel_runs(USUAL_STEPS);
+            return;
         };
 
-        Ok(Addresses::new(&storage.backend, storage.cache.as_ref(), round))
+        let mut search = Search::new(at_full_load);
+        let mut sweep = Sweep::default();
+        while let Some(rate) = search.next_rate() {
+            if sweep.steps.len() >= USUAL_STEPS {
+                shared.progress.add_run();
+            }
+
+            match self.running.run(plan.load_at(rate), shared) {
+                Ok(report) => {
+                    let step = goal.judge(&report, rate, plan.duration);
+                    search.record(rate, step.miss.is_none());
+                    sweep.add(step);
+                }
+                Err(fault) => {
+                    self.set_fault(fault);
+                    break;
+                }
+            }
+        }
+
+        shared
+            .progress
+            .cancel_runs(USUAL_STEPS.saturating_sub(sweep.steps.len()));
+        sweep.is_complete = search.next_rate().is_none();
+        self.sweep = Some(sweep);
+        self.running.stop();
+    }
+
+    /// After Ctrl-C, the case keeps the figures of the runs that had ended.
+    fn set_fault(&mut self, fault: Outcome) {
+        if !matches!(fault, Outcome::NotRun) {
+            self.fault = Some(fault);
+        }
+    }
+
+    /// The completed work a second at full load; `None` if the case has no figures.
+    fn throughput(&self) -> Option<f64> {
+        let figures = Figures::from_reports(&self.reports).filter(|_| self.fault.is_none())?;
+        Some(figures.completed.per_s)
     }
 
     /// The row of the result table. After a fault, it shows no figures, not even those of earlier runs.
     fn into_row(self, plan: &Plan) -> Row {
-        let case = self.case;
+        let case = self.running.case;
         let outcome = match (self.fault, Figures::from_reports(&self.reports)) {
             (Some(fault), _) => fault,
-            (None, Some(figures)) => Outcome::Held { figures },
+            (None, Some(mut figures)) => {
+                figures.at_equal_rate = self.at_equal_rate.or(figures.at_equal_rate);
+                figures.slo = self.sweep;
+                Outcome::Held {
+                    figures: Box::new(figures),
+                }
+            }
             (None, None) => Outcome::NotRun,
         };
 
+        let caveats = plan.pattern.caveats.iter().filter(|caveat| {
+            let mut counts = self
+                .reports
+                .iter()
+                .filter_map(|report| report.measure(caveat.measure));
+            counts.any(|count| count > 0.0)
+        });
+        let mut caveats: Vec<_> = caveats.map(|caveat| caveat.word).collect();
+        caveats.dedup();
+
         Row {
+            definition: case.variant,
             variant: case.variant.name,
-            advice: case.variant.advice,
             backend: case.backend.label.clone(),
             kind: case.backend.kind,
-            storage: case.source.describe(case.variant.needs_fsync),
+            storage: case.source.describe(self.running.persistence),
+            durability: self.running.durability,
             command: plan.shown_command(case),
+            caveats,
+            cleanup_error: self.running.cleanup_error,
             outcome,
         }
     }
 }
 
-impl CaseStorage {
-    fn start(case: &Case) -> anyhow::Result<Self> {
-        // With `fsync`, a private Redis writes each change to disk before it replies. A cache never needs
-        // that.
-        let cache_needs_fsync = false;
-        let cache = case
-            .cache
-            .as_ref()
-            .map(|(_, source)| source.start(cache_needs_fsync));
-
-        Ok(Self {
-            backend: case.source.start(case.variant.needs_fsync)?,
-            cache: cache.transpose()?,
-        })
-    }
-}
-
-/// Why the figures of this report must not be shown; `None` if the run was correct.
-fn fault_in(report: &ExtendedReport) -> Option<Outcome> {
-    if let Some(broken) = report.invariants.iter().find(|invariant| !invariant.held) {
-        let reason = format!("{}: {}", report.label(&broken.name), broken.detail);
-        return Some(Outcome::Broken { reason });
-    }
-
+/// Why the figures of a report whose invariants held must not be shown; `None` if the run was correct.
+fn failure_in(report: &ExtendedReport) -> Option<String> {
     if report.verdict.exit_code != 0 {
-        let reason = report.verdict.text.clone();
-        return Some(Outcome::Failed { reason });
+        return Some(report.verdict.text.clone());
     }
-
-    // A server that refuses every request would otherwise look fast.
-    if report.summary.operations == 0 || report.summary.error_rate > 0.5 {
-        let mut messages = report.classes.iter().flat_map(|class| &class.messages);
-        let example = messages.next().map_or("no message", String::as_str);
-        let reason = format!("most requests failed: {example}");
-        return Some(Outcome::Failed { reason });
-    }
-
-    None
+    (report.completed().count == 0).then(|| "no work was completed".to_owned())
 }

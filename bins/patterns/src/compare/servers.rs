@@ -7,6 +7,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use backends::Config;
+use bench::Survives;
 use clap::ValueEnum;
 use launcher::{RedisCluster, RedisServer, Scratch, SharedServer};
 
@@ -74,12 +76,17 @@ impl Source {
         }
     }
 
-    /// Says what the figures were measured on, if the source is [started](Self::start) with `fsync`.
-    pub(super) fn describe(&self, fsync: bool) -> String {
-        let persistence = if fsync {
-            "with fsync after each write"
-        } else {
-            "without persistence"
+    /// Whether the comparison starts the server, and so may choose its settings.
+    pub(super) const fn is_private(&self) -> bool {
+        matches!(self, Self::PrivateRedis(_) | Self::PrivateCluster { .. })
+    }
+
+    /// Says what the figures were measured on, if the source is [started](Self::start) with `persistence`.
+    pub(super) fn describe(&self, persistence: Survives) -> String {
+        let persistence = match persistence {
+            Survives::PowerCut => "with fsync after each write",
+            Survives::ServerRestart => "with fsync once a second",
+            _ => "without persistence",
         };
 
         match self {
@@ -94,13 +101,13 @@ impl Source {
         }
     }
 
-    /// Starts a private server or creates a directory. With `fsync`, a private Redis writes each change to
-    /// disk before it replies.
-    pub(super) fn start(&self, fsync: bool) -> anyhow::Result<Storage> {
-        let (option, value) = if fsync {
-            ("--appendfsync", "always")
-        } else {
-            ("--appendonly", "no")
+    /// Starts a private server or creates a directory. `persistence` is what the writes of a private Redis
+    /// survive.
+    pub(super) fn start(&self, persistence: Survives) -> anyhow::Result<Storage> {
+        let (option, value) = match persistence {
+            Survives::PowerCut => ("--appendfsync", "always"),
+            Survives::ServerRestart => ("--appendfsync", "everysec"),
+            _ => ("--appendonly", "no"),
         };
 
         Ok(match self {
@@ -133,6 +140,15 @@ impl Storage {
         }
     }
 
+    /// The address of the server, which is of this `kind`; `None` for memory and for a directory.
+    pub(super) fn config(&self, kind: Kind) -> Option<Config> {
+        let url = self.url().unwrap_or_else(|| usual_url(kind).to_owned());
+        let has_server = !url.is_empty();
+        binkit::servers::config("--backend", &url)
+            .ok()
+            .filter(|_| has_server)
+    }
+
     pub(super) fn directory(&self) -> Option<&Path> {
         match self {
             Self::Directory(directory) => Some(directory.path()),
@@ -141,15 +157,19 @@ impl Storage {
     }
 }
 
-/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace. Empty for a
-/// kind that `binkit` does not know.
+/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
 pub(super) fn script_url(kind: Kind) -> String {
-    let ignore_case = false;
-    let url = binkit::Backend::from_str(kind.name(), ignore_case).map_or("", binkit::Backend::url);
+    let url = usual_url(kind);
     match kind {
         Kind::Scylla | Kind::ScyllaCluster => format!("{url}/compare"),
         _ => url.to_owned(),
     }
+}
+
+/// Empty for a kind that is no server.
+fn usual_url(kind: Kind) -> &'static str {
+    let ignore_case = false;
+    binkit::Backend::from_str(kind.name(), ignore_case).map_or("", binkit::Backend::url)
 }
 
 fn redis_program() -> Option<PathBuf> {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::{
     columns::Column,
     findings::{self, Section},
-    results::{Comparison, Results},
+    results::{Comparison, Results, Row},
 };
 
 /// A heading is broken before its last word, which keeps the table narrow.
@@ -27,7 +27,7 @@ pub(super) fn render(comparison: &Comparison) -> String {
     if !columns.is_empty() {
         let entries = columns
             .iter()
-            .map(|column| (column.heading.clone(), column.about.to_owned()));
+            .map(|column| (column.heading.clone(), column.about.clone()));
         text += &list(&Section {
             heading: "Columns",
             entries: entries.collect(),
@@ -59,10 +59,7 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
             rows.iter().map(|row| column.cell(row)),
         ));
     }
-    padded_columns.push(align_left(
-        "invariants",
-        rows.iter().map(|row| row.verdict().to_owned()),
-    ));
+    padded_columns.push(align_left("invariants", rows.iter().map(Row::verdict)));
 
     let mut text = String::new();
     for line in 0..HEADING_LINES + rows.len() {

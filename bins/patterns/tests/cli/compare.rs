@@ -5,10 +5,11 @@ use std::{
     io::{BufRead, BufReader},
     os::unix::fs::PermissionsExt,
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use serde_json::Value;
-use testkit::{Backend, Browser, Ended, RedisCluster, RedisServer, Scratch, Test, Trials, tests};
+use testkit::{Backend, Browser, Ended, RedisCluster, RedisServer, Scratch, Test, Trials, eventually, tests};
 
 use crate::{PATTERNS, interrupt};
 
@@ -23,6 +24,10 @@ pub(crate) fn trials() -> Trials {
         a_variant_without_its_backend_is_named,
         the_result_is_saved_although_it_cannot_be_printed,
         under_nohup_a_hangup_does_not_interrupt,
+        a_goal_that_no_rate_meets_is_an_answer,
+        stale_reads_qualify_the_verdict,
+        a_trace_is_replayed_from_standard_input,
+        a_filter_is_compared_with_the_run_without_it,
     ];
     trials.add("memory", in_memory.into());
 
@@ -32,6 +37,8 @@ pub(crate) fn trials() -> Trials {
         the_leaky_bucket_and_the_shortener_show_the_memory_of_redis,
         a_stopped_replica_does_not_hide_the_memory_of_the_others,
         ctrl_c_ends_private_servers_and_shows_the_runs_so_far,
+        a_private_redis_is_as_durable_as_the_other_backends,
+        a_named_server_is_left_as_it_was_also_after_sigterm,
     ];
     let setup = Test::setup().at(RedisServer::find("redis"));
     trials.add("servers", with_redis.on(Backend::Redis, setup).into());
@@ -57,24 +64,30 @@ fn rows(result: &Value) -> &[Value] {
 }
 
 fn every_pattern_has_its_figures_and_its_own_measures() {
-    let (ended, result) =
-        compare("all --only token-bucket,bloom --backend memory,disk --requests 5k --quiet");
-    assert_eq!(
-        (ended.code, ended.stderr.as_str()),
-        (Some(0), ""),
-        "{}",
-        ended.stdout
-    );
-
-    let comparisons = result["comparisons"].as_array().unwrap();
-    assert_eq!(comparisons.len(), 13);
-    for comparison in comparisons {
-        let figures = &comparison["rows"][0]["figures"];
-        assert!(figures["per_s"].as_f64() > Some(0.0), "{comparison}");
-        assert!(
-            figures["p50_ns"].as_f64() <= figures["p99_ns"].as_f64(),
-            "{comparison}"
+    // Two backends in one comparison would add runs at an equal rate.
+    let mut output = String::new();
+    for (backend, patterns_on_it) in [("memory", 12), ("disk", 5)] {
+        let (ended, result) = compare(&format!(
+            "all --only token-bucket,bloom --backend {backend} --requests 5k --quiet"
+        ));
+        assert_eq!(
+            (ended.code, ended.stderr.as_str()),
+            (Some(0), ""),
+            "{}",
+            ended.stdout
         );
+        output += &ended.stdout;
+
+        let comparisons = result["comparisons"].as_array().unwrap().iter();
+        let rows: Vec<_> = comparisons
+            .filter_map(|comparison| comparison["rows"].get(0))
+            .collect();
+        assert_eq!(rows.len(), patterns_on_it);
+        for row in rows {
+            let work = &row["figures"]["completed"];
+            assert!(work["per_s"].as_f64() > Some(0.0), "{row}");
+            assert!(work["p50_ns"].as_f64() <= work["p99_ns"].as_f64(), "{row}");
+        }
     }
 
     // A column, with its entry in the legend, appears only if the reports have its measure.
@@ -91,11 +104,7 @@ fn every_pattern_has_its_figures_and_its_own_measures() {
         "read model lag",
     ] {
         let legend_entry = format!("\n  {heading}  ");
-        assert!(
-            ended.stdout.contains(&legend_entry),
-            "{heading}: {}",
-            ended.stdout
-        );
+        assert!(output.contains(&legend_entry), "{heading}: {output}");
     }
 }
 
@@ -122,9 +131,10 @@ fn rounds_take_turns_and_a_missing_backend_is_named() {
     let row = &rows(&result)[0];
     assert_eq!(row["figures"]["rounds"], 2);
     assert_eq!(row["figures"]["count"], 5000);
+    assert_eq!(row["figures"]["completed"]["count"], 5000);
     assert_eq!(
         row["command"],
-        "patterns rate-limiter --quota 100/s --requests 5k --seed 7 --keys 10 --algorithm gcra"
+        "patterns rate-limiter --quota 100/s --batch 1 --requests 5k --warmup 0.001s --seed 7 --keys 10 --algorithm gcra"
     );
 }
 
@@ -158,6 +168,11 @@ fn wrong_flags_are_refused_with_what_is_right() {
     PATTERNS.refuses("compare cache -- --backend memory", 2, "write --backend before");
     PATTERNS.refuses("compare cache -- -numOfRequest=5", 2, "write --requests before");
     PATTERNS.refuses("compare rate-limiter -- --algorithm gcra", 2, "--only");
+    PATTERNS.refuses("compare saga --slo p99", 2, "in quotes");
+    PATTERNS.refuses("compare saga --slo p99<5ms -- --rate 5", 2, "leave out --rate");
+    PATTERNS.refuses("compare circuit-breaker --slo p99<5ms", 2, "time is simulated");
+    PATTERNS.refuses("compare saga --trace -", 2, "one of rate-limiter, cache");
+    PATTERNS.refuses("compare cache --trace - --rounds 2", 2, "--rounds");
 
     let (ended, result) = compare("rate-limiter --only gcra -- --kees 5");
     assert_eq!(ended.code, Some(1));
@@ -239,6 +254,122 @@ fn under_nohup_a_hangup_does_not_interrupt() {
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
+fn a_goal_that_no_rate_meets_is_an_answer() {
+    let (ended, result) = compare(
+        "rate-limiter --only gcra --slo p99<1ns --duration 20ms --warmup 0s -- --keys 10 --arrivals poisson",
+    );
+    assert_eq!(ended.code, Some(0), "{}", ended.stdout);
+    assert!(ended.stdout.contains("no rate held; at "), "{}", ended.stdout);
+
+    let sweep = &rows(&result)[0]["figures"]["slo"];
+    assert_eq!(sweep["highest_per_s"], Value::Null);
+    assert_eq!(sweep["steps"].as_array().unwrap().len(), 7, "{sweep}");
+}
+
+fn a_filter_is_compared_with_the_run_without_it() {
+    let (ended, _) =
+        compare("cache-filter --only bloom,none --rounds 1 --requests 500 -- --items 100 --bits 8");
+
+    assert_eq!(ended.code, Some(0), "{}", ended.stdout);
+    assert!(
+        ended.stdout.contains("the throughput of none"),
+        "{}",
+        ended.stdout
+    );
+}
+
+fn a_trace_is_replayed_from_standard_input() {
+    let scratch = Scratch::new().unwrap();
+    let path = scratch.path().join("requests.csv");
+    let requests = "ann,2026-01-01T10:00:00Z\n".repeat(5);
+    fs::write(&path, format!("client,time\n{requests}")).unwrap();
+
+    let output = PATTERNS
+        .command("compare rate-limiter --trace - --only gcra,fixed-window --quota 2/min --json -")
+        .stdin(fs::File::open(path).unwrap())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let replay: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let results = replay["results"].as_array().unwrap().iter();
+    let denied: Vec<_> = results.map(|result| result["denied_requests"].clone()).collect();
+    assert_eq!(denied, [3, 3]);
+}
+
+fn stale_reads_qualify_the_verdict() {
+    let (ended, result) = compare(
+        "cache --only lease,delete-first --rounds 1 --requests 3k -- --rows 20 --capacity 100 --writes 30% --concurrency 64",
+    );
+    assert_eq!(ended.code, Some(0), "{}", ended.stdout);
+
+    let caveats: Vec<_> = rows(&result)
+        .iter()
+        .map(|row| row["caveats"].to_string())
+        .collect();
+    assert_eq!(caveats, ["[]", r#"["stale"]"#]);
+    assert_eq!(
+        ended.stdout.matches("held, but STALE").count(),
+        1,
+        "{}",
+        ended.stdout
+    );
+}
+
+fn a_private_redis_is_as_durable_as_the_other_backends(program: &str) {
+    // It syncs its append-only file once a second.
+    let server = RedisServer::builder(program).start().unwrap();
+    let durabilities = |backends: &str| {
+        let (ended, result) = compare(&format!(
+            "saga --backend {backends} --rounds 1 --duration 50ms --warmup 0s -- --concurrency 2"
+        ));
+        assert_eq!(ended.code, Some(0), "{}", ended.stdout);
+
+        let rows = rows(&result).iter();
+        rows.map(|row| row["durability"]["survives"].clone())
+            .collect::<Vec<_>>()
+    };
+
+    assert_eq!(durabilities("redis"), ["power-cut"]);
+    assert_eq!(
+        durabilities(&format!("redis,{}", server.url())),
+        ["server-restart"; 2]
+    );
+    assert_eq!(
+        durabilities(&format!("{} --durability power-cut", server.url())),
+        ["server-restart"]
+    );
+}
+
+fn a_named_server_is_left_as_it_was_also_after_sigterm(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    server.command(&["SETRANGE", "mine", "20000000", "x"]).unwrap();
+    let keys = || server.command(&["INFO", "keyspace"]).unwrap().text();
+    let line = format!("cache --only lease --backend {} --rounds 1", server.url());
+
+    let (ended, result) = compare(&format!("{line} --requests 500 -- --rows 100 --concurrency 2"));
+    assert!(keys().contains("keys=1,"), "{}{}", keys(), ended.stdout);
+    let added = &rows(&result)[0]["figures"]["measures"]["server_memory_added"];
+    assert!(added.as_f64().unwrap() < 10e6, "{added}");
+
+    let mut child = PATTERNS
+        .command(&format!(
+            "compare {line} --duration 1h -- --rows 100 --concurrency 2"
+        ))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    eventually(Duration::from_secs(120), "the run stores entries", || {
+        server.command(&["DBSIZE"]).unwrap().integer() > Some(10)
+    });
+    let killed = Command::new("kill").arg(child.id().to_string()).status();
+
+    assert!(killed.unwrap().success());
+    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert!(keys().contains("keys=1,"), "{}", keys());
+}
+
 fn a_private_redis_and_a_named_one_are_measured(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
     server
@@ -268,6 +399,10 @@ fn a_private_redis_and_a_named_one_are_measured(program: &str) {
         "{private}"
     );
     assert_eq!(named["backend"], server.url());
+
+    let [private_rate, named_rate] = [private, named].map(|row| &row["figures"]["at_equal_rate"]);
+    assert_eq!(private_rate["offered_per_s"], named_rate["offered_per_s"]);
+    assert!(named_rate["p99_ns"].as_f64() > Some(0.0), "{named}");
 
     let statistics = server.command(&["INFO", "commandstats"]).unwrap().text();
     assert!(statistics.contains("cmdstat_eval"), "{statistics}");
@@ -352,6 +487,20 @@ fn is_running(pid: &str) -> bool {
     output.unwrap().status.success()
 }
 
+/// Counts the marks of the line plot that lie within its figure.
+const POINTS_WITHIN_THE_PLOT: &str = "[...document.querySelectorAll('.line-plot .point')].filter(point => {
+    const mark = point.getBoundingClientRect(), figure = point.closest('figure').getBoundingClientRect();
+    return mark.width > 0 && mark.left >= figure.left && mark.right <= figure.right
+        && mark.top >= figure.top && mark.bottom <= figure.bottom;
+}).length";
+
+/// Counts the visible labels of the line plot that overlap another one. The box of a text is about 3 px
+/// higher than its digits at the top and at the bottom.
+const OVERLAPPING_LABELS: &str = "[...document.querySelectorAll('.line-plot text')]
+    .map(label => label.getBoundingClientRect())
+    .filter((a, _, all) => all.some(b => a !== b
+        && a.left < b.right && b.left < a.right && a.top + 3 < b.bottom && b.top + 3 < a.bottom)).length";
+
 fn the_page_fits_wide_and_narrow_screens(program: &str) {
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("page.html");
@@ -370,6 +519,20 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
     ));
     assert_eq!(failed.code, Some(1));
 
+    let slo_path = scratch.path().join("slo.html");
+    let (ended, slo) = compare(&format!(
+        "rate-limiter --only gcra,fixed-window --slo p99<10s --duration 30ms --warmup 0s --report {} -- --keys 100",
+        slo_path.display()
+    ));
+    let sweeps: Vec<_> = rows(&slo).iter().map(|row| &row["figures"]["slo"]).collect();
+    let steps = sweeps.iter().flat_map(|sweep| sweep["steps"].as_array().unwrap());
+    let points = steps.filter(|step| !step["latency_ns"].is_null()).count();
+    assert!(
+        sweeps[0]["highest_per_s"].as_f64() > Some(0.0),
+        "{}",
+        ended.stdout
+    );
+
     Browser::with(program, |browser| {
         for width in [1_280, 380] {
             let mut page = browser.open(&format!("file://{}", path.display()), width)?;
@@ -383,6 +546,12 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
                 page.value(&format!("{bars}.filter(bar => bar.offsetWidth > 0).length"))?,
                 3
             );
+
+            page.go(&format!("file://{}", slo_path.display()))?;
+            page.until("document.querySelectorAll('.line-plot path.line').length === 2")?;
+            assert_eq!(page.value(POINTS_WITHIN_THE_PLOT)?, points);
+            assert_eq!(page.value(OVERLAPPING_LABELS)?, 0);
+            page.check()?;
 
             page.go(&format!("file://{}", failed_path.display()))?;
             page.until("document.body.innerText.includes('<b>x')")?;
