@@ -2,10 +2,17 @@
 //!
 //! The report compares the run with a *ceiling*: the throughput of a simpler way to send the same messages.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64},
+};
 
-use bench::{Ceiling, Config, ExitStatus, Fact, Report, Stage, Usage};
+use bench::{
+    Ceiling, Config, Durability, ExitStatus, Fact, Measurement, MeasurementUnit, Report, Stage, Survives,
+    Usage,
+};
 use binkit::{Backend, Runtime};
+use clock::PreciseClock;
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory};
 use tokio::sync::watch;
@@ -119,6 +126,17 @@ impl RunSettings<'_> {
         Ok(status)
     }
 
+    /// What a published message survives.
+    fn durability(&self) -> anyhow::Result<Durability> {
+        let Args { backend, url, .. } = self.args;
+        if !matches!(backend, Backend::Kafka | Backend::KafkaCluster) {
+            return Ok(Durability::new(Survives::Nothing, "the bus stores no messages"));
+        }
+
+        let config = backend.config(url.as_deref())?;
+        Ok(self.runtime.block_on(binkit::servers::durability(&config)))
+    }
+
     /// Runs on `bus`, of which each publisher has a clone. `server_facts` is called after the run.
     fn measure<B: Bus + Clone + 'static>(
         &self,
@@ -141,8 +159,24 @@ impl RunSettings<'_> {
 
         let workload = PublishWorkload {
             state: Arc::clone(&state),
+            durability: self.durability()?,
         };
-        binkit::drive("pubsub", &args.run, &self.config, workload, complete)
+        let (mut report, run, status) =
+            binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;
+
+        let per_s = report.completed().per_s;
+        report.add_measure(Measurement::new(
+            "deliveries_per_s",
+            "deliveries a second",
+            per_s,
+            MeasurementUnit::Ratio,
+        ));
+
+        args.run
+            .output
+            .write_extended(&report, &run)
+            .map_err(anyhow::Error::from_boxed)?;
+        Ok(status)
     }
 }
 
@@ -153,6 +187,7 @@ pub(crate) async fn subscribe_all<B: Bus>(
     buses: Box<[B]>,
 ) -> anyhow::Result<RunState<B>> {
     let count = args.subscribers(&topics);
+    let mean_matches = topics.mean_matches(args.subscriptions(&topics));
     let ledger = Ledger::new(buses.len(), topics.names.len());
 
     let published = Published {
@@ -205,6 +240,9 @@ pub(crate) async fn subscribe_all<B: Bus>(
         published,
         delivery: new_histogram()?,
         end_to_end: new_histogram()?,
+        clock: PreciseClock::new(),
+        last_delivery_nanos: AtomicU64::new(0),
+        is_measuring: AtomicBool::new(false),
         is_over,
         is_closing: AtomicBool::new(false),
     };
@@ -221,6 +259,9 @@ pub(crate) async fn subscribe_all<B: Bus>(
         } else {
             1
         },
+        mean_matches,
+        warmup: Mutex::default(),
+        drained: Mutex::default(),
         final_state: Mutex::default(),
     })
 }

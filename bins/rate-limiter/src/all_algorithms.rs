@@ -1,4 +1,4 @@
-//! Compares all algorithms on the same requests, in a table.
+//! Compares algorithms on the same requests, in a table.
 
 use std::str::FromStr;
 
@@ -9,26 +9,40 @@ use bench::{
 use rate_limiter::{Algorithm, UnknownAlgorithm};
 
 /// The value of `--algorithm`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Algorithms {
-    One(Algorithm),
+    Named(Vec<Algorithm>),
     All,
+}
+
+impl Algorithms {
+    pub(crate) fn as_slice(&self) -> &[Algorithm] {
+        match self {
+            Self::Named(algorithms) => algorithms,
+            Self::All => &Algorithm::ALL,
+        }
+    }
 }
 
 impl FromStr for Algorithms {
     type Err = UnknownAlgorithm;
 
-    fn from_str(name: &str) -> Result<Self, UnknownAlgorithm> {
-        if name == "all" {
+    fn from_str(names: &str) -> Result<Self, UnknownAlgorithm> {
+        if names == "all" {
             Ok(Self::All)
         } else {
-            name.parse().map(Self::One)
+            names
+                .split(',')
+                .map(str::parse)
+                .collect::<Result<_, _>>()
+                .map(Self::Named)
         }
     }
 }
 
 /// Runs `measure` for each algorithm, prints a row for each, and returns the worst status.
 pub(crate) fn print_comparison(
+    algorithms: &[Algorithm],
     mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&format!(
@@ -46,7 +60,7 @@ pub(crate) fn print_comparison(
     ))?;
 
     let mut worst = ExitStatus::Ok;
-    for algorithm in Algorithm::ALL {
+    for &algorithm in algorithms {
         let (report, _, status) = measure(algorithm)?;
         worst = worst.max(status);
         bench::print(&row(algorithm, &report))?;
@@ -63,17 +77,17 @@ fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
     // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
     let worst_burst = report.measure("worst_burst").unwrap_or_default();
-    let verdict = if report.verdict.exit_code == 0 {
-        "held"
-    } else {
-        &report.verdict.text
+    let verdict = match (report.verdict.exit_code, report.completed().failed) {
+        (0, 0) => "held".to_owned(),
+        (0, failed) => format!("held, {} failed", grouped(failed)),
+        _ => report.verdict.text.clone(),
     };
 
     format!(
         "{:<24}{:>14}{:>10}{:>8.1} %{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
         algorithm,
-        grouped(report.work().count),
-        quantity(report.work().per_s),
+        grouped(report.completed().count),
+        quantity(report.completed().per_s),
         100.0 * admitted,
         grouped(worst_burst as u64),
         latency_cell(report, "allowed", 0.5),

@@ -59,6 +59,7 @@ const RATE_LIMITER: &[Label] = &[
     Label::new("permits_leased", "permits leased"),
     Label::new("under_acknowledged", "grants that fewer than * replicas acknowledged"),
     Label::new("decisions_per_s", "decisions a second"),
+    Label::new("server_memory_added", "server memory added"),
     Label::new("bare_array", "clock and compare-and-swap in a bare array"),
     Label::new("server", "bare SELECT on the same server"),
 ];
@@ -84,6 +85,7 @@ const LEAKY_BUCKET: &[Label] = &[
     Label::new("duplicates", "departed again").shown_as("departed twice"),
     Label::new("spacing", "spacing of departures"),
     Label::new("server", "appends alone, on the same server"),
+    Label::new("bare_loop", "bare loop: *"),
 ];
 
 #[rustfmt::skip]
@@ -93,6 +95,7 @@ const CIRCUIT_BREAKER: &[Label] = &[
     Label::new("counted_once", "the circuit counted every call once"),
     Label::new("opened_in_outages", "the circuit opened in each outage"),
     Label::new("closed_after_recovery", "the circuit was closed after the last recovery"),
+    Label::new("none_stopped_by_too_few", "no process was stopped by too few"),
     Label::new("bad_calls_prevented", "calls saved").shown_as("bad calls prevented"),
     Label::new("good_calls_rejected", "rejected in vain").shown_as("good calls rejected"),
     Label::new("time_to_open_slow", "time to open, slow"),
@@ -117,6 +120,8 @@ const BOTH_CACHES: &[Label] = &[
     Label::new("database_calls_avoided", "database calls saved").shown_as("database calls avoided"),
     Label::new("keys_per_s", "keys a second"),
     Label::new("entries_in_memory", "entries in memory"),
+    Label::new("baseline", "without the *"),
+    Label::new("server_memory_added", "server memory added"),
     Label::new("store_read_times", "store: reads"),
     Label::new("store_fill_times", "store: leases and fills"),
     Label::new("store_invalidation_times", "store: invalidations"),
@@ -224,6 +229,7 @@ const SAGA: &[Label] = &[
     Label::new("all_finished", "every saga is completed, undone or parked"),
     Label::new("stock_matches_outcomes", "each completed saga has one piece, and no undone one has any"),
     Label::new("recovery_complete", "what is unfinished can be finished"),
+    Label::new("ended_sagas_stored", "the log has the sagas that have just ended"),
     Label::new("finished_from_earlier_run", "finished first, for an earlier run"),
     Label::new("coordinator_crashes", "coordinators that died").shown_as("coordinator crashes"),
     Label::new("sagas_recovered", "sagas that the next one finished")
@@ -271,6 +277,7 @@ const NOTIFICATION: &[Label] = &[
     Label::new("opt_outs_respected", "no message was sent after an opt-out"),
     Label::new("duplicates_marked", "each repeated message was marked as such"),
     Label::new("counts_add_up", "accepted x channels = sent + not wanted + dead letters"),
+    Label::new("waiting_stored", "the next owner of the queue finds the waiting notifications on the server"),
     Label::new("sent", "sent"),
     Label::new("opted_out", "not wanted").shown_as("dropped by preferences"),
     Label::new("failed_attempts", "failed attempts"),
@@ -294,6 +301,7 @@ const STOCK_EXCHANGE: &[Label] = &[
     Label::new("prices_up_to_date", "every price subscriber has the last prices, however slow it is"),
     Label::new("exchange_finished", "the exchange came to its end"),
     Label::new("trades", "trades"),
+    Label::new("orders_per_round_trip", "orders in a round trip"),
     Label::new("duplicates", "repeated orders"),
     Label::new("engine_starts", "lives of the engine").shown_as("starts of the engine"),
     Label::new("fast_subscriber", "prices read by a fast subscriber"),

@@ -10,8 +10,10 @@
 //! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
+//! | `Leftovers` | removes the keys that a run has left on Redis |
+//! | [`MemoryGrowth`] | the memory that a run adds to Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
-//! | [`servers`] | URLs and memory of servers, and unique names for the data of a run |
+//! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
 //! | `kafka` | Kafka as the bus of a run, and its ceiling |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
@@ -21,6 +23,7 @@ mod bare_requests;
 mod ceiling;
 mod count;
 pub mod defaults;
+mod durability;
 pub mod folder;
 mod given_flags;
 #[cfg(feature = "kafka")]
@@ -28,7 +31,12 @@ pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
 pub mod labels;
+#[cfg(feature = "redis")]
+mod leftovers;
+mod memory_growth;
 mod name;
+#[cfg(feature = "redis")]
+mod redis;
 mod run;
 mod runtime;
 pub mod servers;
@@ -38,5 +46,8 @@ pub use bare_requests::bare_requests;
 pub use ceiling::{Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
+#[cfg(feature = "redis")]
+pub use leftovers::Leftovers;
+pub use memory_growth::MemoryGrowth;
 pub use run::{drive, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};
