@@ -102,9 +102,7 @@ def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -
     if cargo_arguments:
         return run_cargo(selection, cargo_arguments, servers)
 
-    if options.no_twins:
-        built = [plan.without_twins(program) for program in built]
-    jobs = plan.jobs(built, basic=not options.rest, extended=is_extended)
+    jobs = plan.jobs(built, basic=not options.rest, extended=is_extended, twins=not options.no_twins)
     doctests = None if options.rest else plan.doctests(selection)
 
     scheduler = Scheduler(servers, max(options.programs, 1))

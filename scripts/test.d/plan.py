@@ -61,17 +61,12 @@ def is_extended(program: Program, test: str) -> bool:
     return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
 
 
-def without_twins(program: Program) -> Program:
-    """Leaves out the twins, all tests on Valkey, and the conformance suites under other isolation levels."""
-    names = set(program.tests)
-
-    def is_twin(test: str) -> bool:
-        family = family_of(test)
-        if family in TWIN_LABELS:
-            return test.replace(family, TWIN_LABELS[family], 1) in names and not END_TO_END.search(program.name)
-        return family == "valkey" or (program.name.endswith("/conformance") and bool(re.search(OTHER_ISOLATION, test)))
-
-    return program._replace(tests=[test for test in program.tests if not is_twin(test)])
+def is_twin(program: Program, test: str) -> bool:
+    """All tests on Valkey count as twins, and so do the conformance suites under other isolation levels."""
+    family = family_of(test)
+    if family in TWIN_LABELS:
+        return test.replace(family, TWIN_LABELS[family], 1) in program.tests and not END_TO_END.search(program.name)
+    return family == "valkey" or (program.name.endswith("/conformance") and bool(re.search(OTHER_ISOLATION, test)))
 
 
 def doctests(selection: list[str]) -> Job:
@@ -79,7 +74,7 @@ def doctests(selection: list[str]) -> Job:
     return Job("examples in the documentation", "", False, partial(run_doctests, selection))
 
 
-def jobs(programs: list[Program], basic: bool, extended: bool) -> list[Job]:
+def jobs(programs: list[Program], basic: bool, extended: bool, twins: bool) -> list[Job]:
     """Returns the jobs of the selected tiers in the order of their start."""
     found = []
 
@@ -87,7 +82,8 @@ def jobs(programs: list[Program], basic: bool, extended: bool) -> list[Job]:
     for program in sorted(programs, key=lambda program: (not program.name.endswith("/servers"), program.name)):
         groups: dict[tuple[str, bool], list[str]] = {}
         for test in program.tests:
-            if extended if is_extended(program, test) else basic:
+            is_in_tier = extended if is_extended(program, test) else basic
+            if is_in_tier and (twins or not is_twin(program, test)):
                 groups.setdefault((family_of(test), bool(ALONE.search(test))), []).append(test)
 
         for (family, is_alone), tests in groups.items():

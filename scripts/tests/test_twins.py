@@ -9,7 +9,13 @@ from test_systems import script_module
 
 def kept(program: str, tests: list[str]) -> list[str]:
     whole = script_module("programs").Program(program, "", Path(), tests)
-    return list(script_module("plan").without_twins(whole).tests)
+    selected = set()
+    for job in script_module("plan").jobs([whole], basic=True, extended=True, twins=False):
+        run_program, run_tests, _threads = job.run.args
+        # The runner names the tests to skip, so it has to know all of them.
+        assert run_program.tests == tests
+        selected.update(run_tests)
+    return [test for test in tests if test in selected]
 
 
 class Test(unittest.TestCase):
