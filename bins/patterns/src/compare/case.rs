@@ -133,8 +133,8 @@ impl<'a> RunningCase<'a> {
 
         let mut report = result?;
         if let (Some(before), Some(after)) = (memory_before, report.measure(SERVER_MEMORY))
- // Some commands measure that themselves.
- && report.measure(SERVER_MEMORY_ADDED).is_none()
+            // Some commands measure that themselves.
+            && report.measure(SERVER_MEMORY_ADDED).is_none()
         {
             let added = (after - before).max(0.0) as u64;
             let name = "memory that the run added";
