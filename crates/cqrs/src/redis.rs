@@ -195,6 +195,15 @@ impl Inner {
         Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
     }
 
+    /// The error for events that no append can have stored in this way.
+    fn damaged_events(&self, what: fmt::Arguments<'_>, after: u64) -> Error {
+        let text = format!(
+            "{what} has a missing, repeated or malformed event after {after}: its keys were changed, or the \
+             server has loaded a truncated append-only file"
+        );
+        Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
+    }
+
     /// Returns two raw replies: the length of a log, which is the number of its last event, and its entries
     /// after the number `after`.
     async fn read_log(&self, shard: u32, after: u64, limit: u64) -> Result<[Value; 2]> {
@@ -287,7 +296,7 @@ impl Feed for RedisStore {
         let end_at_request = inner.ends.at(shard);
         let [length, entries] = inner.read_log(shard, after, limit.min(MAX_READ) as u64).await?;
         let Some((end, batch)) = reply::log(&length, &entries, shard, after) else {
-            return Err(inner.unexpected_reply("read"));
+            return Err(inner.damaged_events(format_args!("the log of shard {shard}"), after));
         };
 
         inner.ends.apply_reply(shard, end_at_request, end);
@@ -397,7 +406,7 @@ impl EventStore for RedisStore {
                 Err(inner.lost_events(format_args!("the stream {stream}"), version, after))
             }
             Some((_, batch)) => Ok(batch),
-            None => Err(inner.unexpected_reply("read")),
+            None => Err(inner.damaged_events(format_args!("the stream {stream}"), after)),
         }
     }
 

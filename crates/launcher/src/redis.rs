@@ -1,11 +1,13 @@
 //! Starts a single Redis or Valkey server: alone, as a replica, or as a node of a cluster.
 
 use std::{
-    env, fmt, io,
+    env, fmt, fs, io,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     ops::{Deref, DerefMut},
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -97,6 +99,46 @@ impl RedisServer {
     #[must_use]
     pub fn bus_port(&self) -> Option<u16> {
         self.bus.as_ref().map(Port::number)
+    }
+
+    /// Like [`Server::restart`], and first removes a write that a kill has cut short.
+    ///
+    /// The server would remove only the last command of such a write. The other commands of its script would
+    /// stay in the file, and take effect at the start after this one, in place of an acknowledged write.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the append-only file cannot be repaired, or if the server does not start.
+    pub fn restart(&mut self) -> io::Result<()> {
+        if self.pid().is_some() {
+            self.kill()?;
+        }
+
+        for file in self.append_only_files()? {
+            repair_append_only_file(self.program(), &file)?;
+        }
+        self.server.restart()
+    }
+
+    /// The files that hold the writes since the last rewrite; none without persistence.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if their directory cannot be read.
+    pub fn append_only_files(&self) -> io::Result<Vec<PathBuf>> {
+        let directory = self.data_directory().join("appendonlydir");
+        if !directory.exists() {
+            return Ok(Vec::new());
+        }
+
+        let mut files = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            if path.to_string_lossy().ends_with(".incr.aof") {
+                files.push(path);
+            }
+        }
+        Ok(files)
     }
 
     /// Sends one command over a new connection.
@@ -250,6 +292,30 @@ fn default_arguments(port: u16, data_directory: &Path) -> Vec<String> {
         ["--save", ""],
     ];
     settings.into_iter().flatten().map(str::to_owned).collect()
+}
+
+/// Runs `redis-check-aof --fix`, which is the server's program under another name.
+fn repair_append_only_file(program: &Path, file: &Path) -> io::Result<()> {
+    // The program asks before it truncates a file.
+    let (answer, mut answer_writer) = io::pipe()?;
+    answer_writer.write_all(b"y\n")?;
+
+    let output = Command::new(program)
+        .arg0("redis-check-aof")
+        .arg("--fix")
+        .arg(file)
+        .envs(ENVIRONMENT.iter().copied())
+        .stdin(Stdio::from(answer))
+        .output()?;
+
+    if output.status.success() {
+        return Ok(());
+    }
+    let report = String::from_utf8_lossy(&output.stdout);
+    Err(io::Error::other(format!(
+        "cannot repair {}: {report}",
+        file.display()
+    )))
 }
 
 /// Succeeds once the server replies to `PING`, which it refuses while it loads its data.

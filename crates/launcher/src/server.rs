@@ -21,6 +21,8 @@ use crate::{Port, Scratch, poll};
 /// How long a server may take to reply after its start, and to end after a signal.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+const DATA_DIRECTORY: &str = "data";
+
 /// The supervisor. Its arguments are the log file, the directory to remove, and the server's command line.
 ///
 /// 1. It starts the server in the background, and prints its pid.
@@ -103,7 +105,7 @@ impl Server {
     ) -> io::Result<Self> {
         let port = Port::lock()?;
         let scratch = Scratch::new()?;
-        let data = scratch.path().join("data");
+        let data = scratch.path().join(DATA_DIRECTORY);
         fs::create_dir(&data)?;
 
         let arguments = arguments(port.number(), &data);
@@ -139,6 +141,14 @@ impl Server {
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.scratch.path().join("log")
+    }
+
+    pub(crate) fn program(&self) -> &Path {
+        &self.program
+    }
+
+    pub(crate) fn data_directory(&self) -> PathBuf {
+        self.scratch.path().join(DATA_DIRECTORY)
     }
 
     /// Kills the server by SIGKILL, as a crash would; returns when it has ended. Its data remains.

@@ -14,6 +14,8 @@ pub(crate) fn trials() -> Trials {
     ];
     let own = tests![|test, program| testkit::block_on_cores(test(program))?;
         own::a_server_that_is_killed_has_each_acknowledged_event_once,
+        own::an_append_that_a_crash_has_cut_short_never_takes_effect,
+        own::a_stream_with_a_repeated_event_is_named_with_the_likely_cause,
         own::events_that_a_server_has_lost_are_noticed,
         own::a_user_with_the_rights_of_a_store_needs_no_others,
     ];

@@ -1,6 +1,7 @@
 //! Tests with a server of their own.
 
 use std::{
+    fs::File,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -97,6 +98,66 @@ pub(crate) async fn a_server_that_is_killed_has_each_acknowledged_event_once(
 
     assert!(view.read(|counts| counts.0.values().all(|count| *count == EACH)) && view.parked().is_empty());
     Ok(())
+}
+
+/// `restart` repairs the append-only file, as `docs/redis.md` tells operators to.
+pub(crate) async fn an_append_that_a_crash_has_cut_short_never_takes_effect(
+    program: &str,
+) -> Result<(), Failed> {
+    let mut server = RedisServer::builder(program)
+        .arg("--appendfsync")
+        .arg("always")
+        .start()?;
+    let stream = StreamId::new("counter", "a")?;
+
+    append_first(&server, &stream, Counted(1)).await?;
+    server.kill()?;
+    for path in server.append_only_files()? {
+        // The file then ends within the `EXEC` of the append.
+        let file = File::options().write(true).open(path)?;
+        file.set_len(file.metadata()?.len() - 3)?;
+    }
+
+    server.restart()?;
+    append_first(&server, &stream, Counted(2)).await?;
+    server.restart()?;
+
+    let store = RedisStore::open(connect(&server.url()).await?, "bank").await?;
+    let batch = store.read(&stream, 0, 10).await?;
+    let events: Vec<_> = batch.iter().map(|event| event.decode().ok()).collect();
+    assert_eq!(events, [Some(Counted(2))]);
+    Ok(())
+}
+
+pub(crate) async fn a_stream_with_a_repeated_event_is_named_with_the_likely_cause(
+    program: &str,
+) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let stream = StreamId::new("counter", "a")?;
+    let store = append_first(&server, &stream, Counted(1)).await?;
+    server.command(&["RPUSH", "{bank:0}:events1:s:counter-a", "1"])?;
+
+    let error = store
+        .read(&stream, 0, 10)
+        .await
+        .err()
+        .ok_or("the stream was read")?;
+    let text = error.to_string();
+    assert_eq!(error.kind(), ErrorKind::Corrupt);
+    assert!(
+        text.contains("counter-a") && text.contains("append-only file"),
+        "{text}"
+    );
+    Ok(())
+}
+
+/// Opens a store with one shard, and starts `stream` with `event`.
+async fn append_first(server: &RedisServer, stream: &StreamId, event: Counted) -> Result<RedisStore, Failed> {
+    let store = RedisStore::open_with_shards(connect(&server.url()).await?, "bank", 1).await?;
+    let mut events = NewEvents::new();
+    events.add(&[event], None)?;
+    store.append(stream, 0, &events).await?;
+    Ok(store)
 }
 
 /// If a response is lost, the executed append is found, and not repeated.
