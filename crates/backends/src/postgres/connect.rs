@@ -461,6 +461,21 @@ mod tests {
     }
 
     #[test]
+    fn tcp_gives_up_a_vanished_host_within_ten_seconds_unless_calls_may_take_longer() {
+        let driver = |url| driver_config(&Config::parse(url).unwrap());
+        let limit = Duration::from_secs(10);
+
+        let default = driver("postgres://db");
+        let probes = default.get_keepalives_interval().unwrap() * default.get_keepalives_retries().unwrap();
+        assert!(default.get_keepalives());
+        assert!(default.get_keepalives_idle() + probes < limit);
+        assert!(*default.get_tcp_user_timeout().unwrap() < limit);
+
+        let patient = driver("postgres://db?timeout=60s");
+        assert_eq!(patient.get_tcp_user_timeout(), Some(&Duration::from_secs(60)));
+    }
+
+    #[test]
     fn clear_text_is_worth_a_warning_only_between_machines() {
         for (url, is_expected) in [
             ("postgres://db.example", true),
