@@ -118,12 +118,14 @@ fn hints_that_the_server_loses_break_an_invariant(server: &RedisServer) {
     let flags = "--all-hints --targets 1 --keys 1 --duration 1h";
     let running = BINARY.start(&format!("--backend {} {flags}", server.url()));
 
-    // A hint that is deleted as soon as it is stored may have been fetched already. One beyond the buffer of
-    // the replay has not.
+    // The replay still delivers the hints that it has fetched, so the script waits for one that it has not.
     let delete_newest = "local hints = redis.call('KEYS', '*:0}:streams1')
         for _, stream in ipairs(hints) do
-            if redis.call('TYPE', stream).ok == 'stream' and redis.call('XLEN', stream) > 1500 then
-                return redis.call('XTRIM', stream, 'MAXLEN', 0)
+            if redis.call('TYPE', stream).ok == 'stream' and redis.call('XLEN', stream) > 100 then
+                local last_fetched = redis.call('XINFO', 'GROUPS', stream)[1][8]
+                if #redis.call('XRANGE', stream, '(' .. last_fetched, '+', 'COUNT', 1) > 0 then
+                    return redis.call('XTRIM', stream, 'MAXLEN', 0)
+                end
             end
         end";
     eventually(Duration::from_secs(60), "hints are deleted", || {
