@@ -18,7 +18,8 @@ SYSTEMS = ["darwin", "linux"] if is_linux() else ["darwin"]
 
 
 def script_module(name: str) -> Any:
-    with mock.patch.object(sys, "path", [str(ROOT / "scripts/backends.d"), str(ROOT / "scripts/test.d"), *sys.path]):
+    directories = [str(ROOT / "scripts" / directory) for directory in ("backends.d", "figures.d", "test.d")]
+    with mock.patch.object(sys, "path", [*directories, *sys.path]):
         return importlib.import_module(name)
 
 

@@ -1,0 +1,135 @@
+"""Says for each line of docs/figures/peers.csv which program measures it, and where its output has the ratio.
+
+If the output has several cases for a line, such as one thread and two, the ratio is their median.
+"""
+from __future__ import annotations
+
+import csv
+import re
+import statistics
+from pathlib import Path
+from typing import NamedTuple
+
+NUMBER = r"(\d+(?:\.\d+)?)"
+CELL = r"[^|\n]*\|"
+
+
+class Ratio(NamedTuple):
+    operation: str
+    peer: str
+    # A regular expression whose group is the ratio.
+    ours: str
+    # If given, both expressions find times, and the ratio is their quotient.
+    theirs: str = ""
+
+
+class Benchmark(NamedTuple):
+    name: str
+    command: str
+    server: str | None
+    ratios: list[Ratio]
+
+
+def column(index: int, *first_cells: str) -> str:
+    """Matches the number in a column, counted from 0, of the Markdown rows whose first cells begin as given."""
+    start = "".join(f" {cell}{CELL}" for cell in first_cells)
+    return rf"^\|{start}(?:{CELL}){{{index - len(first_cells)}}} {NUMBER}"
+
+
+def case(name: str, subject: str = "") -> str:
+    """Matches the ratio to the best rival in the table of benches/src/report.rs."""
+    return column(5, name, subject)
+
+
+def line(text: str) -> str:
+    return rf"{text}.* ratio {NUMBER}"
+
+
+BENCHMARKS = [
+    # `RateLimiter::keyed` and `Direct::new` read the precise clock.
+    Benchmark("rate_limiter", "scripts/peers rate_limiter --only precise", None, [
+        Ratio("decision, 100k text keys", "governor 0.10", case("String, ", "RateLimiter")),
+        Ratio("decision, 100k integer keys", "governor 0.10", case("u64, ", "RateLimiter")),
+        Ratio("decision without a key, 2 threads", "governor 0.10", case(r"direct, precise, \w+, 2 thr")),
+    ]),
+    Benchmark("circuit_breaker", "scripts/peers circuit_breaker", None, [
+        Ratio("call, counting failures", "failsafe or recloser", case("failures in a row, 1 thr")),
+        Ratio("call, failure rate over 30 s", "seatbelt", case("rate over 30 s, 1 thr", "precise")),
+    ]),
+    Benchmark("simple_cache", "scripts/peers cache_local --only get_with", None, [
+        Ratio("hit of SimpleCache", "moka", case("get_with, [^|]*, hit")),
+    ]),
+    Benchmark("cache", "scripts/peers cache_local --only read-through", None, [
+        Ratio("hit of Cache", "quick_cache", case("read-through hit")),
+        Ratio("miss of Cache", "quick_cache", case("read-through miss")),
+    ]),
+    Benchmark("filters", "scripts/peers filters --trials 1M", None, [
+        Ratio("Bloom, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
+        Ratio("Bloom, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
+        Ratio("split Bloom, look-up", "sbbf-rs-safe 0.3", column(5, "split"), column(5, r"\(sbbf")),
+    ]),
+    Benchmark("pubsub", "scripts/peers pubsub --only task", None, [
+        Ratio("delivery to 100 tasks", "tokio broadcast", case("100 subscribers")),
+        Ratio("delivery to 10 tasks", "tokio broadcast", case("10 subscribers")),
+    ]),
+    Benchmark("pubsub_match", "scripts/peers pubsub_match --only 1M", None, [
+        Ratio("match among 1M patterns", "Sublist of nats-server", case("1M, 3 hits ")),
+    ]),
+    Benchmark("exchange", "scripts/peers exchange", None, [Ratio("matching", "matchcore 0.4", case("[^|]* fills"))]),
+    Benchmark("saga", "scripts/peers saga", None, [Ratio("3 steps in memory", "steno 0.5", column(3, r"\d"))]),
+    Benchmark("saga_disk", "scripts/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, r"\d"))]),
+    Benchmark("cqrs", "scripts/peers cqrs", None, [Ratio("command in memory", "cqrs-es 0.5", column(4, "up to 10", "", "cqrs-es"))]),
+    Benchmark("rate_limiter_redis", "scripts/peers rate_limiter_redis --algorithm token-bucket", "redis", [
+        Ratio("decision on Redis", "bare redis-rs loop", column(3, "token")),
+        Ratio("64 decisions in a call on Redis", "redis-benchmark", column(6, "token")),
+    ]),
+    Benchmark("cache_redis", "scripts/peers cache_redis", "redis", [
+        Ratio("hit on Redis", "bare redis-rs loop", line("get, to a bare loop")),
+        Ratio("hit on Redis, 64 tasks", "redis-benchmark", line("get, to redis-benchmark")),
+        Ratio("64 hits in a call on Redis", "redis-benchmark", line("get_many, to redis-benchmark")),
+    ]),
+    Benchmark("leaderboard_redis", "scripts/peers leaderboard_redis", "redis", [
+        Ratio("update on Redis", "redis-benchmark", line("score updates")),
+    ]),
+    Benchmark("streams_redis", "patterns leaky-bucket --backend redis --compare", "redis", [
+        Ratio("consuming from Redis", "bare XREADGROUP loop", f"median of the ratios: {NUMBER}"),
+    ]),
+    Benchmark("pubsub_kafka", "scripts/peers pubsub_kafka", "kafka", [
+        Ratio("publishing to Kafka", "bare rdkafka loop", line("publish, to a bare producer")),
+        Ratio("publishing to Kafka", "Kafka's load tool", line("publish, to ProducerPerformance")),
+    ]),
+    Benchmark("cache_cql", "scripts/peers cache_cql", "scylla", [Ratio("load from Cassandra", "bare statements", column(3, "load"))]),
+    Benchmark("postgres", "scripts/peers postgres --records 0", "postgres", [
+        Ratio("jobs in PostgreSQL", "SKIP LOCKED table", line("a SKIP LOCKED table")),
+        Ratio("100 events to PostgreSQL", "bare inserts", line("appends of 100")),
+    ]),
+]
+
+
+def find(ratio: Ratio, output: str) -> float:
+    """Raises `ValueError` if the output lacks the ratio, as after a run that other processes have disturbed."""
+    values = numbers(ratio.ours, output)
+    if ratio.theirs:
+        values = [ours / theirs for ours, theirs in zip(values, numbers(ratio.theirs, output))]
+    if not values:
+        raise ValueError(f"its output has no ratio for {ratio.operation!r}")
+    return statistics.median(values)
+
+
+def numbers(expression: str, output: str) -> list[float]:
+    return [float(number) for number in re.findall(expression, output, re.MULTILINE)]
+
+
+def update(path: Path, benchmark: Benchmark, output: str, date: str) -> None:
+    """Replaces the ratios of one benchmark in the CSV file at `path`."""
+    with path.open(newline="") as file:
+        rows = list(csv.DictReader(file))
+
+    by_key = {(row["operation"], row["peer"]): row for row in rows}
+    for ratio in benchmark.ratios:
+        by_key[ratio.operation, ratio.peer].update(ratio=f"{find(ratio, output):.3g}", command=benchmark.command, measured=date)
+
+    with path.open("w", newline="") as file:
+        writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(rows)

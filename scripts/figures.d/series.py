@@ -1,0 +1,66 @@
+"""The published runs. scripts/figures measures them, and scripts/tables lays them out.
+
+A *series* is a line of a table: one workload on several backends. A *cell* is a series on one backend.
+"""
+from __future__ import annotations
+
+from typing import NamedTuple
+
+FULL_SCALE = 10_000_000
+
+REDIS = ("redis", "redis-cluster")
+CACHES = ("memory", *REDIS)
+BROKERS = (*CACHES, "kafka")
+DATABASES = ("scylla", "postgres")
+STORES = (*CACHES, "disk", *DATABASES)
+
+
+class Series(NamedTuple):
+    name: str
+    pattern: str
+    # What the throughput counts.
+    counts: str
+    backends: tuple[str, ...]
+    variant: str = ""
+    # Flags of the pattern's own command.
+    flags: str = ""
+    # Whether the pattern exists to keep what it is given, so that its backends are compared at equal durability.
+    stores: bool = False
+    # For a command that has no duration: the requests that one unit of `--requests` stands for.
+    requests_per_unit: int | None = None
+    # Whether `--requests` also sets the size of the data, whose creation would take hours outside of memory.
+    preloads_requests: bool = False
+
+
+SERIES = [
+    Series("limiter", "rate-limiter", "rate-limit decisions, 100k keys", (*CACHES, *DATABASES), "token-bucket"),
+    Series("leases", "rate-limiter", "rate-limit decisions from leases of 1,000 permits, 16 keys", (*REDIS, *DATABASES), "token-bucket",
+           "--quota 1M/s --keys 16 --lease 1000"),
+    Series("breaker", "circuit-breaker", "calls that a circuit passed or rejected", ("memory",), "combined", requests_per_unit=1),
+    Series("cache", "cache", "cached reads and writes; a simulated database takes 2 ms", CACHES, "lease"),
+    Series("cached-database", "cache", "reads and writes of a database, cached in Redis", DATABASES, "database"),
+    Series("database", "cache", "reads and writes of a database, without a cache", DATABASES, "database-alone"),
+    Series("filter", "cache-filter", "look-ups in a cache, 90 % absent, behind a Bloom filter", CACHES, "bloom"),
+    Series("no-filter", "cache-filter", "look-ups in a cache, 90 % absent, without a filter", CACHES, "none"),
+    Series("filtered-database", "cache-filter", "look-ups in Redis and a database, 90 % absent, behind a Bloom filter", ("scylla",),
+           "bloom-database"),
+    Series("unfiltered-database", "cache-filter", "look-ups in Redis and a database, 90 % absent, without a filter", ("scylla",), "none"),
+    Series("pubsub", "pubsub", "messages delivered to a subscriber", BROKERS),
+    Series("leaderboard", "realtime-dashboard", "scores applied to a leaderboard", BROKERS),
+    Series("exchange", "stock-exchange", "orders answered; the backend carries them in bundles", BROKERS),
+    Series("bucket", "leaky-bucket", "entries that left a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
+    Series("hints", "hinted-handoff", "hints stored and replayed", ("disk", *REDIS, "kafka", "postgres"), stores=True),
+    Series("saga", "saga", "sagas ended", (*STORES, "kafka"), stores=True),
+    Series("cqrs", "cqrs", "commands stored and projected", STORES, stores=True),
+    Series("links", "url-shortener", "short links created", STORES, stores=True),
+    Series("redirects", "url-shortener", "short links followed, without a cache", STORES, flags="--work resolve --no-cache --links 10k",
+           stores=True, preloads_requests=True),
+    Series("notifications", "notification", "notifications sent", (*BROKERS, "disk", "postgres"), stores=True),
+]
+
+# Whole comparisons that have a table of their own, by the arguments of `patterns compare`.
+COMPARISONS = {
+    "twenty-nodes":
+        "rate-limiter --only token-bucket,sliding-window-log --backend redis,redis-cluster --masters 10 --requests 10M --rounds 1",
+    "large-filter": "cache-filter --only bloom,rfilter,none --backend redis --requests 10M --rounds 1 -- --items 31M --memory 95MB",
+}

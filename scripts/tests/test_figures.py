@@ -1,0 +1,107 @@
+"""How scripts/figures sizes its runs, reads ratios, and resumes: scripts/check scripts"""
+from __future__ import annotations
+
+import csv
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+from machine import ROOT
+from test_systems import script_module
+
+# Stands in for `patterns compare`. It logs its arguments, and fails on Redis while the file `broken` exists.
+PATTERNS = """\
+import json, pathlib, sys
+work = pathlib.Path(__file__).parent.parent
+with (work / "calls").open("a") as calls:
+    print(*sys.argv[1:], file=calls)
+if "redis" in sys.argv and (work / "broken").exists():
+    sys.exit("the server is full")
+row = {"figures": {"count": 500, "completed": {"count": 500, "per_s": 500}}}
+pathlib.Path(sys.argv[sys.argv.index("--json") + 1]).write_text(json.dumps({"comparisons": [{"rows": [row], "left_out": []}]}))
+"""
+
+
+def flags(name: str, per_s: float) -> str:
+    lengths = script_module("lengths")
+    series = next(series for series in script_module("series").SERIES if series.name == name)
+    return " ".join(lengths.length_flags(series, "redis", per_s, lengths.Effort()))
+
+
+class Lengths(unittest.TestCase):
+    def test_a_cell_has_10m_requests_within_three_minutes_and_three_rounds_within_one(self) -> None:
+        self.assertEqual(flags("saga", 170_000), "--requests 10000000 --warmup 10s --rounds 3")
+        self.assertEqual(flags("saga", 160_000), "--requests 10000000 --warmup 10s --rounds 1")
+        self.assertEqual(flags("saga", 56_000), "--requests 10000000 --warmup 10s --rounds 1")
+        self.assertEqual(flags("saga", 55_000), "--duration 30s --warmup 10s --rounds 3")
+
+    def test_the_leaky_bucket_gets_the_publishers_for_30_seconds(self) -> None:
+        self.assertIn("--requests 7500 ", flags("bucket", 1_000))
+
+    def test_redirects_do_not_wait_for_10m_links_on_a_server(self) -> None:
+        self.assertIn("--duration 30s", flags("redirects", 500_000))
+
+    def test_a_backlog_counts_for_the_length_of_a_run(self) -> None:
+        figures = {"count": 1_000, "per_s": 1_000, "completed": {"count": 4_000, "per_s": 400}}
+        self.assertEqual(script_module("lengths").requests_per_s(figures), 100)
+
+
+class Ratios(unittest.TestCase):
+    def test_a_ratio_is_the_median_of_its_cases_for_the_type_that_is_named(self) -> None:
+        ratios = script_module("ratios")
+        ratio = ratios.Ratio("text keys", "governor", ratios.case("String, ", "RateLimiter"))
+        output = (
+            "| String, 1 thr | RateLimiter | 40 (39 to 41) | governor | 100 (99 to 101) | 0.40 (0.39 to 0.41) | <= 0.5 | met | |\n"
+            "| String, 1 thr | Memory, typed | 10 (9 to 11) | governor | 100 (99 to 101) | 0.10 (0.09 to 0.11) | <= 0.5 | met | |\n"
+            "| String, 2 thr | RateLimiter | 60 (59 to 61) | governor | 100 (99 to 101) | 0.60 (0.59 to 0.61) | <= 0.5 | MISSED | |\n"
+        )
+        self.assertEqual(ratios.find(ratio, output), 0.5)
+
+        disturbed = "| String, 1 thr | RateLimiter | - (- to -) | governor | 100 (99 to 101) | NaN (NaN to NaN) | <= 0.5 | unclear | |\n"
+        self.assertRaisesRegex(ValueError, "text keys", ratios.find, ratio, disturbed)
+
+    def test_each_published_ratio_is_measured_unless_its_peer_is_installed_by_hand(self) -> None:
+        with (ROOT / "docs/figures/peers.csv").open(newline="") as file:
+            published = {(row["operation"], row["peer"]) for row in csv.DictReader(file)}
+        measured = {(ratio.operation, ratio.peer) for benchmark in script_module("ratios").BENCHMARKS for ratio in benchmark.ratios}
+        self.assertEqual({peer for _, peer in published ^ measured}, {"pgmq", "chhoto-url 7.5"})
+
+
+class Resuming(unittest.TestCase):
+    def setUp(self) -> None:
+        self.work = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.work)
+        shutil.copytree(ROOT / "docs", self.work / "docs")
+
+        self.binary = self.work / "patterns"
+        self.binary.write_text(f"#!{sys.executable}\n{PATTERNS}")
+        self.binary.chmod(0o755)
+
+    def figures(self, *steps: str) -> subprocess.CompletedProcess[str]:
+        (self.work / "calls").write_text("")
+        command = [ROOT / "scripts/figures", "--binary", self.binary, "--results", self.work / "results", "--root", self.work, *steps]
+        return subprocess.run([str(word) for word in command], capture_output=True, text=True, check=False)
+
+    def test_a_second_call_repeats_only_what_has_failed(self) -> None:
+        (self.work / "broken").touch()
+        first = self.figures("saga.redis", "saga.disk")
+        self.assertEqual(first.returncode, 1)
+        self.assertIn("the server is full", first.stdout)
+
+        (self.work / "broken").unlink()
+        self.assertEqual(self.figures("saga.redis", "saga.disk").returncode, 0)
+        calls = (self.work / "calls").read_text()
+        self.assertIn("--backend redis --duration 30s", calls)
+        self.assertNotIn("--backend disk", calls)
+
+    def test_tables_with_gaps_are_not_published(self) -> None:
+        self.assertIn("still to do", self.figures("saga.disk").stdout)
+        self.assertEqual((self.work / "docs/performance.md").read_text(), (ROOT / "docs/performance.md").read_text())
+
+    def test_figures_of_two_builds_are_not_mixed(self) -> None:
+        self.figures("saga.disk")
+        self.binary.write_text(self.binary.read_text() + "# another build\n")
+        self.assertIn("belongs to another build", self.figures("saga.memory").stderr)
