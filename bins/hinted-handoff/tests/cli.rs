@@ -134,7 +134,7 @@ fn hints_that_the_server_loses_break_an_invariant(server: &RedisServer) {
             .is_ok_and(|deleted| deleted.integer() > Some(0))
     });
 
-    // Only a later hint shows the gap. Without one, the run would wait two minutes for the deleted ones.
+    // Valkey counts the deleted hints until another one comes, and the run would wait two minutes for them.
     server.command(&["CONFIG", "RESETSTAT"]).unwrap();
     eventually(Duration::from_secs(60), "another hint is stored", || {
         let commands = server.command(&["INFO", "commandstats"]).unwrap().text();
