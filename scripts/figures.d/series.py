@@ -4,7 +4,7 @@ A *series* is a line of a table: one workload on several backends. A *cell* is a
 """
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 FULL_SCALE = 10_000_000
 
@@ -64,3 +64,17 @@ COMPARISONS = {
         "rate-limiter --only token-bucket,sliding-window-log --backend redis,redis-cluster --masters 10 --requests 10M --rounds 1",
     "large-filter": "cache-filter --only bloom,rfilter,none --backend redis --requests 10M --rounds 1 -- --items 31M --memory 95MB",
 }
+
+
+def why_unpublished(pattern: str, row: dict[str, Any]) -> str | None:
+    """`row` is from the JSON of `patterns compare`."""
+    if row["outcome"] != "held":
+        return str(row.get("reason", "not run"))
+
+    # The load test of the circuit breaker simulates failing calls.
+    failure_rate = row["figures"].get("completed", {}).get("failure_rate", row["figures"]["error_rate"])
+    if failure_rate > 0 and pattern != "circuit-breaker":
+        return "requests failed"
+    if row["figures"]["unit"] == "operations":
+        return "the report names no unit, so its throughput may count batches"
+    return None

@@ -13,6 +13,7 @@ from machine import ROOT
 from test_systems import script_module
 
 # Stands in for `patterns compare`. It logs its arguments, and fails on Redis while the file `broken` exists.
+# While `flaky` exists, a few requests fail.
 PATTERNS = """\
 import json, pathlib, sys
 work = pathlib.Path(__file__).parent.parent
@@ -20,7 +21,8 @@ with (work / "calls").open("a") as calls:
     print(*sys.argv[1:], file=calls)
 if "redis" in sys.argv and (work / "broken").exists():
     sys.exit("the server is full")
-row = {"figures": {"count": 500, "completed": {"count": 500, "per_s": 500}}}
+completed = {"count": 500, "per_s": 500, "failure_rate": 0.002 if (work / "flaky").exists() else 0}
+row = {"outcome": "held", "figures": {"count": 500, "unit": "sagas", "error_rate": 0, "completed": completed}}
 pathlib.Path(sys.argv[sys.argv.index("--json") + 1]).write_text(json.dumps({"comparisons": [{"rows": [row], "left_out": []}]}))
 """
 
@@ -96,6 +98,11 @@ class Resuming(unittest.TestCase):
         calls = (self.work / "calls").read_text()
         self.assertIn("--backend redis --duration 30s", calls)
         self.assertNotIn("--backend disk", calls)
+
+    def test_a_cell_with_a_few_failures_is_still_to_do(self) -> None:
+        (self.work / "flaky").touch()
+        self.assertIn("requests failed", self.figures("saga.disk").stdout)
+        self.assertIn("to do", self.figures("--list", "saga.disk").stdout)
 
     def test_tables_with_gaps_are_not_published(self) -> None:
         self.assertIn("still to do", self.figures("saga.disk").stdout)
