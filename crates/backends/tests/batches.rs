@@ -43,8 +43,8 @@ impl Executor for Server {
 
     const MAX_BATCH: usize = 100;
 
-    fn key(job: &Job) -> impl Hash {
-        job.key
+    fn key(job: &Job) -> Option<impl Hash> {
+        Some(job.key)
     }
 
     fn size(_: &Job) -> usize {

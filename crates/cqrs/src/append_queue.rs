@@ -67,11 +67,9 @@ pub(crate) fn push(
 }
 
 /// Responds to all jobs with the same error.
-pub(crate) fn fail(jobs: Vec<PendingAppend>, backend: &'static str, error: &Error) {
-    let text = error.to_string();
+pub(crate) fn fail(jobs: Vec<PendingAppend>, error: &Error) {
     for job in jobs {
-        let copy = Error::new(error.kind(), backend, "append", &*text).with_retry(error.retry());
         // A caller that is gone needs no response.
-        let _ = job.response.send(Err(copy.into()));
+        let _ = job.response.send(Err(error.clone_without_source().into()));
     }
 }

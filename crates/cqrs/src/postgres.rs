@@ -1,9 +1,9 @@
 //! Events in PostgreSQL. Feature `postgres`.
 //!
 //! A hash of its name assigns each stream to a shard, whose events are numbered without gaps. Appends
-//! wait in the queues of `postgres/append_queues.rs`, and are executed together. Readers poll
-//! for the events of other processes. A *register* is a named value with a revision, for checkpoints and
-//! snapshots. The SQL files in `postgres/` have the tables and functions.
+//! wait in the queues of `postgres/append_queues.rs`, and are executed together; so are reads, by
+//! `postgres/shared_reads.rs`. Readers poll for the events of other processes. A *register* is a named value
+//! with a revision, for checkpoints and snapshots. The SQL files in `postgres/` have the tables and functions.
 
 use std::sync::{
     Arc,
@@ -34,9 +34,12 @@ mod append_queues;
 mod read;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod read_model;
+mod read_query;
+mod shared_reads;
 
 use append_batch::AppendBatch;
 use append_queues::AppendQueues;
+use shared_reads::SharedReads;
 
 const BACKEND: &str = "postgres";
 /// Identifies a run of a server. It changes with every restart and every failover.
@@ -58,8 +61,8 @@ const STAMP_MIGRATIONS: &[&str] = &[
 /// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what
 /// they know of the logs.
 ///
-/// Concurrent appends share a transaction. [`append_in`](Self::append_in) appends in a
-/// transaction of yours.
+/// Concurrent appends share a transaction, and concurrent reads a statement. [`append_in`](Self::append_in)
+/// appends in a transaction of yours.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -77,6 +80,7 @@ struct Inner {
     /// The number of the store in the tables.
     store: i32,
     queues: AppendQueues,
+    reads: SharedReads,
     /// The number of the last known event of each shard.
     ends: ShardEnds,
     /// The values of [`SERVER_RUN_ID`] when the store was opened, and when the ends were last read.
@@ -131,8 +135,10 @@ impl PostgresStore {
         let shards = column::<i32>("open", row, 1)?.cast_unsigned();
 
         let server = column::<i64>("open", row, 2)?.cast_unsigned();
+        let store = column("open", row, 0)?;
         Ok(Self(Arc::new(Inner {
-            store: column("open", row, 0)?,
+            store,
+            reads: SharedReads::new(postgres.clone(), store),
             postgres,
             name: name.into(),
             queues: AppendQueues::new(shards),

@@ -295,8 +295,8 @@ impl Executor for Inner {
 
     const MAX_BATCH: usize = 512;
 
-    fn key(queued: &QueuedJob) -> impl Hash {
-        &queued.job.key
+    fn key(queued: &QueuedJob) -> Option<impl Hash> {
+        Some(&queued.job.key)
     }
 
     fn size(queued: &QueuedJob) -> usize {

@@ -32,8 +32,6 @@ use crate::{
     queue::{Full, Queue, Worker},
 };
 
-/// The maximum number of batches in flight. It leaves a quarter of the default pool to other calls.
-const MAX_IN_FLIGHT: u32 = 12;
 /// The least interval between batches that overlap. On a server nearby, fewer and larger ones are cheaper.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// A batch that takes longer is stalled, and says nothing about the distance of the server.
@@ -51,8 +49,12 @@ pub trait Executor: Send + Sync + 'static {
     /// The maximum number of jobs in a batch.
     const MAX_BATCH: usize;
 
-    /// Identifies the row that a job changes.
-    fn key(job: &Self::Job) -> impl Hash;
+    /// The maximum number of batches in flight. The default leaves a quarter of the default pool to other
+    /// calls.
+    const MAX_IN_FLIGHT: u32 = 12;
+
+    /// Identifies the row that a job changes, if any.
+    fn key(job: &Self::Job) -> Option<impl Hash>;
 
     /// The size of the values of a job, in bytes.
     fn size(job: &Self::Job) -> usize;
@@ -158,8 +160,8 @@ struct EndedBatch<T> {
 impl<E: Executor> Dispatcher<E> {
     async fn run(mut self) {
         loop {
-            let has_room = self.running.len() < MAX_IN_FLIGHT as usize && self.held.len() < MAX_HELD;
-            let next_start = self.last_start + (self.signals.duration() / MAX_IN_FLIGHT).max(MIN_INTERVAL);
+            let has_room = self.running.len() < E::MAX_IN_FLIGHT as usize && self.held.len() < MAX_HELD;
+            let next_start = self.last_start + (self.signals.duration() / E::MAX_IN_FLIGHT).max(MIN_INTERVAL);
             let is_due = self.running.is_empty() || Instant::now() >= next_start;
 
             if has_room && is_due {
@@ -196,12 +198,12 @@ impl<E: Executor> Dispatcher<E> {
         let mut batch = Vec::with_capacity(jobs.len());
         let mut keys = Vec::with_capacity(jobs.len());
         for job in jobs {
-            let key = self.hasher.hash_one(E::key(&job));
-            if self.busy_keys.contains(&key) {
+            let key = E::key(&job).map(|key| self.hasher.hash_one(key));
+            if key.is_some_and(|key| self.busy_keys.contains(&key)) {
                 self.held.push(job);
             } else {
                 batch.push(job);
-                keys.push(key);
+                keys.extend(key);
             }
         }
 

@@ -105,8 +105,8 @@ impl Executor for Inner {
 
     const MAX_BATCH: usize = MAX_APPENDS;
 
-    fn key(job: &ShardAppend) -> impl Hash {
-        job.append.stream.as_str()
+    fn key(job: &ShardAppend) -> Option<impl Hash> {
+        Some(job.append.stream.as_str())
     }
 
     fn size(job: &ShardAppend) -> usize {
@@ -136,7 +136,7 @@ impl Executor for Inner {
                     submit_to_shard(inner, job.shard, job.append);
                 }
             }
-            Err(error) => fail(jobs.into_iter().map(|job| job.append).collect(), BACKEND, &error),
+            Err(error) => fail(jobs.into_iter().map(|job| job.append).collect(), &error),
         }
 
         Vec::new()
@@ -192,7 +192,7 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
                 let second_half = jobs.split_off(jobs.len() / 2);
                 batches.extend([second_half, jobs]);
             }
-            Err(error) => fail(jobs, BACKEND, &error),
+            Err(error) => fail(jobs, &error),
         }
     }
 }

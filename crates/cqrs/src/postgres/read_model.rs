@@ -13,7 +13,7 @@ use backends::{
     },
 };
 
-use super::{BACKEND, LOAD_REGISTER, PostgresStore, parse_register, read::ReadQuery};
+use super::{BACKEND, LOAD_REGISTER, PostgresStore, parse_register, read_query::ReadQuery};
 use crate::{Batch, Checkpoint, Feed};
 
 const OP: &str = "advance";

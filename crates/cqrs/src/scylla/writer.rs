@@ -104,7 +104,7 @@ impl Writer {
             Ok(responses) => responses,
             Err(error) => {
                 self.is_current = false;
-                return fail(jobs, BACKEND, &error);
+                return fail(jobs, &error);
             }
         };
 

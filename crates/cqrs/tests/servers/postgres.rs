@@ -19,6 +19,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 mod batches;
 mod operations;
+mod reads;
 
 pub(crate) fn trials() -> Trials {
     let with_store = tests![|test, url| testkit::block_on_cores(on_new_store(url, test))?;
@@ -32,10 +33,14 @@ pub(crate) fn trials() -> Trials {
     let on_one_thread = tests![|test, url| testkit::block_on(on_new_store(url, test))?;
         batches::appends_to_all_shards_share_a_transaction,
         batches::a_locked_shard_delays_no_other,
+        reads::a_read_has_the_same_result_beside_others,
     ];
     let shared = tests![|test, url| testkit::block_on_cores(test(url))?;
         a_read_model_needs_one_connection,
         operations::tables_of_0_1_0_are_migrated_while_it_runs,
+    ];
+    let own_on_one_thread = tests![|test, program| testkit::block_on(test(program))?;
+        reads::concurrent_reads_take_one_connection,
     ];
     let own = tests![|test, program| testkit::block_on_cores(test(program))?;
         events_survive_killed_servers_and_clients_and_lost_answers,
@@ -49,6 +54,7 @@ pub(crate) fn trials() -> Trials {
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
         .and(shared.on(Backend::Postgres, Test::setup()))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
+        .and(own_on_one_thread.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }
 

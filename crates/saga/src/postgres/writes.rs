@@ -187,8 +187,8 @@ impl Executor for Writer {
 
     const MAX_BATCH: usize = 256;
 
-    fn key(job: &Job) -> impl Hash {
-        job.write.saga.as_str()
+    fn key(job: &Job) -> Option<impl Hash> {
+        Some(job.write.saga.as_str())
     }
 
     fn size(job: &Job) -> usize {

@@ -103,6 +103,18 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
         "{refused:?}"
     );
     assert!(results.iter().all(Result::is_ok), "{results:?}");
+
+    let reads = join_all(
+        [&zoe, &lukasz]
+            .repeat(8)
+            .into_iter()
+            .map(|name| store.read(name, 0, 100)),
+    )
+    .await;
+    for pair in reads.chunks(2) {
+        assert_eq!(pair[0].as_ref().unwrap().len(), 20);
+        assert_eq!(pair[1].as_ref().unwrap_err().kind(), ErrorKind::Invalid);
+    }
     Ok(())
 }
 
