@@ -60,6 +60,8 @@ pub(super) struct Session {
     tls: Option<Tls>,
     /// Whether no pooler stands between.
     is_direct: bool,
+    /// See [`server_keepalives`].
+    keepalives: Option<String>,
     status: Status,
     /// When `status` was read.
     pub(super) checked_at: Instant,
@@ -106,13 +108,20 @@ impl Session {
             peer: peer.clone(),
             tls,
             is_direct: false,
+            keepalives: server_keepalives(driver),
             status: Status::default(),
             checked_at: Instant::now(),
             skipped_replication,
         };
 
+        let keepalives = match &session.keepalives {
+            Some(query) => format!("{query} WHERE {IS_DIRECT};"),
+            None => String::new(),
+        };
         session
-            .read_status(&format!("{BEGIN}; SELECT {STATUS_COLUMNS}, {IS_DIRECT}; COMMIT"))
+            .read_status(&format!(
+                "{BEGIN}; {keepalives} SELECT {STATUS_COLUMNS}, {IS_DIRECT}; COMMIT"
+            ))
             .await?;
         Ok(session)
     }
@@ -130,7 +139,11 @@ impl Session {
     /// Undoes what a user has left, and reads the status again. Fails within a failed transaction.
     pub(super) async fn reset(&mut self) -> Result<(), Error> {
         // Behind a pooler, `RESET` would reach an arbitrary server connection, so it is left out.
-        let reset = if self.is_direct { RESET } else { "" };
+        let reset = match &self.keepalives {
+            _ if !self.is_direct => String::new(),
+            Some(query) => format!("{RESET} {query};"),
+            None => RESET.to_owned(),
+        };
 
         // `ROLLBACK` ends a transaction that the user left open. The `BEGIN` before it avoids a warning in
         // the server's log if there is none.
@@ -231,6 +244,31 @@ impl Session {
     pub(super) fn abort(&self) {
         self.task.abort();
     }
+}
+
+/// The query that makes the server probe an idle session as the client does, unless the URL says otherwise.
+///
+/// The client gives up a connection within seconds of an outage, and the server does not learn of that. By
+/// default it keeps the session for two hours, so a few outages would use up its `max_connections`. These
+/// settings cannot be in the startup message, where a pooler refuses them.
+fn server_keepalives(driver: &DriverConfig) -> Option<String> {
+    let is_set_by_user = driver
+        .get_options()
+        .is_some_and(|options| options.contains("tcp_keepalives"));
+    if is_set_by_user || !driver.get_keepalives() {
+        return None;
+    }
+
+    let settings = [
+        ("idle", driver.get_keepalives_idle().as_secs()),
+        ("interval", driver.get_keepalives_interval()?.as_secs()),
+        ("count", driver.get_keepalives_retries()?.into()),
+    ];
+    let calls = settings.map(|(name, value)| {
+        let value = i32::try_from(value).unwrap_or(i32::MAX);
+        format!("set_config('tcp_keepalives_{name}', '{value}', false)")
+    });
+    Some(format!("SELECT {}", calls.join(", ")))
 }
 
 /// Whether a statement neither reads nor writes rows. `query` does not wrap such a statement in a

@@ -18,10 +18,12 @@ use super::{
 };
 use crate::{ErrorKind, Result, Retry};
 
+mod members;
 mod redirect;
 mod refresh;
 mod slot_map;
 
+pub(super) use members::Members;
 pub(super) use redirect::{Redirects, Refusal};
 use refresh::RefreshState;
 use slot_map::SlotMap;

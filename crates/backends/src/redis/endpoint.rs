@@ -1,7 +1,7 @@
 //! Opens a connection to a Redis server: finds its address, dials it, and sends the greeting.
 //!
-//! The greeting is the first commands on every connection: `AUTH`, `SELECT`, `PING` and `CLIENT SETNAME`, as
-//! far as the URL calls for them.
+//! The greeting is the first commands on every connection: `AUTH`, `SELECT`, `PING`, `CLIENT SETNAME` and
+//! `CLUSTER SLOTS`, as far as the URL calls for them.
 
 use std::{
     fmt, mem,
@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    cluster::Cluster,
+    cluster::{Cluster, Members},
     error::Failure,
     multiplexed::MultiplexedConnection,
     replies::last_value,
@@ -76,12 +76,14 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 /// The purpose of a command in the greeting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum GreetingStep {
     Login,
     Database,
     Ping,
     Name,
+    /// Checks that the server at this address still belongs to the cluster.
+    Membership(Arc<Members>, Address),
 }
 
 impl Settings {
@@ -174,7 +176,7 @@ impl Settings {
 
     async fn open_at(&self, address: Address, deadline: Instant) -> Result<MultiplexedConnection, Failure> {
         let connection = self.dial_to(&address, deadline).await?.multiplex();
-        greet(&connection, self.greeting(), deadline)
+        greet(&connection, self.greeting(&address), deadline)
             .await
             .map_err(|failure| greeting_failure(failure, &address))?;
 
@@ -221,8 +223,8 @@ impl Settings {
         }
     }
 
-    /// The first commands on every connection.
-    pub(super) fn greeting(&self) -> Vec<(GreetingStep, Cmd)> {
+    /// The first commands on a connection to `address`.
+    pub(super) fn greeting(&self, address: &Address) -> Vec<(GreetingStep, Cmd)> {
         let mut commands = Vec::new();
         if let Some((user, password)) = &self.login() {
             commands.push((GreetingStep::Login, auth_command(user, password)));
@@ -240,6 +242,11 @@ impl Settings {
             let mut set_name = cmd("CLIENT");
             set_name.arg("SETNAME").arg(name);
             commands.push((GreetingStep::Name, set_name));
+        }
+
+        if let Some(members) = self.cluster.upgrade().and_then(|cluster| cluster.members()) {
+            let step = GreetingStep::Membership(members, address.clone());
+            commands.push((step, cmd("CLUSTER").arg("SLOTS").take()));
         }
 
         commands
@@ -342,8 +349,11 @@ pub(super) async fn round_trip(
     connection.wait(pending, deadline).await.map(last_value)
 }
 
-/// Fails if the reply to a step of the greeting is an error that makes the connection unusable.
+/// Fails if the reply to a step of the greeting makes the connection unusable.
 pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(), Failure> {
+    if let GreetingStep::Membership(members, address) = step {
+        return members.check(&address, reply);
+    }
     let Value::ServerError(error) = reply else {
         return Ok(());
     };
@@ -355,7 +365,7 @@ pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(
         // The name is only informative.
         GreetingStep::Name => true,
         // Without permission for the database, commands would apply to another one.
-        GreetingStep::Login | GreetingStep::Database => false,
+        GreetingStep::Login | GreetingStep::Database | GreetingStep::Membership(..) => false,
     };
 
     if is_tolerated {

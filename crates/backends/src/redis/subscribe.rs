@@ -39,8 +39,9 @@ impl Redis {
     /// waiting messages were read.
     ///
     /// On a cluster, every node has the messages of all others. The connection leads to one master that is in
-    /// contact with the cluster, and moves to another node when it breaks. Messages that nodes lose between
-    /// each other are not reported: if messages invalidate cached data, that data needs an expiry as well.
+    /// contact with the cluster, and moves to another node when it breaks or that contact is lost. Messages
+    /// that nodes lose between each other are not reported: if messages invalidate cached data, that data
+    /// needs an expiry as well.
     ///
     /// # Errors
     ///

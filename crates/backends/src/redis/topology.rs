@@ -3,7 +3,7 @@
 //! `CLUSTER SLOTS` returns a list of ranges, each `[first, last, master, replica..]`. A node is
 //! `[host, port, id, metadata]`.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use redis::Value;
 use tokio::{task::JoinSet, time::Instant};
@@ -27,18 +27,16 @@ pub(super) struct SlotRange {
 }
 
 /// What one node knows about the cluster.
-struct NodeView {
-    ranges: Vec<SlotRange>,
+pub(super) struct NodeView {
+    pub(super) ranges: Vec<SlotRange>,
+    pub(super) node_ids: HashSet<Vec<u8>>,
     /// Whether it reports that the cluster is down. It may have lost contact with the other nodes.
-    is_cluster_down: bool,
+    pub(super) is_cluster_down: bool,
 }
 
-/// The slot map of the first node that replies, or the most useful error. A node that has lost its cluster
+/// The view of the first node that replies, or the most useful error. A node that has lost its cluster
 /// returns an outdated map, which is used only if there is no other.
-pub(super) async fn fetch_slot_ranges(
-    nodes: Vec<Arc<Node>>,
-    deadline: Instant,
-) -> Result<Vec<SlotRange>, Failure> {
+pub(super) async fn fetch_view(nodes: Vec<Arc<Node>>, deadline: Instant) -> Result<NodeView, Failure> {
     let mut requests = JoinSet::new();
     for node in nodes {
         requests.spawn(async move { fetch_from_node(&node, deadline).await });
@@ -48,14 +46,14 @@ pub(super) async fn fetch_slot_ranges(
     let mut best_failure: Option<Failure> = None;
     while let Some(result) = requests.join_next().await {
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
-            Ok(view) if view.is_cluster_down => outdated = Some(view.ranges),
-            Ok(view) => return Ok(view.ranges),
+            Ok(view) if view.is_cluster_down => outdated = Some(view),
+            Ok(view) => return Ok(view),
             Err(failure) => best_failure = Some(failure.or_more_useful(best_failure)),
         }
     }
 
     match (outdated, best_failure) {
-        (Some(ranges), _) => Ok(ranges),
+        (Some(view), _) => Ok(view),
         (None, Some(failure)) => Err(failure),
         (None, None) => Err(Failure::down("no node of the cluster is known")),
     }
@@ -65,6 +63,25 @@ pub(super) async fn fetch_slot_ranges(
 pub(super) fn reports_cluster_down(info: &[u8]) -> bool {
     const FAILED: &[u8] = b"cluster_state:fail";
     info.windows(FAILED.len()).any(|part| part == FAILED)
+}
+
+/// Whether this reply to `CLUSTER INFO` says that all is well.
+pub(super) fn reports_cluster_up(info: &[u8]) -> bool {
+    const OK: &[u8] = b"cluster_state:ok";
+    info.windows(OK.len()).any(|part| part == OK)
+}
+
+/// The ids of all nodes in a reply to `CLUSTER SLOTS`.
+pub(super) fn node_ids(reply: &Value) -> HashSet<Vec<u8>> {
+    let ranges = reply.as_sequence().unwrap_or_default();
+    let nodes = ranges.iter().filter_map(Value::as_sequence).flatten();
+
+    nodes
+        .filter_map(|node| match node.as_sequence()? {
+            [_, _, Value::BulkString(id), ..] => Some(id.clone()),
+            _ => None,
+        })
+        .collect()
 }
 
 async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView, Failure> {
@@ -92,6 +109,7 @@ async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView
 
     Ok(NodeView {
         ranges: parse(&slots_reply, &node.address)?,
+        node_ids: node_ids(&slots_reply),
         is_cluster_down: matches!(info_reply, Some(Value::BulkString(info)) if reports_cluster_down(&info)),
     })
 }

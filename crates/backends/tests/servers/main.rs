@@ -58,6 +58,8 @@ fn on_own_redis() -> Suite<Test> {
         redis::a_moved_slot_is_followed,
         redis::cluster::a_slot_moves_under_load_without_an_error,
         redis::cluster::a_promoted_replica_is_found,
+        redis::cluster::another_cluster_is_used_only_when_the_own_is_gone,
+        redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
         redis::durable::a_durable_write_counts_replicas,
         redis::durable::a_durable_write_does_not_delay_other_requests,
         redis::durable::a_dropped_durable_write_leaves_no_answer,
@@ -210,6 +212,7 @@ fn on_postgres() -> Suite<Test> {
         postgres::pool::the_default_isolation_is_only_that_of_users,
         postgres::pool::an_unconfirmed_commit_is_ambiguous,
         postgres::pool::a_read_only_server_is_left,
+        postgres::vanished::the_server_probes_idle_sessions_as_the_client_does,
     ];
     let tls = tests![
         #[cfg(all(feature = "tokio-postgres-0_7", feature = "postgres-tls"))]

@@ -6,11 +6,19 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    select,
+    time::{Instant, sleep, sleep_until},
+};
 
-use super::Cluster;
+use super::{Cluster, Members};
 use crate::{
-    redis::{endpoint::Address, error::Failure, node::Node, topology::fetch_slot_ranges},
+    redis::{
+        endpoint::Address,
+        error::Failure,
+        node::Node,
+        topology::{NodeView, fetch_view},
+    },
     stagger::Staggered,
 };
 
@@ -18,12 +26,18 @@ use crate::{
 const REFRESH_PAUSE: Duration = Duration::from_millis(100);
 /// How long only the connected nodes are asked. They may all have vanished.
 const HEAD_START: Duration = Duration::from_secs(1);
+/// How long the known nodes may be silent while a node of another cluster replies in their place.
+const MAX_SILENCE_BESIDE_STRANGER: Duration = Duration::from_secs(3);
 
-/// The state of the background task that reloads the slot map.
+/// The state of the background task that reloads the slot map, and what it has learned besides the map.
 #[derive(Default)]
 pub(super) struct RefreshState {
     is_running: bool,
     last_ended_at: Option<Instant>,
+    /// `None` while any server is accepted as a node.
+    members: Option<Arc<Members>>,
+    /// When a node last reported that the cluster is up.
+    seen_up_at: Option<Instant>,
 }
 
 /// Allows the next refresh when it is dropped, also if the runtime drops the task.
@@ -39,8 +53,7 @@ impl Cluster {
             return Ok(());
         }
 
-        let ranges = fetch_slot_ranges(self.nodes(), deadline).await?;
-        self.slot_map_mut().replace(&ranges, &self.settings);
+        self.adopt(fetch_view(self.nodes(), deadline).await?);
         Ok(())
     }
 
@@ -58,6 +71,41 @@ impl Cluster {
     pub(in crate::redis) fn handle_node_down(self: &Arc<Self>, address: &Address) {
         if self.owners().iter().any(|owner| owner.address == *address) {
             self.refresh_soon();
+        }
+    }
+
+    /// Learns the ids of a cluster that has replaced the known one.
+    pub(in crate::redis) fn handle_node_up(self: &Arc<Self>) {
+        let is_loaded = self.slot_map().is_loaded();
+        if is_loaded && self.refresh_state().members.is_none() {
+            self.refresh_soon();
+        }
+    }
+
+    /// The nodes of which a new connection has to know one, if any.
+    pub(in crate::redis) fn members(&self) -> Option<Arc<Members>> {
+        let members = self.refresh_state().members.clone();
+        members.filter(|members| members.are_several())
+    }
+
+    /// Whether a refresh after `time` has found a node for which the cluster is up.
+    pub(in crate::redis) fn was_up_after(&self, time: Instant) -> bool {
+        self.refresh_state()
+            .seen_up_at
+            .is_some_and(|seen_at| seen_at > time)
+    }
+
+    fn has_met_stranger(&self) -> bool {
+        self.members().is_some_and(|members| members.has_met_stranger())
+    }
+
+    fn adopt(&self, view: NodeView) {
+        self.slot_map_mut().replace(&view.ranges, &self.settings);
+
+        let mut state = self.refresh_state();
+        state.members = Some(Arc::new(Members::new(view.node_ids)));
+        if !view.is_cluster_down {
+            state.seen_up_at = Some(Instant::now());
         }
     }
 
@@ -106,28 +154,52 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
             // The request must not keep the cluster alive.
             drop(cluster);
 
-            fetch_slot_ranges(nodes, deadline).await.ok()
+            fetch_view(nodes, deadline).await.ok()
         });
     }
 
-    // If both attempts fail, the old map stays. The next failure asks for another refresh.
-    while let Some(result) = attempts.next().await {
-        if let Some(ranges) = result
-            && let Some(cluster) = guard.cluster.upgrade()
-        {
-            cluster.slot_map_mut().replace(&ranges, &cluster.settings);
-            return;
+    let first_view = async {
+        loop {
+            if let Some(view) = attempts.next().await? {
+                return Some(view);
+            }
         }
+    };
+    let view = select! {
+        biased;
+        view = first_view => view,
+        () = only_strangers_reply(&guard.cluster) => None,
+    };
+
+    let Some(cluster) = guard.cluster.upgrade() else {
+        return;
+    };
+    match view {
+        Some(view) => cluster.adopt(view),
+        // The cluster was built anew, or its name leads to its successor.
+        None if cluster.has_met_stranger() => cluster.refresh_state().members = None,
+        // The old map stays. The next failure asks for another refresh.
+        None => {}
+    }
+}
+
+/// Returns when a refresh need not wait for the timeouts of the known nodes.
+async fn only_strangers_reply(cluster: &Weak<Cluster>) {
+    sleep(MAX_SILENCE_BESIDE_STRANGER).await;
+    while !cluster
+        .upgrade()
+        .is_some_and(|cluster| cluster.has_met_stranger())
+    {
+        sleep(REFRESH_PAUSE).await;
     }
 }
 
 impl Drop for RefreshGuard {
     fn drop(&mut self) {
         if let Some(cluster) = self.cluster.upgrade() {
-            *cluster.refresh_state() = RefreshState {
-                is_running: false,
-                last_ended_at: Some(Instant::now()),
-            };
+            let mut state = cluster.refresh_state();
+            state.is_running = false;
+            state.last_ended_at = Some(Instant::now());
         }
     }
 }

@@ -33,7 +33,7 @@ use super::{
         endpoint::{Address, Settings},
         error::Failure,
         node::{BACKOFF, MAX_RECONNECT_PAUSE},
-        topology::reports_cluster_down,
+        topology::{reports_cluster_down, reports_cluster_up},
     },
     Channel, ChannelSink, Command, CommandReceiver, OP,
     node_connection::{FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies, is_replica},
@@ -49,6 +49,9 @@ const MAX_REDIRECTS: usize = 5;
 /// The pauses before unserved channels are retried on a cluster. It elects a new master by itself, so they
 /// can be short.
 const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
+/// How long the home node may report a broken cluster before other nodes are believed. In a failover all nodes
+/// report that for a moment, and messages still arrive.
+const MAX_DISAGREEMENT: Duration = Duration::from_secs(2);
 /// How long the task sleeps if nothing is scheduled.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
@@ -303,9 +306,13 @@ impl Listener {
         }
 
         // Channels that are not sharded are all read from one node, the home node. If it reports a broken
-        // cluster before its first subscription, messages from other nodes may not reach it.
+        // cluster, messages from other nodes may not reach it. Leaving it interrupts its subscriptions, so
+        // with some it is left only for a node that has the cluster.
         let is_connected_but_unused = connection.socket.is_some() && connection.is_new;
-        if is_connected_but_unused && self.router.is_home(&connection.address) {
+        let is_cut_off = connection
+            .down_since
+            .is_some_and(|since| self.router.was_cluster_up_after(since + MAX_DISAGREEMENT));
+        if (is_connected_but_unused || is_cut_off) && self.router.is_home(&connection.address) {
             return Err(Failure::down("the node disagrees with its cluster"));
         }
 
@@ -397,7 +404,12 @@ impl Listener {
                     return Err(Failure::down("the node is a replica"));
                 }
                 if reports_cluster_down(reply) {
+                    self.connections[index]
+                        .down_since
+                        .get_or_insert_with(Instant::now);
                     self.check_node_is_usable(index)?;
+                } else if reports_cluster_up(reply) {
+                    self.connections[index].down_since = None;
                 }
             }
             // After the fence, an ordinary reply is the refusal of the next subscription.

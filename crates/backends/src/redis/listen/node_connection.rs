@@ -38,6 +38,8 @@ pub(super) struct NodeConnection {
     /// Whether no change of subscriptions has been sent on it yet. Until then, a node that reports a broken
     /// cluster may be given up for another.
     pub(super) is_new: bool,
+    /// Since when the node reports that its cluster is down.
+    pub(super) down_since: Option<Instant>,
     /// Changes that were not sent yet.
     pub(super) to_subscribe: Vec<Channel>,
     pub(super) to_unsubscribe: Vec<Channel>,
@@ -98,6 +100,7 @@ impl NodeConnection {
             socket: None,
             connected_at: now,
             is_new: true,
+            down_since: None,
             to_subscribe: Vec::new(),
             to_unsubscribe: Vec::new(),
             fence_waiters: Vec::new(),

@@ -8,6 +8,8 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
+use tokio::time::Instant;
+
 use super::{
     super::{
         cluster::{Cluster, Refusal, Target},
@@ -87,6 +89,12 @@ impl ChannelRouter {
         }
         // A failover or a moved slot may be the cause.
         self.refresh_slot_map();
+    }
+
+    /// Whether some node has reported after `time` that the cluster is up.
+    pub(super) fn was_cluster_up_after(&self, time: Instant) -> bool {
+        let cluster = self.cluster.as_ref().and_then(Weak::upgrade);
+        cluster.is_some_and(|cluster| cluster.was_up_after(time))
     }
 
     pub(super) fn refresh_slot_map(&self) {

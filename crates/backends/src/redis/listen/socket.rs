@@ -64,7 +64,7 @@ impl BufferedSocket {
             term_ended: Box::pin(pending()),
         };
 
-        let result = timeout_at(deadline, socket.greet(settings)).await;
+        let result = timeout_at(deadline, socket.greet(settings, &address)).await;
         result
             .unwrap_or_else(|_| Err(Failure::timed_out()))
             .map_err(|failure| greeting_failure(failure, &address))?;
@@ -73,8 +73,8 @@ impl BufferedSocket {
 
     /// Sends the greeting and then `HELLO 3`, and checks the replies. `HELLO 3` switches to version 3 of the
     /// protocol (RESP3), which distinguishes messages from replies.
-    async fn greet(&mut self, settings: &Settings) -> Result<(), Failure> {
-        let greeting = settings.greeting();
+    async fn greet(&mut self, settings: &Settings, address: &Address) -> Result<(), Failure> {
+        let greeting = settings.greeting(address);
         let mut out = Vec::new();
         for (_, command) in &greeting {
             command.write_packed_command(&mut out);

@@ -93,6 +93,9 @@ impl Keeper {
                 Ok((connection, term)) => {
                     let monitor = connection.monitor(self.settings.request_timeout);
                     self.record_attempt(Ok(connection))?;
+                    if let Some(cluster) = self.settings.cluster.upgrade() {
+                        cluster.handle_node_up();
+                    }
                     return Some((monitor, term));
                 }
                 Err(failure) => self.record_attempt(Err(failure))?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Config, ErrorKind, Postgres, Retry};
-use testkit::Failed;
+use testkit::{Failed, PostgresServer};
 use tokio::time::{Instant, timeout};
 
 use super::{connect, kind_and_retry, proxy_for};
@@ -61,5 +61,34 @@ pub(crate) async fn a_migration_does_not_wait_a_minute_for_a_vanished_host(url: 
     proxy.abandon();
     let result = timeout(LONG, postgres.migrate("vanished", &[])).await?;
     assert_eq!(kind_and_retry(result), (ErrorKind::Timeout, Retry::Safe));
+    Ok(())
+}
+
+/// Without keep-alives of its own, a server keeps the sessions of each outage for two hours.
+pub(crate) async fn the_server_probes_idle_sessions_as_the_client_does(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    let settings = "SELECT concat_ws(' ', current_setting('tcp_keepalives_idle'), \
+                    current_setting('tcp_keepalives_interval'), current_setting('tcp_keepalives_count'))";
+    let of_the_system = server.sql(settings)?;
+
+    for (options, expected) in [
+        ("", "4 1 4"),
+        ("&keepalives_idle=30&keepalives_count=2", "30 1 2"),
+        ("&options=-c%20tcp_keepalives_idle%3D99", "99 "),
+        ("&keepalives=0", of_the_system.trim()),
+    ] {
+        let postgres = connect(&format!("{}?max_connections=1{options}", server.url())).await?;
+
+        // The session is reset after each loan.
+        for _ in 0..2 {
+            let found: String = postgres
+                .connection()
+                .await?
+                .query_one(settings, &[])
+                .await?
+                .get(0);
+            assert!(found.starts_with(expected), "{options}: {found}");
+        }
+    }
     Ok(())
 }

@@ -7,13 +7,18 @@ use std::{
 };
 
 use backends::{
-    Config, Error, Redis, Retry,
+    Config, Error, ErrorKind, Redis, Retry, Subscription, SubscriptionEvent,
     redis_1::{Wait, redis_error},
 };
 use redis::{Script, cmd};
-use testkit::{Failed, RedisCluster};
+use testkit::{Failed, RedisCluster, RedisServer};
+use tokio::time::{Instant, timeout};
 
-use super::{LONG, increment, look_again, until};
+use super::{
+    LONG, increment, look_again,
+    subscribe::{linked, lost},
+    until,
+};
 
 /// A connection with a timeout that tolerates a slow machine.
 async fn patient(url: &str) -> Result<Redis, Error> {
@@ -188,4 +193,100 @@ pub(crate) async fn a_promoted_replica_is_found(program: &str) -> Result<(), Fai
 
     redis.health().await?;
     Ok(())
+}
+
+/// Turns an empty node into a cluster of its own, as if a node of another cluster had got its address.
+async fn replace_by_stranger(node: &RedisServer) -> Result<(), Failed> {
+    node.command(&["CLUSTER", "RESET", "HARD"])?;
+    node.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+
+    let deadline = Instant::now() + LONG;
+    while !node
+        .command(&["CLUSTER", "INFO"])?
+        .text()
+        .contains("cluster_state:ok")
+    {
+        assert!(Instant::now() < deadline, "the node does not serve its slots");
+        look_again().await;
+    }
+
+    node.command(&["CLIENT", "KILL", "TYPE", "normal"])?;
+    node.command(&["CLIENT", "KILL", "TYPE", "pubsub"])?;
+    Ok(())
+}
+
+pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).masters(2).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let connection = redis.connection()?;
+    let write = || {
+        let mut connection = connection.clone();
+        async move { increment(&mut connection, "key").await }
+    };
+    let owner = cluster.first_master(cluster.slot("key")?);
+    let (reused, remaining) = (cluster.node(owner), cluster.node(1 - owner));
+
+    // The other node is frozen, so that it cannot tell the client of the change.
+    remaining.freeze()?;
+    replace_by_stranger(reused).await?;
+
+    // The first requests may still find the closed connection.
+    let deadline = Instant::now() + LONG;
+    while !write()
+        .await
+        .unwrap_err()
+        .to_string()
+        .contains("no longer a node")
+    {
+        assert!(Instant::now() < deadline, "no error has named the cause");
+        look_again().await;
+    }
+    assert_eq!(reused.command(&["DBSIZE"])?.integer(), Some(0));
+    remaining.thaw()?;
+
+    // Subscriptions take the masters in turn.
+    for _ in 0..2 {
+        let mut subscription = redis.subscribe(&["news"], 10)?;
+        until_linked(&mut subscription).await?;
+        assert_eq!(subscribers(reused)?, 0);
+    }
+
+    // No known node is left, as when a cluster is built anew.
+    remaining.command(&["SHUTDOWN", "NOSAVE"]).ok();
+    assert_eq!(until(write).await?, 1);
+    Ok(())
+}
+
+pub(crate) async fn a_subscription_leaves_a_node_that_has_lost_its_cluster(
+    program: &str,
+) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let mut subscription = redis.subscribe(&["news"], 10)?;
+    linked(&mut subscription).await?;
+
+    // A node that gives up one of its slots reports that the cluster is down, and the others do not.
+    let slot = [0, 8_000, 16_000]
+        .into_iter()
+        .find(|&slot| subscribers(cluster.node(cluster.first_master(slot))).is_ok_and(|count| count == 1))
+        .ok_or("no node has the subscription")?;
+    let home = cluster.node(cluster.first_master(slot));
+    home.command(&["CLUSTER", "DELSLOTS", &slot.to_string()])?;
+
+    assert_eq!(lost(&mut subscription).await?, ErrorKind::Unavailable);
+    until_linked(&mut subscription).await?;
+    assert_eq!(subscribers(home)?, 0);
+    Ok(())
+}
+
+async fn until_linked(subscription: &mut Subscription) -> Result<(), Failed> {
+    let events = async { while !matches!(subscription.next().await, Some(SubscriptionEvent::Linked)) {} };
+    Ok(timeout(LONG, events).await?)
+}
+
+/// The subscribers of the channel `news` on one node.
+fn subscribers(node: &RedisServer) -> Result<i64, Failed> {
+    let reply = node.command(&["PUBSUB", "NUMSUB", "news"])?;
+    let count = reply.items().get(1).and_then(|count| count.integer());
+    Ok(count.ok_or("no count")?)
 }
