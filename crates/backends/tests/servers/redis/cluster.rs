@@ -11,7 +11,7 @@ use backends::{
     redis_1::{Wait, redis_error},
 };
 use redis::{Script, cmd};
-use testkit::{Failed, RedisCluster, RedisServer};
+use testkit::{Failed, RedisCluster, RedisServer, Reply};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -287,6 +287,6 @@ async fn until_linked(subscription: &mut Subscription) -> Result<(), Failed> {
 /// The subscribers of the channel `news` on one node.
 fn subscribers(node: &RedisServer) -> Result<i64, Failed> {
     let reply = node.command(&["PUBSUB", "NUMSUB", "news"])?;
-    let count = reply.items().get(1).and_then(|count| count.integer());
+    let count = reply.items().get(1).and_then(Reply::integer);
     Ok(count.ok_or("no count")?)
 }
