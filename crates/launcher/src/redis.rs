@@ -150,6 +150,19 @@ impl RedisServer {
         send_command(self.addr(), args)
     }
 
+    /// How often the server has executed `command`, which is in lower case: `get`, or `script|load`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the server is unreachable.
+    pub fn calls(&self, command: &str) -> io::Result<usize> {
+        let stats = self.command(&["INFO", "commandstats"])?.text();
+        let count = stats
+            .split_once(&format!("cmdstat_{command}:calls="))
+            .and_then(|(_, rest)| rest.split(',').next());
+        count.unwrap_or("0").parse().map_err(io::Error::other)
+    }
+
     /// The role of the server in replication.
     ///
     /// # Errors

@@ -208,13 +208,7 @@ pub(crate) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
             .await?)
     };
 
-    let logins = || -> Result<u64, Failed> {
-        let stats = server.command(&["INFO", "commandstats"])?.text();
-        let calls = stats
-            .lines()
-            .find_map(|line| line.strip_prefix("cmdstat_auth:calls=")?.split(',').next());
-        Ok(calls.unwrap_or("0").parse()?)
-    };
+    let logins = || server.calls("auth");
 
     admin(&["ACL", "SETUSER", "app", "on", ">one", "~*", "&*", "+@all"]).await?;
     let redis = connect(&format!("redis://app:one@{}", server.addr())).await?;

@@ -53,22 +53,6 @@ async fn put_keys(store: &Redis) -> Result<Vec<String>, Failed> {
     Ok(keys)
 }
 
-/// Returns how often the server has executed `command`.
-async fn calls(server: &RedisServer, command: &str) -> Result<usize, Failed> {
-    let mut connection = connect(&format!("redis://{}", server.addr()))
-        .await?
-        .connection()?;
-    let stats: String = redis::cmd("INFO")
-        .arg("commandstats")
-        .query_async(&mut connection)
-        .await?;
-
-    let count = stats
-        .split_once(&format!("cmdstat_{command}:calls="))
-        .and_then(|(_, rest)| rest.split_once(','));
-    Ok(count.map_or(0, |(count, _)| count.parse().unwrap()))
-}
-
 pub(crate) async fn concurrent_reads_share_commands(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let store = Redis::new(connect(&format!("redis://{}", server.addr())).await?);
@@ -77,19 +61,15 @@ pub(crate) async fn concurrent_reads_share_commands(program: &str) -> Result<(),
     for key in &keys[..20] {
         store.get(key).await?;
     }
-    assert_eq!(
-        calls(&server, "mget").await?,
-        0,
-        "a lone caller sends its own command"
-    );
+    assert_eq!(server.calls("mget")?, 0, "a lone caller sends its own command");
 
-    let gets_before = calls(&server, "get").await?;
+    let gets_before = server.calls("get")?;
     for (key, value) in read_at_once(&store, &keys).await {
         assert_eq!(value?, Some(key));
     }
 
-    let gets = calls(&server, "get").await? - gets_before;
-    let mgets = calls(&server, "mget").await?;
+    let gets = server.calls("get")? - gets_before;
+    let mgets = server.calls("mget")?;
     assert!(gets < READS / 2 && mgets > 0, "{gets} GET, {mgets} MGET");
     Ok(())
 }

@@ -38,8 +38,8 @@ async fn calls_are_shared(server: &RedisServer) -> Outcome {
     server.command(&["CONFIG", "RESETSTAT"])?;
     let callers = (0..CALLERS).map(|_| spawn(&store, "shared", &limit, 1)).collect();
     assert_eq!(granted(callers).await?, 100);
-    assert!(calls(server, "evalsha")? < CALLERS / 4);
-    assert_eq!(calls(server, "script|load")?, 0);
+    assert!(server.calls("evalsha")? < CALLERS / 4);
+    assert_eq!(server.calls("script|load")?, 0);
 
     // A lone caller sends its request itself, without a queue or a task.
     let tasks = alive_tasks();
@@ -178,16 +178,6 @@ async fn granted(callers: Vec<Caller>) -> Result<u32, Failed> {
         granted += caller.await??.taken;
     }
     Ok(granted)
-}
-
-/// How often the server has received `command`.
-fn calls(server: &RedisServer, command: &str) -> Result<usize, Failed> {
-    let stats = server.command(&["INFO", "commandstats"])?;
-    let stats = stats.text();
-    let Some((_, rest)) = stats.split_once(&format!("cmdstat_{command}:calls=")) else {
-        return Ok(0);
-    };
-    Ok(rest.split(',').next().unwrap_or_default().parse()?)
 }
 
 fn alive_tasks() -> usize {
