@@ -64,6 +64,17 @@ impl<'a, T> Staggered<'a, T> {
     }
 }
 
+impl<T> Staggered<'_, Option<T>> {
+    /// The first value that an attempt returns. The other attempts are cancelled then.
+    pub(crate) async fn first_success(mut self) -> Option<T> {
+        loop {
+            if let Some(value) = self.next().await? {
+                return Some(value);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::{Instant, sleep_until};

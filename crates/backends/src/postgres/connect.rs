@@ -118,7 +118,7 @@ impl Connector {
             attempts.push(self.search_host(op, host, &search));
         }
 
-        if let Some(session) = first_session(attempts).await {
+        if let Some(session) = attempts.first_success().await {
             return Ok(session);
         }
 
@@ -184,7 +184,7 @@ impl Connector {
             });
         }
 
-        first_session(attempts).await
+        attempts.first_success().await
     }
 
     /// Resolves the name here, since a cancel request has to reach the same address later.
@@ -357,15 +357,6 @@ impl Search {
 
     fn findings(&self) -> MutexGuard<'_, Findings> {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The first session that one of the attempts returns.
-async fn first_session(mut attempts: Staggered<'_, Option<Session>>) -> Option<Session> {
-    loop {
-        if let Some(session) = attempts.next().await? {
-            return Some(session);
-        }
     }
 }
 

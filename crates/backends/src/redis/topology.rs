@@ -3,10 +3,10 @@
 //! `CLUSTER SLOTS` returns a list of ranges, each `[first, last, master, replica..]`. A node is
 //! `[host, port, id, metadata]`.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, pin::pin, sync::Arc};
 
 use redis::Value;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{select, task::JoinSet, time::Instant};
 
 use super::{
     endpoint::Address, error::Failure, node::Node, packed::write_command, replies::field, resp::Reply,
@@ -36,7 +36,13 @@ pub(super) struct NodeView {
 
 /// The view of the first node that replies, or the most useful error. A node that has lost its cluster
 /// returns an outdated map, which is used only if there is no other.
-pub(super) async fn fetch_view(nodes: Vec<Arc<Node>>, deadline: Instant) -> Result<NodeView, Failure> {
+///
+/// Once `give_up` returns, the result is that of the nodes that have replied by then.
+pub(super) async fn fetch_view(
+    nodes: Vec<Arc<Node>>,
+    deadline: Instant,
+    give_up: impl Future<Output = ()>,
+) -> Result<NodeView, Failure> {
     let mut requests = JoinSet::new();
     for node in nodes {
         requests.spawn(async move { fetch_from_node(&node, deadline).await });
@@ -44,7 +50,15 @@ pub(super) async fn fetch_view(nodes: Vec<Arc<Node>>, deadline: Instant) -> Resu
 
     let mut outdated = None;
     let mut best_failure: Option<Failure> = None;
-    while let Some(result) = requests.join_next().await {
+    let mut give_up = pin!(give_up);
+    loop {
+        let next = select! {
+            biased;
+            next = requests.join_next() => next,
+            () = &mut give_up => None,
+        };
+        let Some(result) = next else { break };
+
         match result.unwrap_or_else(|_| Err(Failure::broken())) {
             Ok(view) if view.is_cluster_down => outdated = Some(view),
             Ok(view) => return Ok(view),
@@ -55,20 +69,23 @@ pub(super) async fn fetch_view(nodes: Vec<Arc<Node>>, deadline: Instant) -> Resu
     match (outdated, best_failure) {
         (Some(view), _) => Ok(view),
         (None, Some(failure)) => Err(failure),
-        (None, None) => Err(Failure::down("no node of the cluster is known")),
+        (None, None) => Err(Failure::down("no node of the cluster has replied")),
     }
 }
 
 /// Whether this reply to `CLUSTER INFO` says that slots have no master, or that the node has lost the others.
 pub(super) fn reports_cluster_down(info: &[u8]) -> bool {
-    const FAILED: &[u8] = b"cluster_state:fail";
-    info.windows(FAILED.len()).any(|part| part == FAILED)
+    info_contains(info, "cluster_state:fail")
 }
 
 /// Whether this reply to `CLUSTER INFO` says that all is well.
 pub(super) fn reports_cluster_up(info: &[u8]) -> bool {
-    const OK: &[u8] = b"cluster_state:ok";
-    info.windows(OK.len()).any(|part| part == OK)
+    info_contains(info, "cluster_state:ok")
+}
+
+/// Whether this reply to `INFO replication` says that the node is a replica.
+pub(super) fn reports_replica(info: &[u8]) -> bool {
+    info_contains(info, "role:slave")
 }
 
 /// The ids of all nodes in a reply to `CLUSTER SLOTS`.
@@ -82,6 +99,10 @@ pub(super) fn node_ids(reply: &Value) -> HashSet<Vec<u8>> {
             _ => None,
         })
         .collect()
+}
+
+fn info_contains(info: &[u8], text: &str) -> bool {
+    info.windows(text.len()).any(|part| part == text.as_bytes())
 }
 
 async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView, Failure> {

@@ -59,6 +59,7 @@ fn on_own_redis() -> Suite<Test> {
         redis::cluster::a_slot_moves_under_load_without_an_error,
         redis::cluster::a_promoted_replica_is_found,
         redis::cluster::another_cluster_is_used_only_when_the_own_is_gone,
+        redis::cluster::another_cluster_is_not_used_while_the_own_is_broken,
         redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
         redis::durable::a_durable_write_counts_replicas,
         redis::durable::a_durable_write_does_not_delay_other_requests,

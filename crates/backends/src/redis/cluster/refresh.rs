@@ -2,14 +2,12 @@
 //! background when it may be outdated.
 
 use std::{
+    future::pending,
     sync::{Arc, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
-use tokio::{
-    select,
-    time::{Instant, sleep, sleep_until},
-};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Cluster, Members};
 use crate::{
@@ -53,7 +51,7 @@ impl Cluster {
             return Ok(());
         }
 
-        self.adopt(fetch_view(self.nodes(), deadline).await?);
+        self.adopt(fetch_view(self.nodes(), deadline, pending()).await?);
         Ok(())
     }
 
@@ -144,33 +142,23 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
         sleep_until(not_before).await;
     }
 
+    let started_at = Instant::now();
     let mut attempts = Staggered::new(HEAD_START);
     for select_nodes in [Cluster::connected_nodes, Cluster::nodes_and_seeds] {
         let cluster = &guard.cluster;
         attempts.push(async move {
+            let give_up = stranger_is_waiting(cluster, started_at);
             let cluster = cluster.upgrade()?;
             let nodes = select_nodes(&cluster);
             let deadline = Instant::now() + cluster.settings.request_timeout;
             // The request must not keep the cluster alive.
             drop(cluster);
 
-            fetch_view(nodes, deadline).await.ok()
+            fetch_view(nodes, deadline, give_up).await.ok()
         });
     }
 
-    let first_view = async {
-        loop {
-            if let Some(view) = attempts.next().await? {
-                return Some(view);
-            }
-        }
-    };
-    let view = select! {
-        biased;
-        view = first_view => view,
-        () = only_strangers_reply(&guard.cluster) => None,
-    };
-
+    let view = attempts.first_success().await;
     let Some(cluster) = guard.cluster.upgrade() else {
         return;
     };
@@ -184,8 +172,8 @@ async fn refresh_slot_map(cluster: Weak<Cluster>, not_before: Option<Instant>) {
 }
 
 /// Returns when a refresh need not wait for the timeouts of the known nodes.
-async fn only_strangers_reply(cluster: &Weak<Cluster>) {
-    sleep(MAX_SILENCE_BESIDE_STRANGER).await;
+async fn stranger_is_waiting(cluster: &Weak<Cluster>, started_at: Instant) {
+    sleep_until(started_at + MAX_SILENCE_BESIDE_STRANGER).await;
     while !cluster
         .upgrade()
         .is_some_and(|cluster| cluster.has_met_stranger())

@@ -33,10 +33,10 @@ use super::{
         endpoint::{Address, Settings},
         error::Failure,
         node::{BACKOFF, MAX_RECONNECT_PAUSE},
-        topology::{reports_cluster_down, reports_cluster_up},
+        topology::{reports_cluster_down, reports_cluster_up, reports_replica},
     },
     Channel, ChannelSink, Command, CommandReceiver, OP,
-    node_connection::{FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies, is_replica},
+    node_connection::{FENCE, HealthCheck, NodeConnection, OWNER_CHECK_INTERVAL, PendingReplies},
     router::ChannelRouter,
     socket::BufferedSocket,
     subscriptions::{ActivationWaiter, ConnectionId, Stage, Subscriptions},
@@ -400,7 +400,7 @@ impl Listener {
                     self.connections[index].pending = PendingReplies::Nothing;
                 }
 
-                if is_replica(reply) {
+                if reports_replica(reply) {
                     return Err(Failure::down("the node is a replica"));
                 }
                 if reports_cluster_down(reply) {

@@ -288,12 +288,6 @@ pub(super) const FENCE: Channel = Channel {
     name: bytes::Bytes::new(),
 };
 
-/// Whether the reply to `INFO replication` says that the node is a replica.
-pub(super) fn is_replica(reply: &[u8]) -> bool {
-    const REPLICA: &[u8] = b"role:slave";
-    reply.windows(REPLICA.len()).any(|part| part == REPLICA)
-}
-
 fn subscribe_command(kind: ChannelKind) -> &'static [u8] {
     match kind {
         ChannelKind::Named => b"SUBSCRIBE",

@@ -257,6 +257,30 @@ pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &
     Ok(())
 }
 
+pub(crate) async fn another_cluster_is_not_used_while_the_own_is_broken(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).masters(3).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let mut connection = redis.connection()?;
+    let slot = cluster.slot("key")?;
+    let owner = cluster.first_master(slot);
+    let [reused, silent, broken] = [0, 1, 2].map(|offset| cluster.node((owner + offset) % 3));
+
+    silent.freeze()?;
+    broken.command(&["CLUSTER", "FLUSHSLOTS"])?;
+    replace_by_stranger(reused).await?;
+
+    // A refresh asks a node up to twice, so two have ended before the fifth request.
+    let before = broken.calls("cluster|info")?;
+    let deadline = Instant::now() + 3 * LONG;
+    while broken.calls("cluster|info")? < before + 5 {
+        assert!(Instant::now() < deadline, "the slot map is not refreshed");
+        increment(&mut connection, "key").await.unwrap_err();
+        look_again().await;
+    }
+    assert_eq!(reused.command(&["DBSIZE"])?.integer(), Some(0));
+    Ok(())
+}
+
 pub(crate) async fn a_subscription_leaves_a_node_that_has_lost_its_cluster(
     program: &str,
 ) -> Result<(), Failed> {
