@@ -2,12 +2,19 @@
 
 use std::{
     process::{Command, ExitCode},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use bench::BoxError;
 use clap::Parser;
 use clock::{Clock, PreciseClock};
+
+/// The seed of the next run of redis-benchmark. Its default, the time XOR the process id, is often that of the
+/// run before. The run then repeats the same writes, which change nothing and are several times as fast.
+static NEXT_SEED: AtomicU32 = AtomicU32::new(1);
 
 /// Calls [`main`](crate::main) with a runtime whose single thread serves the connections.
 pub fn main<A: Parser>(measure: impl AsyncFnOnce(&A) -> Result<bool, BoxError>) -> ExitCode {
@@ -134,6 +141,8 @@ pub fn redis_benchmark(
         &requests.to_string(),
         "-r",
         &keys.to_string(),
+        "--seed",
+        &NEXT_SEED.fetch_add(1, Ordering::Relaxed).to_string(),
     ]);
     let output = bash.arg("--csv").args(command).output()?;
     let (stdout, stderr) = (

@@ -59,6 +59,10 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let mut bare = redis::Client::open(args.url.as_str())?
         .get_multiplexed_async_connection()
         .await?;
+    // An interrupted run leaves its scores, and the same updates would not raise them.
+    board.remove().await?;
+    redis::cmd("UNLINK").arg(SET).query_async::<()>(&mut bare).await?;
+
     for scores in all.chunks(8_192) {
         board.report(scores).await?;
         let mut add = redis::cmd("ZADD");
