@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import csv
+import runpy
 import shutil
 import subprocess
 import sys
@@ -49,6 +50,21 @@ class Lengths(unittest.TestCase):
     def test_a_backlog_counts_for_the_length_of_a_run(self) -> None:
         figures = {"count": 1_000, "per_s": 1_000, "completed": {"count": 4_000, "per_s": 400}}
         self.assertEqual(script_module("lengths").requests_per_s(figures), 100)
+
+
+class Cells(unittest.TestCase):
+    def cell(self, **changes: object) -> str:
+        tables = runpy.run_path(str(ROOT / "scripts/tables"))
+        run = tables["Run"](series=None, backend="redis", command="--duration 30s", requests=3_600, seconds=30, rounds=3, per_s=120,
+                            min_per_s=100, max_per_s=150, concurrency=1, survives="nothing", caveats=[])
+        return str(tables["cell"](run._replace(**changes)))
+
+    def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
+        self.assertEqual(self.cell(), "120 (30 s)")
+        self.assertEqual(self.cell(max_per_s=151), "100 to 151 (30 s)")
+
+    def test_a_run_of_10m_requests_has_no_time_although_it_counts_only_updates(self) -> None:
+        self.assertEqual(self.cell(command="--requests 10M", requests=9_900_000), "120")
 
 
 class Ratios(unittest.TestCase):
