@@ -1,13 +1,14 @@
 //! Chooses the fields of a trace that a replay needs: by the flags, or else by their usual names.
 
-use std::{borrow::Cow, net::SocketAddr};
+use std::borrow::Cow;
 
 use anyhow::{anyhow, bail};
 
 use crate::{
     TraceArgs,
+    http::{is_method, is_status, split_request_line, without_port},
     layout::{Cells, Layout},
-    text::{decode, printable, quoted, trim},
+    text::{printable, quoted, trim},
     time::TimeFormat,
 };
 
@@ -65,6 +66,17 @@ const TIME_NAMES: &[&str] = &[
     "timeus",
     "timestampns",
     "timens",
+];
+const SERVER_NAMES: &[&str] = &["host", "server", "destination", "dst", "upstream", "observer"];
+/// Parts of a URL that may have a field of their own.
+const URL_PART_NAMES: &[&str] = &[
+    "host",
+    "httphost",
+    "cshost",
+    "csuriquery",
+    "querystring",
+    "query",
+    "args",
 ];
 const METHOD_NAMES: &[&str] = &["method", "requestmethod", "httpmethod", "csmethod"];
 const STATUS_NAMES: &[&str] = &[
@@ -134,11 +146,41 @@ impl Names {
 pub(crate) struct Fields {
     names: Vec<String>,
     key: Vec<usize>,
-    /// Whether keys are addresses with a port, which differs for each connection of a client.
-    removes_port: bool,
-    pub(crate) time: Option<(Vec<usize>, TimeFormat)>,
+    key_form: KeyForm,
+    pub(crate) time: Option<TimeField>,
     pub(crate) method: Option<usize>,
     pub(crate) status: Option<usize>,
+    /// Names the parts of the URL that the default key may lack.
+    pub(crate) warning: Option<String>,
+}
+
+/// Where a line has its time, and how it is written.
+pub(crate) struct TimeField {
+    pub(crate) indexes: Vec<usize>,
+    pub(crate) format: TimeFormat,
+    /// Whether the times of the first lines have a date.
+    pub(crate) has_dates: bool,
+}
+
+/// What counts of each cell of a key.
+#[derive(Clone, Copy)]
+enum KeyForm {
+    Whole,
+    /// The port differs for each connection of a client.
+    WithoutPort,
+    /// The method and the protocol of a request line do not change its object.
+    Url,
+}
+
+impl KeyForm {
+    /// The part of `cell` that counts; `None` if all of it does.
+    fn part(self, cell: &[u8]) -> Option<Cow<'_, [u8]>> {
+        match self {
+            Self::Whole => None,
+            Self::WithoutPort => without_port(cell).map(|address| address.into_bytes().into()),
+            Self::Url => split_request_line(cell).map(|(_, url)| url.into()),
+        }
+    }
 }
 
 impl Fields {
@@ -152,23 +194,28 @@ impl Fields {
         let mut fields = Self {
             names: layout.fields(),
             key: Vec::new(),
-            removes_port: false,
+            key_form: KeyForm::Whole,
             time: None,
             method: None,
             status: None,
+            warning: None,
         };
 
         fields.key = match &args.trace_key {
             Some(flag) => fields.find_given("--trace-key", flag)?,
             None => vec![fields.default_key(layout, sample, needs.keys)?],
         };
+        fields.key_form = fields.choose_key_form(sample, needs.keys);
         fields.time = fields.choose_time(sample, args, needs.times)?;
 
         if needs.keys == KeyKind::Objects {
-            fields.method = fields.find_with(METHOD_NAMES, sample, is_read);
+            fields.method = fields.find_with(METHOD_NAMES, sample, is_method).or_else(|| {
+                fields.find_with(&["request"], sample, |cell| split_request_line(cell).is_some())
+            });
             fields.status = fields.find_with(STATUS_NAMES, sample, is_status);
-        } else if let [key] = fields.key[..] {
-            fields.removes_port = any_cell(sample, key, |cell| without_port(cell).is_some());
+            if args.trace_key.is_none() {
+                fields.warning = fields.missing_url_parts(sample);
+            }
         }
         Ok(fields)
     }
@@ -183,25 +230,25 @@ impl Fields {
             return None;
         }
 
-        let key = joined(cells, &self.key);
-        if self.removes_port
-            && let Some(address) = without_port(&key)
-        {
-            return Some(Cow::Owned(address.into_bytes()));
-        }
-        Some(key)
+        let cells = self.key.iter().map(|index| cell(cells, *index));
+        let parts = cells.map(|cell| self.key_form.part(cell).unwrap_or(Cow::Borrowed(cell)));
+        parts.reduce(|key, part| [&*key, &*part].join(&b' ').into())
     }
 
     /// The fields in use: `key: ip; time: ts, in seconds`.
     pub(crate) fn describe(&self) -> String {
-        let port = if self.removes_port {
-            ", without its port"
-        } else {
-            ""
+        let form = match self.key_form {
+            KeyForm::Whole => "",
+            KeyForm::WithoutPort => ", without its port",
+            KeyForm::Url => ", only its URL",
         };
-        let key = format!("key: {}{port}", self.list(&self.key));
+        let key = format!("key: {}{form}", self.list(&self.key));
         match &self.time {
-            Some((indexes, format)) => format!("{key}; time: {}, {}", self.list(indexes), format.describe()),
+            Some(time) => format!(
+                "{key}; time: {}, {}",
+                self.list(&time.indexes),
+                time.format.describe()
+            ),
             None => key,
         }
     }
@@ -211,8 +258,14 @@ impl Fields {
             KeyKind::Clients => (CLIENT_NAMES, "client"),
             KeyKind::Objects => (OBJECT_NAMES, "key"),
         };
-        if let Some(index) = self.find_usual(usual).next() {
-            return self.unique(index, "--trace-key");
+        for name in usual {
+            let mut found = self.find(name);
+            found.retain(|index| !is_of_server(&self.names[*index]));
+            match found[..] {
+                [] => {}
+                [only] => return Ok(only),
+                _ => return Err(self.ambiguous(&found, "--trace-key")),
+            }
         }
 
         let times: Vec<usize> = self.find_usual(TIME_NAMES).collect();
@@ -236,12 +289,48 @@ impl Fields {
         )
     }
 
+    fn choose_key_form(&self, sample: &[Cells<'_>], kind: KeyKind) -> KeyForm {
+        let form = match kind {
+            KeyKind::Clients => KeyForm::WithoutPort,
+            KeyKind::Objects => KeyForm::Url,
+        };
+        let mut indexes = self.key.iter();
+        if indexes.any(|index| any_cell(sample, *index, |cell| form.part(cell).is_some())) {
+            form
+        } else {
+            KeyForm::Whole
+        }
+    }
+
+    /// They are not added to the key, since `host` may as well name the machine that wrote the line.
+    fn missing_url_parts(&self, sample: &[Cells<'_>]) -> Option<String> {
+        let parts: Vec<usize> = self
+            .find_usual(URL_PART_NAMES)
+            .filter(|index| !self.key.contains(index) && varies(sample, *index))
+            .collect();
+        if parts.is_empty() {
+            return None;
+        }
+
+        let names: Vec<String> = self
+            .key
+            .iter()
+            .chain(&parts)
+            .map(|index| self.list(&[*index]))
+            .collect();
+        Some(format!(
+            "requests also differ in {}; if that makes them different objects, add --trace-key '{}'",
+            self.list(&parts),
+            names.join(",")
+        ))
+    }
+
     fn choose_time(
         &self,
         sample: &[Cells<'_>],
         args: &TraceArgs,
         times: Times,
-    ) -> anyhow::Result<Option<(Vec<usize>, TimeFormat)>> {
+    ) -> anyhow::Result<Option<TimeField>> {
         let is_asked_for =
             args.trace_time.is_some() || args.trace_time_format.is_some() || args.trace_day.is_some();
         if times == Times::Unused && !is_asked_for {
@@ -253,6 +342,7 @@ impl Fields {
             None => self.usual_times()?,
         };
 
+        let mut readable = Vec::new();
         let mut first_error = None;
         for indexes in candidates {
             let name = self.list(&indexes);
@@ -262,9 +352,18 @@ impl Fields {
                 .clone()
                 .map_or_else(|| TimeFormat::detect(&name, &values), Ok)
             {
-                Ok(format) => return Ok(Some((indexes, format))),
+                Ok(format) => readable.push(TimeField {
+                    indexes,
+                    has_dates: format.finds_dates(&values),
+                    format,
+                }),
                 Err(reason) => first_error = first_error.or(Some(anyhow!("the field {name}: {reason}"))),
             }
+        }
+
+        // Beside a field with dates, one with small numbers is likely the duration of the request.
+        if let Some(best) = readable.into_iter().min_by_key(|time| !time.has_dates) {
+            return Ok(Some(best));
         }
 
         let all = self.list_all();
@@ -403,22 +502,22 @@ pub(crate) fn joined<'a>(cells: &'a Cells<'_>, indexes: &[usize]) -> Cow<'a, [u8
     Cow::Owned(parts.join(&b' '))
 }
 
-/// Whether a cache may answer a request with this method.
-pub(crate) fn is_read(method: &[u8]) -> bool {
-    method.eq_ignore_ascii_case(b"GET") || method.eq_ignore_ascii_case(b"HEAD")
-}
-
-fn is_status(cell: &[u8]) -> bool {
-    matches!(cell, [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
-}
-
 fn any_cell(sample: &[Cells<'_>], index: usize, test: impl Fn(&[u8]) -> bool) -> bool {
     sample.iter().any(|cells| test(cell(cells, index)))
 }
 
-fn without_port(cell: &[u8]) -> Option<String> {
-    let address: SocketAddr = decode(cell).parse().ok()?;
-    Some(address.ip().to_string())
+/// Whether the cells at `index` are not all the same.
+fn varies(sample: &[Cells<'_>], index: usize) -> bool {
+    sample
+        .windows(2)
+        .any(|rows| cell(&rows[0], index) != cell(&rows[1], index))
+}
+
+/// Whether a nested field, such as `host.ip`, describes the receiver of a request.
+fn is_of_server(name: &str) -> bool {
+    name.rsplit('.')
+        .skip(1)
+        .any(|parent| SERVER_NAMES.contains(&&*normalised(parent)))
 }
 
 /// `Client IP`, `client_ip` and `clientIp` are one name. A slash stays, since `/user` is a key and no header.

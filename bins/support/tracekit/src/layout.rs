@@ -9,7 +9,7 @@ use crate::{
     args::Format,
     fields::Names,
     lines::{Line, Lines},
-    text::{decode, trim},
+    text::{counted, decode, trim},
 };
 
 mod access_log;
@@ -109,6 +109,24 @@ impl Layout {
                 Ok((header.as_deref() != Some(&*key)).then(|| vec![key]))
             }
         }
+    }
+
+    /// Fails if the `cells` of this line show that the following lines have other columns.
+    pub(crate) fn check_columns(&self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<()> {
+        if matches!(self, Self::Table(table) if table.is_other_header(cells)) {
+            bail!(
+                "line {} is a header with other columns than the first; give the joined files the same columns",
+                line.number
+            );
+        }
+        Ok(())
+    }
+
+    /// Names the lines above a header. They are requests if a row only looks like a header.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let Self::Table(table) = self else { return None };
+        let lines = table.lines_above_header();
+        (lines > 0).then(|| format!("{} above the header, and left out", counted(lines, "line")))
     }
 
     /// Completes "read as ...".

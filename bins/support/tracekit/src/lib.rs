@@ -12,6 +12,7 @@
 mod args;
 mod example;
 mod fields;
+mod http;
 mod keys;
 mod layout;
 mod lines;

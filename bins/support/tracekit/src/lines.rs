@@ -146,6 +146,11 @@ impl Lines {
             if limited.read_until(self.terminator, &mut text)? == 0 {
                 return Ok(None);
             }
+            if text.starts_with(GZIP_SIGNATURE) {
+                return Err(io::Error::other(
+                    "gzip data follows plain text; join the files with `zcat -f`",
+                ));
+            }
             self.count += 1;
 
             if text.len() == MAX_LINE && text.last() != Some(&self.terminator) {

@@ -37,6 +37,8 @@ pub(crate) struct Summary {
     pub(crate) unread_lines: u64,
     /// The first of them.
     pub(crate) unread: Vec<Unread>,
+    /// What the choice of the header and of the key has left out.
+    pub(crate) warnings: Vec<String>,
     /// The time of the latest request so far.
     #[serde(skip)]
     previous_micros: u64,
@@ -123,6 +125,7 @@ impl Summary {
             .map(|(count, what)| format!("{} {what}", counted(*count, "request")))
             .collect();
 
+        notes.extend_from_slice(&self.warnings);
         if self.keys == self.requests && self.requests > 1 {
             notes.push("no key occurs twice; --trace-key chooses another field".to_owned());
         }

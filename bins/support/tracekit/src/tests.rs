@@ -34,7 +34,7 @@ fn args(flags: &[&str]) -> TraceArgs {
     Flags::parse_from(["test", "--trace", "-"].iter().chain(flags)).trace
 }
 
-/// Reads with a buffer that puts a request in order if it is at most 4 lines late.
+/// Reads with a buffer that sorts 4 requests at a time.
 fn read(file: impl AsRef<[u8]>, flags: &[&str], needs: Needs) -> anyhow::Result<Trace> {
     let mut trace = Trace::new(needs.keys, 4, true);
     trace.fill(Box::new(Cursor::new(file.as_ref().to_vec())), &args(flags), needs)?;
@@ -93,6 +93,11 @@ fn an_access_log_is_read_however_it_was_saved() {
         with_prefix("web-1  | "),
         LOG.replace(".1 - -", ".1, 10.0.0.1 - -").into_bytes(),
         LOG.replace("ann", "ann lee").into_bytes(),
+        with_prefix("access.log.1:"),
+        with_prefix("access.log:17:"),
+        LOG.replace(".1 - -", ".1 example.org - -").into_bytes(),
+        LOG.replace(".1 - -", ".1 - - -").into_bytes(),
+        LOG.replace("] ", "]  ").into_bytes(),
     ] {
         check(file, &[], CLIENTS, "192.0.2.1@0 192.0.2.1@1 192.0.2.2@2");
     }
@@ -116,6 +121,80 @@ fn a_cache_gets_the_urls_of_reads_and_learns_which_exist() {
     assert_eq!(requests(&mut trace), "/a?x=1 /c");
     assert_eq!(trace.found_keys(), Some(&[true, false][..]));
     assert_eq!(trace.summary.other_methods, 1);
+}
+
+#[test]
+fn a_cache_gets_no_writes_although_the_first_lines_have_nothing_else() {
+    let file = format!("method,url\n{}GET,/a", "POST,/b\n".repeat(1_000));
+    check(file, &[], OBJECTS, "/a");
+}
+
+#[test]
+fn a_request_line_has_the_method_and_the_url() {
+    let lines = ["GET /a HTTP/1.1", "POST /b HTTP/1.1", "HEAD /a HTTP/2.0"];
+    let file = lines.map(|line| format!("{{\"request\":\"{line}\"}}\n")).concat();
+    check(file, &[], OBJECTS, "/a /a");
+}
+
+#[test]
+fn a_client_loses_its_port_also_beside_another_field() {
+    let file = "ts,client,path\n1,192.0.2.1:4000,/a\n2,192.0.2.1:4001,/a";
+    check(
+        file,
+        &["--trace-key", "client,path"],
+        CLIENTS,
+        "192.0.2.1 /a 192.0.2.1 /a",
+    );
+}
+
+#[test]
+fn the_address_of_the_server_is_not_taken_for_the_client() {
+    for file in [
+        r#"{"ts":1,"host":{"ip":"server"},"client":"a"}"#,
+        r#"{"ts":1,"destination":{"ip":"server"},"source":{"nat":{"ip":"a"}}}"#,
+        r#"{"ts":1,"user_id":"","request":{"remote_ip":"a"}}"#,
+    ] {
+        check(file, &[], CLIENTS, "a");
+    }
+}
+
+#[test]
+fn a_duration_is_not_taken_for_the_time() {
+    check("date,ip,time\n2026-03-14T10:00:01Z,a,0.010", &[], CLIENTS, "a@1");
+}
+
+#[test]
+fn the_name_of_a_field_gives_the_unit_of_small_times() {
+    for name in ["timestamp_ms", "timestampMs", "TIMEMS"] {
+        let trace = read(format!("{name},ip\n1500,a"), &[], CLIENTS).unwrap();
+        assert_eq!(trace.summary.first_time.unwrap().micros, 1_500_000, "{name}");
+    }
+}
+
+#[test]
+fn seconds_among_milliseconds_are_named() {
+    let file = "ts,ip\n1773482400000,a\n1773482401000,b\n1773482402,c";
+    let mut trace = read(file, &[], CLIENTS).unwrap();
+    assert_eq!(requests(&mut trace), "a@0 b@1");
+    assert_eq!(trace.summary.unread[0].line, 4);
+}
+
+#[test]
+fn the_report_says_what_was_left_out() {
+    for (file, note) in [
+        ("host,url\na.org,/\nb.org,/", "--trace-key 'url,host'"),
+        (
+            "cs-uri-stem,cs-uri-query\n/,a\n/,b",
+            "--trace-key 'cs-uri-stem,cs-uri-query'",
+        ),
+        ("a,b\nc,d\nkey,e\nf,g", "2 lines above the header"),
+    ] {
+        let notes = read(file, &[], OBJECTS).unwrap().summary.notes().concat();
+        assert!(notes.contains(note), "{file}: {notes}");
+    }
+
+    let one_host = read("host,url\na.org,/\na.org,/", &[], OBJECTS).unwrap();
+    assert_eq!(one_host.summary.notes().concat(), "");
 }
 
 #[test]
@@ -207,8 +286,28 @@ fn requests_are_put_in_order_across_the_buffer() {
     let mut times = Vec::new();
     trace.replay("", |request| times.push(request.micros)).unwrap();
     assert!(times.is_sorted());
-    assert_eq!((times.len(), trace.key_count()), (200, 200));
-    assert_eq!(trace.summary.unread[0].line, 202);
+    assert_eq!((times.len(), trace.key_count()), (201, 200));
+}
+
+#[test]
+fn the_logs_of_two_servers_are_merged_and_equal_times_keep_their_order() {
+    let log = |server: &str| -> String { (0..20).map(|second| format!("{second},{server}\n")).collect() };
+    let file = format!("time,key\n{}{}", log("b"), log("a"));
+    check(file, &[], CLIENTS, &["b a"; 20].join(" "));
+}
+
+#[test]
+fn a_run_is_replayed_whole_although_it_takes_several_reads() {
+    let file: String = (0..7_000).rev().map(|second| format!("{second},a\n")).collect();
+    let input = Box::new(Cursor::new(format!("time,key\n{file}")));
+    let mut trace = Trace::new(KeyKind::Clients, 2_500, true);
+    trace.fill(input, &args(&[]), CLIENTS).unwrap();
+
+    let mut seconds = Vec::new();
+    trace
+        .replay("", |request| seconds.push(request.micros / 1_000_000))
+        .unwrap();
+    assert!(seconds.into_iter().eq(0..7_000));
 }
 
 #[test]
@@ -233,10 +332,9 @@ fn a_day_is_that_of_the_time_zone_of_the_file() {
 #[test]
 fn what_is_in_doubt_is_refused_with_the_remedy() {
     let packed = gzip(LOG.as_bytes());
-    let newest_first: String = (0..50).rev().map(|second| format!("{second},a\n")).collect();
-    let newest_first = format!("time,ip\n{newest_first}");
+    let half_packed = [LOG.repeat(10).as_bytes(), &packed].concat();
 
-    let cases: [(&[u8], &[&str], &str); 16] = [
+    let cases: [(&[u8], &[&str], &str); 18] = [
         (b"\n\n", &[], "it is empty"),
         (b"time,ip\n", &[], "it has no requests"),
         (b"a\nb", &[], "the file has no times; add times"),
@@ -253,7 +351,17 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
             "'%d/%m/%Y %H:%M', or '%m/%d/%Y %H:%M'",
         ),
         (b"time,ip\n46095.5,a", &[], "seconds or a day of a spreadsheet"),
-        (newest_first.as_bytes(), &[], "sort the file"),
+        (&half_packed, &[], "zcat -f"),
+        (
+            b"ts,ip,path\n1,a,/\nts,path,ip\n2,/,a",
+            &[],
+            "line 3 is a header with other columns",
+        ),
+        (
+            br#"{"ts":1,"a":{"ip":"x"},"b":{"ip":"y"}}"#,
+            &[],
+            "several fields fit",
+        ),
         (LOG.as_bytes(), &["--trace-key", "token"], "they have ip, user"),
         (
             LOG.as_bytes(),

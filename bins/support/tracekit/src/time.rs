@@ -66,7 +66,8 @@ impl Time {
         Timestamp::from_microsecond(self.micros as i64).unwrap_or_default()
     }
 
-    fn has_date(self) -> bool {
+    /// Whether it counts from 1970, and not from the start of a trace.
+    pub(crate) const fn has_date(self) -> bool {
         self.micros / 1_000_000 >= UNIX_SECONDS.start
     }
 }
@@ -164,7 +165,9 @@ impl Unit {
 
         let last_word = name
             .rsplit(|character: char| !character.is_alphabetic())
-            .find(|word| !word.is_empty());
+            .find(|word| !word.is_empty())
+            // `timestampMs` is one word.
+            .map(|word| word.trim_start_matches("time").trim_start_matches("stamp"));
         if let Some(unit) = FINE_UNITS.into_iter().find(|unit| last_word == Some(unit.symbol)) {
             return Ok(unit);
         }
@@ -271,6 +274,12 @@ impl TimeFormat {
         let best = scored.iter().map(|(score, _)| *score).max();
         scored.retain(|(score, _)| Some(*score) == best);
         scored.into_iter().map(|(_, format)| format).collect()
+    }
+
+    /// Whether most of the readable `values` have a date.
+    pub(crate) fn finds_dates(&self, values: &[Cow<'_, [u8]>]) -> bool {
+        let times: Vec<Time> = values.iter().filter_map(|value| self.read(value)).collect();
+        times.iter().filter(|time| time.has_date()).count() * 2 > times.len()
     }
 
     fn count_readable(&self, values: &[&[u8]]) -> usize {

@@ -7,14 +7,15 @@ use bench::{RunArgs, format::grouped};
 
 use crate::{
     KeyKind, Needs, Request, TraceArgs,
-    fields::{Fields, Names, cell, is_read, joined},
+    fields::{Fields, Names, TimeField, cell, joined},
+    http::is_read,
     keys::Keys,
     layout::{Cells, Layout},
     lines::{Input, Line, Lines},
     progress::Progress,
-    spool::{MAX_DISPLACEMENT, Spool},
+    spool::{RUN_LENGTH, Spool},
     summary::Summary,
-    text::{counted, decode, printable, quoted},
+    text::{decode, printable, quoted},
     time::{Day, Time},
 };
 
@@ -48,7 +49,7 @@ impl Trace {
             (name.clone(), Box::new(File::open(path).context(name)?))
         };
 
-        let mut trace = Self::new(needs.keys, MAX_DISPLACEMENT, run.quiet);
+        let mut trace = Self::new(needs.keys, RUN_LENGTH, run.quiet);
         let result = trace.fill(input, args, needs);
         trace.progress.clear();
         result.with_context(|| name.clone())?;
@@ -57,13 +58,13 @@ impl Trace {
         Ok(trace)
     }
 
-    pub(crate) fn new(kind: KeyKind, max_displacement: usize, is_quiet: bool) -> Self {
+    pub(crate) fn new(kind: KeyKind, run_length: usize, is_quiet: bool) -> Self {
         Self {
             summary: Summary::default(),
             kind,
             keys: Keys::default(),
             found: None,
-            spool: Spool::new(max_displacement),
+            spool: Spool::new(run_length),
             progress: Progress::new(is_quiet),
         }
     }
@@ -72,6 +73,8 @@ impl Trace {
         let mut lines = Lines::new(input)?;
         let (layout, fields) = examine(&lines.sample()?, args, needs)?;
         self.summary.read_as = describe(&layout, &fields, &lines.wrappers);
+        self.summary.warnings.extend(layout.warning());
+        self.summary.warnings.extend(fields.warning.clone());
         self.found = fields.status.map(|_| Vec::new());
 
         let mut reader = Reader {
@@ -79,12 +82,14 @@ impl Trace {
             fields,
             day: args.trace_day,
             last_time: None,
-            too_late: 0,
         };
         while let Some(mut line) = lines.next()? {
             layout.complete(&mut line, &mut lines)?;
             match layout.cells(&line) {
-                Ok(Some(cells)) => reader.add(&line, &cells)?,
+                Ok(Some(cells)) => {
+                    layout.check_columns(&line, &cells)?;
+                    reader.add(&line, &cells)?;
+                }
                 Ok(None) => {}
                 Err(reason) => reader.trace.summary.add_unread(&line, reason),
             }
@@ -213,8 +218,6 @@ struct Reader<'a> {
     day: Option<Day>,
     /// The latest time that was parsed, and its text. A busy log repeats it for many lines.
     last_time: Option<(Vec<u8>, Time)>,
-    /// The number of requests that were too far out of order.
-    too_late: u64,
 }
 
 impl Reader<'_> {
@@ -232,12 +235,6 @@ impl Reader<'_> {
 
         let trace = &mut *self.trace;
         let micros = time.map_or(0, |time| time.micros);
-        if trace.spool.is_too_late(micros) {
-            self.too_late += 1;
-            trace.summary.add_unread(line, "too far out of order".to_owned());
-            return Ok(());
-        }
-
         let key = trace.keys.number(&key)?;
         if let (Some(found), Some(status)) = (&mut trace.found, self.fields.status) {
             found.resize(trace.keys.len(), false);
@@ -256,7 +253,12 @@ impl Reader<'_> {
 
     /// The time of a request; `None` if times are not read.
     fn time(&mut self, cells: &Cells<'_>) -> Result<Option<Time>, String> {
-        let Some((indexes, format)) = &self.fields.time else {
+        let Some(TimeField {
+            indexes,
+            format,
+            has_dates,
+        }) = &self.fields.time
+        else {
             return Ok(None);
         };
 
@@ -267,8 +269,10 @@ impl Reader<'_> {
             return Ok(Some(*time));
         }
 
+        // Unix seconds among milliseconds would all fall on a few days of 1970.
         let time = format
             .read(&text)
+            .filter(|time| time.has_date() || !has_dates)
             .ok_or_else(|| format!("{} is not a time {}", quoted(&text), format.describe()))?;
         self.last_time = Some((text.into_owned(), time));
         Ok(Some(time))
@@ -300,14 +304,6 @@ impl Reader<'_> {
         let summary = &mut self.trace.summary;
         summary.lines = lines;
         summary.keys = self.trace.keys.len() as u64;
-
-        if self.too_late * 100 > summary.requests {
-            bail!(
-                "{} are more than {} lines out of order; sort the file by time, or join files from the oldest to the newest",
-                counted(self.too_late, "request"),
-                grouped(MAX_DISPLACEMENT as u64)
-            );
-        }
 
         let read = summary.requests + summary.without_key + summary.other_methods + summary.other_days;
         if summary.unread_lines > read {

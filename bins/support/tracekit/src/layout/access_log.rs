@@ -5,11 +5,12 @@
 //! ```
 //!
 //! The host and all that follows the status are optional. Further fields are ignored, and so is a prefix such
-//! as that of syslog.
+//! as that of syslog or of grep.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, net::IpAddr};
 
 use super::Cells;
+use crate::http::without_port;
 
 pub(super) const FIELDS: [&str; 11] = [
     "ip",
@@ -27,7 +28,7 @@ pub(super) const FIELDS: [&str; 11] = [
 
 /// The cells in the order of [`FIELDS`]; `None` if this is not a line of an access log.
 pub(super) fn cells(line: &[u8]) -> Option<Cells<'_>> {
-    let time_end = line.windows(3).position(|bytes| bytes == b"] \"")?;
+    let time_end = (0..line.len()).find(|index| is_end_of_time(&line[*index..]))?;
     let time_start = line[..time_end].iter().rposition(|byte| *byte == b'[')?;
     let time = &line[time_start + 1..time_end];
     let [host, ip, user] = sender(&line[..time_start])?;
@@ -65,6 +66,12 @@ pub(super) fn cells(line: &[u8]) -> Option<Cells<'_>> {
     Some(cells.map(Cow::Borrowed).to_vec())
 }
 
+/// Whether `text` begins with the bracket that precedes the quoted request.
+fn is_end_of_time(text: &[u8]) -> bool {
+    text.strip_prefix(b"] ")
+        .is_some_and(|rest| rest.trim_ascii_start().starts_with(b"\""))
+}
+
 /// The host, the address of the client, and the user, from the text before the time.
 fn sender(text: &[u8]) -> Option<[&[u8]; 3]> {
     let words: Vec<&[u8]> = words(text).collect();
@@ -81,7 +88,23 @@ fn sender(text: &[u8]) -> Option<[&[u8]; 3]> {
     }
 
     let host = address.checked_sub(1).map_or(&[][..], |index| words[index]);
-    Some([host, before(words[address], b','), user])
+    let client = before(words[address], b',');
+    if let Some(ip) = ip_in(client) {
+        return Some([host, ip, user]);
+    }
+
+    // Some formats have the host after the address. Without any address, the client is a name.
+    Some(match ip_in(host) {
+        Some(ip) if without_port(client).is_none() => [client, ip, user],
+        _ => [host, client, user],
+    })
+}
+
+/// The IP address that `word` is, or that follows the `file:` or `file:line:` of grep.
+fn ip_in(word: &[u8]) -> Option<&[u8]> {
+    let word = str::from_utf8(word).ok()?;
+    let mut ends = (1..=3).filter_map(|parts| word.splitn(parts, ':').last());
+    ends.find(|end| end.parse::<IpAddr>().is_ok()).map(str::as_bytes)
 }
 
 /// The next text in quotes, and what follows it. Syslog cuts long lines, so the closing quote may be missing.

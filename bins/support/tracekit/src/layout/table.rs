@@ -3,7 +3,11 @@
 //! The splitter works on one line, where a CSV parser works on a stream. So a stray quote costs one line that
 //! can be named, and not the rest of the file.
 
-use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{Cells, is_comment};
 use crate::{
@@ -36,6 +40,8 @@ pub(crate) struct Table {
 struct Header {
     line: u64,
     cells: Cells<'static>,
+    /// The same cells as a set, since a search in `cells` for each cell of a wide row would be quadratic.
+    names: BTreeSet<Vec<u8>>,
 }
 
 /// How well a separator fits the first lines. The fields are in the order of their weight.
@@ -118,6 +124,23 @@ impl Table {
         format!("a table separated by {}, {header}", self.separator_name)
     }
 
+    pub(super) fn lines_above_header(&self) -> u64 {
+        self.header.as_ref().map_or(0, |header| header.line - 1)
+    }
+
+    /// Whether a row has several names of the header, and one of them in another column.
+    pub(super) fn is_other_header(&self, cells: &Cells<'_>) -> bool {
+        let Some(header) = self.header.as_ref().filter(|_| !has_number(cells)) else {
+            return false;
+        };
+
+        let mut names = cells
+            .iter()
+            .enumerate()
+            .filter(|(_, cell)| !cell.is_empty() && header.names.contains(&***cell));
+        names.clone().count() > 1 && names.any(|(column, name)| header.cells.get(column) != Some(name))
+    }
+
     /// If a quoted cell of `line` has line breaks, appends the lines up to its end.
     pub(super) fn complete(&self, line: &mut Line, lines: &mut Lines) -> anyhow::Result<()> {
         if !line.text.contains(&b'"') || split(&line.text, self.separator).is_some() {
@@ -173,6 +196,7 @@ impl Header {
         Self {
             line: line.number,
             cells: cells.iter().map(|cell| Cow::Owned(cell.to_vec())).collect(),
+            names: cells.iter().map(|cell| cell.to_vec()).collect(),
         }
     }
 }
