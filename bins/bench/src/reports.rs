@@ -71,6 +71,13 @@ fn read(path: &Path) -> anyhow::Result<ExtendedReport> {
     // Some editors begin a file with a byte-order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let value: serde_json::Value = serde_json::from_str(text).with_context(name)?;
+    if value.get("comparisons").is_some() || value["kind"] == "trace" {
+        bail!(
+            "{}: not a report of one load test; `compare` and --trace write their own page with --report",
+            name()
+        );
+    }
+
     // The version is checked first, so that a report of another version gets a clear error.
     match value.get("schema").and_then(serde_json::Value::as_u64) {
         Some(version) if version == u64::from(SCHEMA_VERSION) => {}

@@ -31,6 +31,8 @@ pub struct Comparison {
     /// Percentiles of the whole runs, from the first report of each side. They are shown, but not tested.
     pub percentiles: Vec<Percentile>,
     criterion: Criterion,
+    has_a_failed: bool,
+    has_b_failed: bool,
 }
 
 /// One measure, compared between both sides.
@@ -153,10 +155,15 @@ impl Comparison {
             measures,
             percentiles: percentiles(a.first(), b.first()),
             criterion,
+            has_a_failed: a.iter().any(has_failed),
+            has_b_failed: b.iter().any(has_failed),
         }
     }
 
     /// Returns `Regression` if the second side is worse in the deciding measure, otherwise `Ok`.
+    ///
+    /// The speed of a run that failed or broke an invariant means nothing, since refusals are fast. Such a run
+    /// is a regression on the second side, and no baseline on the first.
     #[must_use]
     pub fn status(&self) -> ExitStatus {
         let is_worse = self
@@ -164,12 +171,16 @@ impl Comparison {
             .iter()
             .any(|result| result.decides && result.verdict() == Verdict::Worse);
 
-        if is_worse {
+        if self.has_b_failed || (is_worse && !self.has_a_failed) {
             ExitStatus::Regression
         } else {
             ExitStatus::Ok
         }
     }
+}
+
+fn has_failed(report: &Report) -> bool {
+    [ExitStatus::Failed.code(), ExitStatus::Invariant.code()].contains(&report.verdict.exit_code)
 }
 
 /// Operations by CPU time decide if the operations of both sides only compute, since this measure varies
@@ -455,6 +466,13 @@ impl Display for Shown<'_> {
 
 impl Shown<'_> {
     fn write_conclusion(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if self.comparison.has_b_failed {
+            return writeln!(f, "\nB is worse: a run of it has failed");
+        }
+        if self.comparison.has_a_failed {
+            return writeln!(f, "\ncannot tell: a run of A has failed");
+        }
+
         let deciding = self.comparison.measures.iter().find(|result| result.decides);
         let Some(result) = deciding else {
             return writeln!(f, "\nnothing to compare");

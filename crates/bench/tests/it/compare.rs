@@ -52,6 +52,25 @@ fn compare(a: &[Report], b: &[Report]) -> Comparison {
 }
 
 #[test]
+fn a_failed_run_is_a_regression_however_fast_and_is_no_baseline() {
+    for status in [ExitStatus::Failed, ExitStatus::Invariant] {
+        let good = [report(1_000_000)];
+        let mut failed = [report(2_000_000)];
+        failed[0].verdict.exit_code = status.code();
+
+        let broken = compare(&good, &failed);
+        assert_eq!(broken.status(), ExitStatus::Regression);
+        let text = broken.show(&good, &failed).to_string();
+        assert!(text.ends_with("B is worse: a run of it has failed\n"), "{text}");
+
+        let mended = compare(&failed, &good);
+        assert_eq!(mended.status(), ExitStatus::Ok);
+        let text = mended.show(&failed, &good).to_string();
+        assert!(text.ends_with("cannot tell: a run of A has failed\n"), "{text}");
+    }
+}
+
+#[test]
 fn a_slower_run_is_a_regression_and_a_faster_one_is_not() {
     let base = [report(1_000_000)];
     let slower = compare(&base, &[report(930_000)]);
