@@ -127,6 +127,7 @@ impl<'a> CaseState<'a> {
 
         let mut search = Search::new(at_full_load);
         let mut sweep = Sweep::default();
+        let mut has_failed_step = false;
         while let Some(rate) = search.next_rate() {
             if sweep.steps.len() >= USUAL_STEPS {
                 shared.progress.add_run();
@@ -134,6 +135,7 @@ impl<'a> CaseState<'a> {
 
             match self.running.run(plan.load_at(rate), shared) {
                 Ok(report) => {
+                    has_failed_step |= report.failure().is_some();
                     let step = goal.judge(&report, rate, plan.duration);
                     search.record(rate, step.miss.is_none());
                     sweep.add(step);
@@ -149,8 +151,30 @@ impl<'a> CaseState<'a> {
             .progress
             .cancel_runs(USUAL_STEPS.saturating_sub(sweep.steps.len()));
         sweep.is_complete = search.next_rate().is_none();
+
+        if has_failed_step
+            && sweep.is_complete
+            && let Some(lowest) = sweep.steps.first()
+        {
+            self.check_server_works(plan.load_at(lowest.offered_per_s), shared);
+        }
         self.sweep = Some(sweep);
         self.running.stop();
+    }
+
+    /// Tells an overloaded server from a broken one, which also fails under a light load. The last rate before
+    /// it broke would otherwise pass for its capacity.
+    fn check_server_works(&mut self, light_load: Load, shared: &mut Shared) {
+        shared.progress.add_run();
+        match self
+            .running
+            .run(light_load, shared)
+            .map(|report| report.failure())
+        {
+            Ok(None) => {}
+            Ok(Some(reason)) => self.set_fault(Outcome::Failed { reason }),
+            Err(fault) => self.set_fault(fault),
+        }
     }
 
     /// After Ctrl-C, the case keeps the figures of the runs that had ended.

@@ -39,11 +39,16 @@ pub(crate) fn trials() -> Trials {
         ctrl_c_ends_private_servers_and_shows_the_runs_so_far,
         a_private_redis_is_as_durable_as_the_other_backends,
         a_named_server_is_left_as_it_was_also_after_sigterm,
+        a_server_that_breaks_during_a_search_has_no_highest_rate,
     ];
     let setup = Test::setup().at(RedisServer::find("redis"));
     trials.add("servers", with_redis.on(Backend::Redis, setup).into());
 
-    let page = tests![|test, browser| test(browser); the_page_fits_wide_and_narrow_screens];
+    let page = tests![
+        |test, browser| test(browser);
+        the_page_fits_wide_and_narrow_screens,
+        the_pages_of_a_trace_fit_and_show_keys_as_text,
+    ];
     trials.add("page", page.on(Backend::Chromium, Test::setup()).into());
     trials
 }
@@ -341,6 +346,32 @@ fn a_private_redis_is_as_durable_as_the_other_backends(program: &str) {
     );
 }
 
+fn a_server_that_breaks_during_a_search_has_no_highest_rate(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    let mut child = PATTERNS
+        .command(&format!(
+            "compare rate-limiter --only gcra --backend {} --slo p99<10s --rounds 1 --duration 300ms --warmup 0s",
+            server.url()
+        ))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+
+    // The run at full load and the first rate have ended when the third run begins.
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    progress.nth(2).unwrap().unwrap();
+    server.command(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+
+    let output = child.wait_with_output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{stdout}");
+    assert!(
+        stdout.contains("run failed") && stdout.contains("% of the calls failed"),
+        "{stdout}"
+    );
+}
+
 fn a_named_server_is_left_as_it_was_also_after_sigterm(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
     server.command(&["SETRANGE", "mine", "20000000", "x"]).unwrap();
@@ -559,6 +590,42 @@ fn the_page_fits_wide_and_narrow_screens(program: &str) {
                 page.value("document.querySelector('.bad').innerText")?,
                 "run failed"
             );
+            page.check()?;
+        }
+        Ok(())
+    })
+    .unwrap();
+}
+
+fn the_pages_of_a_trace_fit_and_show_keys_as_text(program: &str) {
+    let scratch = Scratch::new().unwrap();
+    let directory = scratch.path().display();
+
+    // One client has a long name with markup, and alone exceeds the quota.
+    let long_key = format!("<b>{}", "x".repeat(300));
+    let mut lines = vec!["key,time".to_owned()];
+    for second in 0..3_000 {
+        lines.push(format!("{long_key},{second}"));
+        lines.push(format!("key{},{second}", second * second % 1_009));
+    }
+    fs::write(scratch.path().join("trace.csv"), lines.join("\n")).unwrap();
+
+    let flags = format!("--trace {directory}/trace.csv --report {directory}");
+    compare(&format!("rate-limiter --quota 10/min {flags}/limiter.html"));
+    let (_, cache) = compare(&format!("cache {flags}/cache.html"));
+    let points = cache["results"].as_array().unwrap().len();
+    assert!(points > 10, "{cache}");
+
+    Browser::with(program, |browser| {
+        for width in [1_280, 380] {
+            let mut page = browser.open(&format!("file://{directory}/cache.html"), width)?;
+            page.until("document.querySelector('.line-plot path.line') !== null")?;
+            assert_eq!(page.value(POINTS_WITHIN_THE_PLOT)?, points);
+            assert_eq!(page.value(OVERLAPPING_LABELS)?, 0);
+            page.check()?;
+
+            page.go(&format!("file://{directory}/limiter.html"))?;
+            page.until("document.body.innerText.includes('<b>xxx')")?;
             page.check()?;
         }
         Ok(())
