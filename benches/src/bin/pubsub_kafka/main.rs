@@ -7,7 +7,7 @@ use backends::{Config, Kafka};
 use bench::{BoxError, Machine, format};
 use clap::Parser;
 use peers::server::{self, median};
-use pubsub::{Bus, KafkaBus, Topic};
+use pubsub::{Bus, KafkaBus, Message, Topic};
 
 mod bare;
 mod ours;
@@ -64,10 +64,12 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         .linger(LINGER)
         .build(Kafka::connect(&config).await?)?;
     let bus = Arc::new(bus);
-    // The topics are created before the measurement.
+
+    // A first message creates each topic with its partitions, before the measurement.
     for subject in ["ours", "bare", "tool"] {
         let topic: Topic = format!("{subject}.x").parse()?;
-        bus.subscribe(&topic.into(), pubsub::Options::new()).await?;
+        bus.publish(Message::new(&topic, vec![b'x'; args.payload]))
+            .await?;
     }
     let brokers = args.url.trim_start_matches("kafka://");
     let name = |subject: &str| format!("{prefix}{subject}");
