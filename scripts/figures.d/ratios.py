@@ -72,12 +72,14 @@ BENCHMARKS = [
         Ratio("delivery to 100 tasks", "tokio broadcast", case("100 subscribers")),
         Ratio("delivery to 10 tasks", "tokio broadcast", case("10 subscribers")),
     ]),
+    # Sublist takes a topic as text, so ours has to parse it, too.
     Benchmark("pubsub_match", "scripts/peers pubsub_match --only 1M", None, [
-        Ratio("match among 1M patterns", "Sublist of nats-server", case("1M, 3 hits ")),
+        Ratio("match among 1M patterns", "Sublist of nats-server", case("1M, 3 hits, from text")),
     ]),
     Benchmark("exchange", "scripts/peers exchange", None, [Ratio("matching", "matchcore 0.4", case("[^|]* fills"))]),
     Benchmark("saga", "scripts/peers saga", None, [Ratio("3 steps in memory", "steno 0.5", column(3, r"\d"))]),
-    Benchmark("saga_disk", "scripts/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, r"\d"))]),
+    # duroxide is slower with concurrent sagas, so its best case counts.
+    Benchmark("saga_disk", "scripts/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, "1 "))]),
     Benchmark("cqrs", "scripts/peers cqrs", None, [Ratio("command in memory", "cqrs-es 0.5", column(4, "up to 10", "", "cqrs-es"))]),
     Benchmark("rate_limiter_redis", "scripts/peers rate_limiter_redis --algorithm token-bucket", "redis", [
         Ratio("decision on Redis", "bare redis-rs loop", column(3, "token")),
@@ -89,7 +91,7 @@ BENCHMARKS = [
         Ratio("64 hits in a call on Redis", "redis-benchmark", line("get_many, to redis-benchmark")),
     ]),
     Benchmark("leaderboard_redis", "scripts/peers leaderboard_redis", "redis", [
-        Ratio("update on Redis", "redis-benchmark", line("score updates")),
+        Ratio("256 updates in a call on Redis", "redis-benchmark", line("score updates")),
     ]),
     Benchmark("streams_redis", "patterns leaky-bucket --backend redis --compare", "redis", [
         Ratio("consuming from Redis", "bare XREADGROUP loop", f"median of the ratios: {NUMBER}"),
