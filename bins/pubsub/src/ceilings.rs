@@ -1,11 +1,10 @@
 //! The *ceiling* for the bus in memory, a throughput to compare it with: that of a broadcast channel of
 //! tokio, which sends everything to all receivers, without topics.
 
-use std::time::Duration;
-
 use bench::{
     Amount, BoxError, Ceiling, Class, ClassKind, Config, Invariant, Outcome, Rng, RunFacts, Workload,
 };
+use binkit::CEILING_TIME;
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
 
@@ -15,7 +14,7 @@ struct Broadcast {
     payload: usize,
 }
 
-/// Measures single messages for a third of a second, for a run whose operations are `batch` messages each.
+/// Measures single messages for [`CEILING_TIME`], for a run whose operations are `batch` messages each.
 pub(crate) fn measure(
     config: &Config,
     receivers: usize,
@@ -23,7 +22,7 @@ pub(crate) fn measure(
     payload: usize,
     batch: usize,
 ) -> Result<Ceiling, BoxError> {
-    let config = config.alone(Amount::Duration(Duration::from_millis(300)));
+    let config = config.alone(Amount::Duration(CEILING_TIME));
     let broadcast = Broadcast {
         sender: broadcast::Sender::new(capacity),
         receivers,

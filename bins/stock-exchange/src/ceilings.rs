@@ -4,9 +4,8 @@
 //! The traders' gateway sends one message at a time, with all orders that are waiting. So a server is
 //! measured in the same way, with an order of every trader in each message, and its ceiling counts orders.
 
-use std::time::Duration;
-
 use bench::{Ceiling, Rng, resp};
+use binkit::CEILING_TIME;
 use clock::{Clock, PreciseClock};
 use exchange::{Action, Command, Exchange, Kind, Order, Setup, Side};
 
@@ -16,9 +15,8 @@ const ORDER_LEN: usize = 10;
 const MAX_ORDERS_PER_MESSAGE: usize = 2_048;
 const MESSAGES_IN_FLIGHT: usize = 1;
 
-/// Measures the engine for 0.3 s, in one thread and without a bus.
+/// Measures the engine for [`CEILING_TIME`], in one thread and without a bus.
 pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
-    const DURATION: Duration = Duration::from_millis(300);
     const ORDERS_PER_CLOCK_READ: u64 = 1_000;
 
     let mut exchange = Exchange::new(setup.clone())?;
@@ -26,7 +24,7 @@ pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
     let start = clock.now();
 
     let mut orders = 0_u64;
-    while clock.now().since(start) < DURATION {
+    while clock.now().since(start) < CEILING_TIME {
         for _ in 0..ORDERS_PER_CLOCK_READ {
             // Only the time counts, so the trades and the reply are discarded.
             exchange.apply(&random_order(setup, orders), |_| {});

@@ -18,13 +18,23 @@ pub trait Part: Send + Sync + 'static {
     fn op(&self, input: &Self::Input) -> impl Future<Output = bool> + Send;
 }
 
-/// Measures the ceiling of `part` in a loop with the settings of the run. Takes 0.3 s.
+/// How long the measurement of a ceiling usually takes.
+pub const CEILING_TIME: Duration = measuring_time(Duration::from_millis(300));
+
+/// Returns `full`, or a tenth of it in a debug build. Debug builds are not used for measurements, and a
+/// ceiling keeps all CPUs busy for longer than the whole run of a typical test.
+pub(crate) const fn measuring_time(full: Duration) -> Duration {
+    let divisor = if cfg!(debug_assertions) { 10 } else { 1 };
+    full.checked_div(divisor).expect("the divisor is not zero")
+}
+
+/// Measures the ceiling of `part` in a loop with the settings of the run, for [`CEILING_TIME`].
 ///
 /// # Errors
 ///
 /// Returns an error if the loop cannot be started.
 pub fn alone(config: &Config, name: &str, part: impl Part) -> anyhow::Result<Ceiling> {
-    let config = config.alone(Amount::Duration(Duration::from_millis(300)));
+    let config = config.alone(Amount::Duration(CEILING_TIME));
     let run = bench::run(PartWorkload(part), &config).map_err(anyhow::Error::from_boxed)?;
     Ok(Ceiling {
         name: name.to_owned(),

@@ -13,7 +13,7 @@ use clock::{Clock, PreciseClock};
 use pubsub::KafkaBus;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
-use crate::servers;
+use crate::{ceiling::measuring_time, servers};
 
 /// A long timeout, since brokers may share the machine with compilers and with each other.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,7 +22,7 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// Stands for the default of the brokers, as a number of partitions or replicas.
 const BROKER_DEFAULT: i32 = -1;
 /// How long the bare producer runs.
-const MEASURING_TIME: Duration = Duration::from_secs(1);
+const MEASURING_TIME: Duration = measuring_time(Duration::from_secs(1));
 /// The number of messages that the queue of a producer holds by default.
 const MAX_QUEUED: usize = 100_000;
 

@@ -43,7 +43,7 @@ pub mod servers;
 
 pub use backend::Backend;
 pub use bare_requests::bare_requests;
-pub use ceiling::{Part, alone, in_batches};
+pub use ceiling::{CEILING_TIME, Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
 #[cfg(feature = "redis")]
