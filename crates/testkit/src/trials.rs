@@ -17,7 +17,7 @@ use std::{
 use libtest_mimic::{Arguments, Completion, Failed, FormatSetting, Trial};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::{Backend, Isolation, RedisServer, backend::Required, wait};
+use crate::{Backend, Isolation, RedisServer, backend::Required, block_on_cores, wait};
 
 mod skipped;
 
@@ -143,10 +143,7 @@ impl<C: 'static> Setup<C> {
 
     /// The variant of [`compiled`](Self::compiled) for an asynchronous `run`. Each call gets a new runtime.
     pub fn asynchronous(run: impl AsyncFn(&C, &str) -> Result<(), Failed> + Send + Sync + 'static) -> Self {
-        Self::compiled(move |case, target| {
-            let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-            runtime.block_on(run(case, target))
-        })
+        Self::compiled(move |case, target| block_on_cores(run(case, target)))
     }
 
     /// Lists a case as ignored if `gate` returns a capability that the case needs and the backend lacks.
