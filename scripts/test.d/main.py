@@ -1,12 +1,4 @@
-"""Runs the tests against real servers: those that need none, and those on one Redis, Kafka, CQL server and PostgreSQL.
-
-Downloads what is missing, or installs it by the package manager if it runs as root. What cannot be had is skipped, and named before the
-build and in the last lines. With CI=true nothing is skipped. A server runs only while its tests do. One that runs already, also from a
-Compose file, is used, and left running. A second run waits for the first.
-
-With further arguments, starts the servers, leaves them running, and runs cargo test --workspace --all-features with these arguments. A
-package replaces --workspace. Example: scripts/test -p saga
-"""
+"""Builds the tests, provides their servers, and runs them: scripts/test --help"""
 from __future__ import annotations
 
 import argparse
@@ -19,12 +11,15 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import arguments
+import changes
 import plan
 import programs
 from prerequisites import BROWSER, Setup
-from programs import CARGO, CPUS, ROOT, Outcome, Program, cancel_on_error
+from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
 from servers import Servers, backends, fetch, reserve, runnable
+from workspace import Workspace, read_packages
 
 BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
 TWIN_SERVERS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster"]
@@ -32,24 +27,108 @@ TWIN_SERVERS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster"]
 SLOWEST_SHOWN = 10
 
 
-def parse_arguments() -> tuple[argparse.Namespace, list[str]]:
-    parser = argparse.ArgumentParser(prog="scripts/test", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
-                                     allow_abbrev=False, epilog="The exit status is 0 if no test has failed.")
-    tier = parser.add_mutually_exclusive_group()
-    tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
-    tier.add_argument("--rest", action="store_true", help="run only what --all adds")
-    parser.add_argument("--no-twins", action="store_true",
-                        help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")
-    parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
-    parser.add_argument("--programs", type=int, default=CPUS + 1, metavar="N", help="test programs that run at once (%(default)s)")
-    return parser.parse_known_args()
+def run(options: argparse.Namespace, setup: Setup) -> int:
+    start = time.monotonic()
+    workspace = Workspace(read_packages(), setup.unavailable_features())
+    wanted = plan.Filter(basic=not options.rest, extended=options.all or options.rest, twins=not options.no_twins,
+                         backends=tuple(options.backend), name=options.name)
+
+    if options.is_for_cargo:
+        return run_cargo(options, wanted, workspace, setup)
+
+    names = selected_packages(options, workspace)
+    if options.is_partial:
+        built = build_packages(names, workspace, with_tidy=options.changed is not None)
+        servers = prepare_jobs(plan.jobs(built, wanted), workspace, setup)
+    else:
+        built, servers = prepare_tiers(wanted, workspace.select_all(), workspace, setup)
+    seconds_to_build = time.monotonic() - start
+
+    has_doctests = wanted.selects_doctests() and any(workspace.packages[name].has_library for name in names)
+    scheduler = Scheduler(servers, max(options.programs, 1))
+    try:
+        scheduler.run(plan.jobs(built, wanted), plan.doctests(workspace.select(names)) if has_doctests else None)
+    finally:
+        servers.stop_all_but(set())
+
+    if options.is_partial and (left_out := plan.count(built, wanted._replace(extended=True)) - plan.count(built, wanted)):
+        print(f"\nmatching tests that run only with --all: {left_out}")
+    if not scheduler.outcomes:
+        sys.exit("scripts/test: no test matches")
+
+    print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
+    return int(any(outcome.failed for _, outcome in scheduler.outcomes))
 
 
-def run_cargo(selection: list[str], arguments: list[str], servers: Servers) -> int:
+def run_cargo(options: argparse.Namespace, wanted: plan.Filter, workspace: Workspace, setup: Setup) -> int:
+    _, servers = prepare_tiers(wanted, None, workspace, setup)
     servers.start(servers.available)
-    if any(argument.startswith(("-p", "--package")) for argument in arguments):
-        selection = [argument for argument in selection if argument != "--workspace"]
-    return subprocess.run([CARGO, "test", *selection, *arguments], cwd=ROOT, check=False).returncode
+
+    selection = workspace.select(options.package) if options.package else workspace.select_all()
+    return subprocess.run([CARGO, "test", *selection, *options.cargo_arguments], cwd=ROOT, check=False).returncode
+
+
+def selected_packages(options: argparse.Namespace, workspace: Workspace) -> list[str]:
+    if options.changed is not None:
+        names = changes.affected_packages(changes.changed_files(options.changed), workspace.packages)
+        print(f"affected by the changes since {options.changed}: {', '.join(names) or 'no package'}")
+        return names
+
+    for name in options.only:
+        if name not in workspace.packages:
+            sys.exit(f"scripts/test: unknown package {name!r}: choose from {', '.join(sorted(workspace.packages))}")
+    return list(options.only or workspace.packages)
+
+
+def build_packages(names: list[str], workspace: Workspace, with_tidy: bool) -> list[Program]:
+    built = programs.build(workspace.select(names)) if names else []
+
+    # The tidy tests read every file of the workspace, so any change may break them.
+    if with_tidy and "testkit" not in names:
+        built += programs.build([*workspace.select(["testkit"]), "--test=tidy"])
+    return built
+
+
+def prepare_tiers(wanted: plan.Filter, selection: list[str] | None, workspace: Workspace, setup: Setup) -> tuple[list[Program], Servers]:
+    """Provides all servers of the selected tiers. Meanwhile, builds the test programs of `selection`."""
+    kinds = BASIC_SERVERS + TWIN_SERVERS if wanted.extended else BASIC_SERVERS
+    if not wanted.twins:
+        kinds = [kind for kind in kinds if kind != "valkey"]
+    has_browser = wanted.extended and setup.provide(BROWSER)
+    usable = runnable(kinds, setup)
+
+    if sys.platform == "linux":
+        with ThreadPoolExecutor(1) as background, cancel_on_error():
+            downloads = background.submit(fetch, usable)
+            built = programs.build(selection) if selection else []
+        servers = Servers(usable, downloads.result(), setup)
+    else:
+        # Little can be downloaded here, so what is missing is known before the build.
+        servers = Servers(usable, fetch(usable), setup)
+        built = programs.build(selection) if selection else []
+
+    require(kinds, servers, has_browser, workspace)
+    return built, servers
+
+
+def prepare_jobs(jobs: list[plan.Job], workspace: Workspace, setup: Setup) -> Servers:
+    """Provides only the servers that these jobs need."""
+    kinds = sorted({kind for job in jobs for kind in job.servers})
+    has_browser = any(job.family == plan.BROWSER for job in jobs) and setup.provide(BROWSER)
+    usable = runnable(kinds, setup) if kinds else []
+    servers = Servers(usable, fetch(usable), setup)
+
+    require(kinds, servers, has_browser, workspace)
+    return servers
+
+
+def require(kinds: list[str], servers: Servers, has_browser: bool, workspace: Workspace) -> None:
+    """Makes a test fail instead of being skipped if it does not find a server that this run provides."""
+    os.environ["REQUIRE_SERVERS"] = ",".join(servers.available)
+
+    # REQUIRE_BACKENDS also covers tests that need a program, a feature or a second server, so it is set only if these are there.
+    is_complete = not workspace.unavailable and all(kind in servers.available for kind in kinds if kind in BASIC_SERVERS)
+    os.environ["REQUIRE_BACKENDS"] = ",".join((servers.required if is_complete else []) + ([plan.BROWSER] if has_browser else []))
 
 
 def print_summary(outcomes: list[tuple[str, Outcome]], seconds_to_build: float, seconds: float) -> None:
@@ -69,52 +148,6 @@ def print_summary(outcomes: list[tuple[str, Outcome]], seconds_to_build: float, 
     print(f"{passed} passed, {failed} failed, {ignored} skipped")
 
 
-def prepare(kinds: list[str], selection: list[str], setup: Setup) -> tuple[list[Program], Servers]:
-    """Downloads the servers, and builds the test programs unless `selection` is empty."""
-    if sys.platform != "linux":
-        # Little can be downloaded here, so what is missing is known before the build.
-        servers = Servers(kinds, fetch(kinds), setup)
-        return programs.build(selection) if selection else [], servers
-
-    with ThreadPoolExecutor(1) as background, cancel_on_error():
-        downloads = background.submit(fetch, kinds)
-        built = programs.build(selection) if selection else []
-    return built, Servers(kinds, downloads.result(), setup)
-
-
-def run(options: argparse.Namespace, cargo_arguments: list[str], setup: Setup) -> int:
-    start = time.monotonic()
-    is_extended = options.all or options.rest
-    kinds = BASIC_SERVERS + TWIN_SERVERS if is_extended else BASIC_SERVERS
-    if options.no_twins:
-        kinds = [kind for kind in kinds if kind != "valkey"]
-    selection = setup.cargo_selection()
-    browser = ["chromium"] if is_extended and setup.provide(BROWSER) else []
-
-    built, servers = prepare(runnable(kinds, setup), [] if cargo_arguments else selection, setup)
-    seconds_to_build = time.monotonic() - start
-
-    # A test that finds no server then fails, instead of being skipped. REQUIRE_BACKENDS also covers tests that need a program, a feature
-    # or a second server, so it is set only if these are there.
-    is_complete = "--all-features" in selection and set(BASIC_SERVERS) <= set(servers.available)
-    os.environ["REQUIRE_SERVERS"] = ",".join(servers.available)
-    os.environ["REQUIRE_BACKENDS"] = ",".join((servers.required if is_complete else []) + browser)
-    if cargo_arguments:
-        return run_cargo(selection, cargo_arguments, servers)
-
-    jobs = plan.jobs(built, basic=not options.rest, extended=is_extended, twins=not options.no_twins)
-    doctests = None if options.rest else plan.doctests(selection)
-
-    scheduler = Scheduler(servers, max(options.programs, 1))
-    try:
-        scheduler.run(jobs, doctests)
-    finally:
-        servers.stop_all_but(set())
-
-    print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
-    return int(any(outcome.failed for _, outcome in scheduler.outcomes))
-
-
 def exit_on_signals() -> None:
     """Lets signals unwind the stack, which stops programs and servers. Signals that the parent process ignores stay ignored."""
     def end(number: int, _frame: object) -> None:
@@ -130,10 +163,10 @@ def exit_on_signals() -> None:
 
 
 def main() -> int:
-    options, cargo_arguments = parse_arguments()
-    if not cargo_arguments:
-        # Incremental compilation slows down a build of everything.
-        os.environ.setdefault("CARGO_INCREMENTAL", "0")
+    options = arguments.parse()
+    # Incremental compilation slows down a build of everything. Partial runs use the same setting, because cargo would otherwise compile
+    # the workspace a second time.
+    os.environ.setdefault("CARGO_INCREMENTAL", "0")
 
     try:
         locale.setlocale(locale.LC_COLLATE, "")
@@ -146,10 +179,10 @@ def main() -> int:
         sys.stdout.reconfigure(errors="replace", line_buffering=True)
 
     exit_on_signals()
-    reserve(exclusive=options.down or not cargo_arguments)
+    reserve(exclusive=options.down or not options.is_for_cargo)
     setup = Setup()
     try:
-        return run(options, cargo_arguments, setup)
+        return run(options, setup)
     finally:
         if options.down:
             backends("down")

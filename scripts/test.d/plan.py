@@ -8,25 +8,29 @@ from typing import NamedTuple
 
 from programs import CPUS, Outcome, Program, run_doctests, run_tests
 
-# The label of a trial, such as `[redis]`, and the servers that run for it. Families run in this order. Some tests copy records from one
-# kind of server to another.
-FAMILIES = {
-    "kafka": ["kafka", "redis", "postgres"],
-    "postgres": ["postgres", "kafka", "redis"],
-    "scylla": ["scylla", "kafka", "redis"],
-    "redis": ["redis"],
-    "": [],
-    "kafka-cluster": ["kafka-cluster"],
-    "scylla-cluster": ["scylla-cluster"],
-    "redis-cluster": ["redis-cluster"],
-    "valkey": ["valkey"],
-    "chromium": [],
-}
+# The labels of trials, such as `[redis]`, in the order in which they run. All other tests belong to the family NO_SERVER.
+NO_SERVER = "none"
+BROWSER = "chromium"
+FAMILIES = ["kafka", "postgres", "scylla", "redis", NO_SERVER, "kafka-cluster", "scylla-cluster", "redis-cluster", "valkey", BROWSER]
+# The labels of trials that need no server.
+LOCAL_LABELS = ["memory", "disk"]
+
+# A trial gets the server that its label names. These need a second one. Patterns are searched in the name of the program, followed by the
+# name of the test.
+SECOND_SERVERS = [
+    (r"^streams/servers \[postgres\] faults::.*kafka", "kafka"),
+    (r"^streams/servers \[postgres\] faults::.*redis", "redis"),
+    (r"^case_studies/url_shortener/servers \[kafka\] relay::redis::", "redis"),
+    (r"^case_studies/url_shortener/servers \[kafka\] relay::postgres::", "postgres"),
+    (r"^case_studies/url_shortener/servers \[scylla\] relay::", "kafka"),
+    (r"^bins/url-shortener/cli \[kafka\] shared::", "redis"),
+    (r"^examples/tickets/kills \[scylla\]", "kafka"),
+]
 
 OTHER_ISOLATION = r"\b(repeatable_read|serializable)::"
 
-# The second tier. Its patterns are searched in the name of the program, followed by the name of the test.
-EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", "chromium"]
+# The second tier. Its patterns are searched in the same way.
+EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", BROWSER]
 EXTENDED_NAMES = [
     r"\[redis\] .*(cluster|failover)",  # private clusters
     r"^pubsub/servers \[redis\] .*(slot|promoted_replica|master)",  # failovers of private clusters
@@ -45,16 +49,43 @@ ALONE = re.compile(r"_in_time$")
 
 
 class Job(NamedTuple):
-    """Tests that need the same servers, and run in one process."""
+    """Tests of one family that run in one process."""
     name: str
     family: str
+    servers: set[str]
     is_alone: bool
     run: Callable[[], Outcome]
 
 
+class Filter(NamedTuple):
+    """Selects tests. An empty `backends` or `name` selects all."""
+    basic: bool
+    extended: bool
+    twins: bool
+    backends: tuple[str, ...] = ()
+    name: str = ""
+
+    def selects(self, program: Program, test: str) -> bool:
+        is_in_tier = self.extended if is_extended(program, test) else self.basic
+        is_on_backend = not self.backends or label_of(test) in self.backends or family_of(test) in self.backends
+        return is_in_tier and is_on_backend and self.name in test and (self.twins or not is_twin(program, test))
+
+    def selects_doctests(self) -> bool:
+        return self.basic and not self.name and (not self.backends or NO_SERVER in self.backends)
+
+
+def label_of(test: str) -> str:
+    return test[1:].partition("]")[0] if test.startswith("[") else ""
+
+
 def family_of(test: str) -> str:
-    label = test[1:].partition("]")[0] if test.startswith("[") else ""
-    return label if label in FAMILIES else ""
+    label = label_of(test)
+    return label if label in FAMILIES else NO_SERVER
+
+
+def servers_of(program: Program, test: str) -> set[str]:
+    own = {family_of(test)} - {NO_SERVER, BROWSER}
+    return own | {kind for pattern, kind in SECOND_SERVERS if re.search(pattern, f"{program.name} {test}")}
 
 
 def is_extended(program: Program, test: str) -> bool:
@@ -71,24 +102,27 @@ def is_twin(program: Program, test: str) -> bool:
 
 def doctests(selection: list[str]) -> Job:
     """`selection` has the arguments that built the programs."""
-    return Job("examples in the documentation", "", False, partial(run_doctests, selection))
+    return Job("examples in the documentation", NO_SERVER, set(), False, partial(run_doctests, selection))
 
 
-def jobs(programs: list[Program], basic: bool, extended: bool, twins: bool) -> list[Job]:
-    """Returns the jobs of the selected tiers in the order of their start."""
+def jobs(programs: list[Program], wanted: Filter) -> list[Job]:
+    """Returns the jobs of the selected tests in the order of their start."""
     found = []
 
     # Programs with private servers take longest, so they start first.
     for program in sorted(programs, key=lambda program: (not program.name.endswith("/servers"), program.name)):
         groups: dict[tuple[str, bool], list[str]] = {}
         for test in program.tests:
-            is_in_tier = extended if is_extended(program, test) else basic
-            if is_in_tier and (twins or not is_twin(program, test)):
+            if wanted.selects(program, test):
                 groups.setdefault((family_of(test), bool(ALONE.search(test))), []).append(test)
 
         for (family, is_alone), tests in groups.items():
-            name = program.name + (f" [{family}]" if family else "") + (" alone" if is_alone else "")
-            found.append(Job(name, family, is_alone, partial(run_tests, program, tests, 1 if is_alone else CPUS)))
+            name = program.name + ("" if family == NO_SERVER else f" [{family}]") + (" alone" if is_alone else "")
+            servers = {kind for test in tests for kind in servers_of(program, test)}
+            found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else CPUS)))
 
-    order = list(FAMILIES)
-    return sorted(found, key=lambda job: (order.index(job.family), job.is_alone))
+    return sorted(found, key=lambda job: (FAMILIES.index(job.family), job.is_alone))
+
+
+def count(programs: list[Program], wanted: Filter) -> int:
+    return sum(wanted.selects(program, test) for program in programs for test in program.tests)

@@ -1,16 +1,14 @@
 """Installs what the tests need, where it can, and records what is left out."""
 from __future__ import annotations
 
-import json
 import os
-import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
-from programs import CARGO, ROOT
+from programs import ROOT
 
 
 class Prerequisite(NamedTuple):
@@ -73,34 +71,18 @@ class Setup:
         self.skip(f"{prerequisite.needed_by}, since {prerequisite.name} is missing: {sudo}{' '.join(command)}")
         return False
 
-    def cargo_selection(self) -> list[str]:
-        """Returns the arguments of cargo that select all packages, with every feature that can be compiled here."""
+    def unavailable_features(self) -> list[str]:
+        """Installs what the build needs. Returns a pattern for each group of features that still cannot be compiled."""
         # Only Linux has downloads from conda-forge.
         if sys.platform == "linux":
             self.provide(PIP)
             if not MAKE.is_present():
                 add_tool_to_path("make")
 
-        missing = [word for needed, word in [(MAKE, "kafka"), (OPENSSL, "(kafka|scylla)-tls")] if not self.provide(needed)]
-        if not missing:
-            return ["--workspace", "--all-features"]
-
-        metadata = subprocess.run([CARGO, "metadata", "--no-deps", "--format-version=1"], cwd=ROOT, stdout=subprocess.PIPE, check=True)
-        features = {package["name"]: package["features"] for package in json.loads(metadata.stdout)["packages"]}
-        return ["--workspace", "--features", ",".join(features_without("|".join(missing), features))]
+        return [pattern for needed, pattern in [(MAKE, "kafka"), (OPENSSL, "(kafka|scylla)-tls")] if not self.provide(needed)]
 
 
 def add_tool_to_path(tool: str) -> None:
     path = subprocess.run(["scripts/tool", tool, "printenv", "PATH"], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if path.returncode == 0:
         os.environ["PATH"] = path.stdout.strip()
-
-
-def features_without(pattern: str, features: dict[str, dict[str, list[str]]]) -> list[str]:
-    """Returns the features of all packages, but for those that have `pattern` in their name, or enable such a feature in any way."""
-    def is_affected(package: str, feature: str) -> bool:
-        # What a feature enables is `feature`, `package/feature`, `package?/feature` or `dep:package`.
-        enabled = [name.replace("?", "").rpartition("/") for name in features.get(package, {}).get(feature, [])]
-        return bool(re.search(pattern, feature)) or any(is_affected(other or package, name) for other, _, name in enabled)
-
-    return [f"{package}/{feature}" for package in features for feature in features[package] if not is_affected(package, feature)]

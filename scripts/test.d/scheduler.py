@@ -7,7 +7,7 @@ from __future__ import annotations
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from pathlib import Path
 
-from plan import FAMILIES, Job
+from plan import Job
 from programs import Outcome, cancel_on_error
 from servers import Servers
 
@@ -36,8 +36,8 @@ class Scheduler:
             self.wait_for_turn(job)
 
             unfinished = [*self.running.values(), *jobs[index:]]
-            self.servers.stop_all_but({kind for other in unfinished for kind in FAMILIES[other.family]})
-            self.servers.start(FAMILIES[job.family])
+            self.servers.stop_all_but({kind for other in unfinished for kind in other.servers})
+            self.servers.start(sorted(job.servers))
 
             self.running[pool.submit(job.run)] = job
             if job.is_alone:

@@ -15,11 +15,15 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 MARK = "patterns-redis"
 
-# The features of two packages, as `cargo metadata` prints them.
-PACKAGES = [
-    {"name": "backends", "features": {"redis": [], "kafka": [], "kafka-tls": ["kafka"], "scylla": [], "scylla-tls": ["scylla"]}},
-    {"name": "shop", "features": {"cql": ["backends/scylla"], "secure": ["backends?/scylla-tls"], "full": ["secure"]}},
-]
+# The features of three packages.
+FEATURES = {
+    "backends": {"redis": [], "kafka": [], "kafka-tls": ["kafka"], "scylla": [], "scylla-tls": ["scylla"]},
+    "saga": {},
+    "shop": {"cql": ["backends/scylla"], "secure": ["backends?/scylla-tls"], "full": ["secure"]},
+}
+# The same, as `cargo metadata` prints them.
+PACKAGES = [{"name": name, "features": features, "manifest_path": str(ROOT / "crates" / name / "Cargo.toml"),
+             "targets": [{"kind": ["lib"]}], "dependencies": []} for name, features in FEATURES.items()]
 
 # A test program with one trial, which records the servers that it is told to insist on.
 PROGRAM = '''

@@ -78,7 +78,8 @@ class Test(Case):
         mac.install("brew")
         output = self.succeeds(mac.test("-p", "saga"))
 
-        self.assertIn("cargo test --features backends/redis,backends/kafka,backends/scylla,shop/cql -p saga", mac.log())
+        self.assertIn("--package=saga --package=workspace-hack --features backends/redis,backends/kafka,backends/scylla,shop/cql\n",
+                      mac.log())
         self.assertIn("brew install pkgconf openssl", output)
 
     def test_only_root_installs_packages(self) -> None:
@@ -90,7 +91,7 @@ class Test(Case):
                 output = self.succeeds(machine.test("-p", "saga"))
 
                 self.assertEqual("apt-get install pkg-config libssl-dev -y" in machine.log(), is_root)
-                self.assertEqual("cargo test --all-features" in machine.log(), is_root)
+                self.assertEqual("--all-features" in machine.log(), is_root)
                 self.assertEqual("sudo apt-get install pkg-config libssl-dev" in output, not is_root)
 
 

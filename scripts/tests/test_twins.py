@@ -10,7 +10,8 @@ from test_systems import script_module
 def kept(program: str, tests: list[str]) -> list[str]:
     whole = script_module("programs").Program(program, "", Path(), tests)
     selected = set()
-    for job in script_module("plan").jobs([whole], basic=True, extended=True, twins=False):
+    plan = script_module("plan")
+    for job in plan.jobs([whole], plan.Filter(basic=True, extended=True, twins=False)):
         run_program, run_tests, _threads = job.run.args
         # The runner names the tests to skip, so it has to know all of them.
         assert run_program.tests == tests

@@ -75,6 +75,8 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
     let is_binary = directory.starts_with("bins/");
 
     let allowed = match to_name {
+        // It names every library, to enable their features in the builds of tests.
+        _ if name == "workspace-hack" => kind == DependencyKind::Development,
         "testkit" => kind == DependencyKind::Development,
         "bench" | "binkit" | "cachekit" | "servicekit" | "tracekit" => is_binary,
         "launcher" => is_binary || name == "testkit",

@@ -13,8 +13,15 @@ use crate::{
 const MAX_LINES: usize = 800;
 
 /// Crates that are neither a pattern nor a case study.
-const OTHERS: [&str; 7] = [
-    "clock", "backends", "filters", "bench", "launcher", "testkit", "models",
+const OTHERS: [&str; 8] = [
+    "clock",
+    "backends",
+    "filters",
+    "bench",
+    "launcher",
+    "testkit",
+    "models",
+    "workspace-hack",
 ];
 
 /// The files that every pattern crate has, so that all crates are organised alike.

@@ -1,0 +1,1 @@
+//! Empty on purpose. The manifest explains this package.

@@ -1,0 +1,80 @@
+"""The command line of scripts/test."""
+from __future__ import annotations
+
+import argparse
+
+import plan
+from programs import CPUS
+
+DESCRIPTION = """\
+Runs the tests against real servers: those that need none, and those on one Redis, Kafka, CQL server and PostgreSQL.
+
+Downloads what is missing, or installs it by the package manager if it runs as root. What cannot be had is skipped, and named before the
+build and in the last lines. With CI=true nothing is skipped. A server runs only while its tests do. One that runs already, also from a
+Compose file, is used, and left running. A second run waits for the first.
+"""
+
+EPILOG = """\
+examples:
+  scripts/test --only saga --backend none            the tests of saga that need no server
+  scripts/test --only saga --backend redis,postgres  its tests on these two servers
+  scripts/test --only cqrs --name reactor            the tests of cqrs with this word in their name
+  scripts/test --changed main                        everything that your branch may have broken
+
+Any other arguments go to cargo test, as in scripts/test -p saga --test it -- --nocapture. In that case, all servers are started and left
+running, and the tests of both tiers run.
+
+The exit status is 0 if no test has failed. It is 1 if a test has failed, or if your selection matches none.
+"""
+
+BACKENDS = [*plan.FAMILIES, *plan.LOCAL_LABELS]
+
+
+def comma_separated(text: str) -> list[str]:
+    names = [name.strip() for name in text.split(",") if name.strip()]
+    if not names:
+        raise argparse.ArgumentTypeError("expected at least one name")
+    return names
+
+
+def backend_names(text: str) -> list[str]:
+    names = comma_separated(text)
+    for name in names:
+        if name not in BACKENDS:
+            raise argparse.ArgumentTypeError(f"unknown backend {name!r}: choose from {', '.join(sorted(BACKENDS))}")
+    return names
+
+
+def parse() -> argparse.Namespace:
+    """Besides the flags, the result has `is_partial`, `is_for_cargo` and `cargo_arguments`."""
+    parser = argparse.ArgumentParser(prog="scripts/test", description=DESCRIPTION, epilog=EPILOG, allow_abbrev=False,
+                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    tier = parser.add_mutually_exclusive_group()
+    tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
+    tier.add_argument("--rest", action="store_true", help="run only what --all adds")
+    parser.add_argument("--no-twins", action="store_true",
+                        help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")
+    parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
+    parser.add_argument("--programs", type=int, default=CPUS + 2, metavar="N", help="test programs that run at once (%(default)s)")
+    parser.add_argument("-p", "--package", action="append", default=[], help=argparse.SUPPRESS)
+
+    part = parser.add_argument_group("selecting tests", "A partial run shares its build with a complete one, and starts only the servers "
+                                                        "that the selected tests need.")
+    packages = part.add_mutually_exclusive_group()
+    packages.add_argument("--only", type=comma_separated, action="extend", default=[], metavar="PACKAGE,..", help="test these packages")
+    packages.add_argument("--changed", nargs="?", const="HEAD", metavar="BASE",
+                          help="test the packages that have changed since BASE and their dependents, and run the tidy tests; "
+                               "without BASE, only uncommitted changes count")
+    part.add_argument("--backend", type=backend_names, action="extend", default=[], metavar="KIND,..",
+                      help=f"run only the tests on these backends; {plan.NO_SERVER} stands for all tests that need no server")
+    part.add_argument("--name", default="", metavar="TEXT", help="run only the tests whose name contains TEXT, and no doctests")
+
+    options, cargo_arguments = parser.parse_known_args()
+    options.cargo_arguments = cargo_arguments
+    options.is_partial = bool(options.only or options.changed is not None or options.backend or options.name)
+    options.is_for_cargo = bool(options.package or cargo_arguments)
+    if options.is_partial and options.is_for_cargo:
+        culprit = "-p" if options.package else cargo_arguments[0]
+        parser.error(f"{culprit} is for cargo, and cannot be combined with --only, --changed, --backend or "
+                     "--name; select packages with --only, and tests with --name")
+    return options
