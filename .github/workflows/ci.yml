@@ -19,27 +19,46 @@ env:
   CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
 jobs:
-  check:
-    name: ${{ matrix.check }}
+  gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
+    env:
+      # The job `test` has the servers in containers.
+      BACKENDS_NATIVE: "1"
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/patterns-ci
+          key: gate-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.cargo/*', 'scripts/backends.d/**') }}
+      - run: .ci/run
+
+  full:
+    name: ${{ matrix.step }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        check: [format, clippy, examples, docs, features, oldest-rust, windows, deny, benches, peer-benches, fuzz, workflows, models]
+        step: [packages, docs, archive, examples, models, windows, fuzz, benches, oldest-rust, install, peer-benches, features, tests]
+    env:
+      BACKENDS_NATIVE: "1"
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - run: scripts/check ${{ matrix.check }}
+      # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/full ${{ matrix.step }}
 
   scripts:
+    name: scripts with Python 3.9
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v4
-      - run: scripts/lint
       - uses: actions/setup-python@v5
         with:
           # The oldest that the scripts support: that of macOS, RHEL 9 and Amazon Linux 2023.
@@ -80,17 +99,11 @@ jobs:
       - run: docker compose -f docker-compose.${{ matrix.file }}.yml up -d --wait
       - run: cargo test --all-features
 
-  # With Compose, the CQL server is ScyllaDB itself. Natively, it is Cassandra.
+  # With Compose, the CQL server is ScyllaDB itself. In the jobs `gate` and `full`, it is Cassandra.
   test:
-    name: scripts/test with ${{ matrix.servers }} servers
+    name: scripts/test with Compose
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        servers: [compose, native]
-    env:
-      BACKENDS_NATIVE: ${{ matrix.servers == 'native' && '1' || '0' }}
     steps:
       - uses: actions/checkout@v4
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.

@@ -1,0 +1,118 @@
+"""What .ci/run keeps between runs, and which steps .ci/full skips: scripts/check scripts"""
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import unittest
+
+from machine import ROOT, is_linux
+from repository import Repository
+
+# Records its call. It fails if FAIL matches the call, and kills the calling script if KILL does.
+STAND_IN = '''#!/usr/bin/env bash
+call="$(basename "$0") $*"
+echo "$call" >>"$LOG"
+[[ ! $call =~ ${KILL:-^$} ]] || kill -KILL "$PPID"
+[[ ! $call =~ ${FAIL:-^$} ]] || exit 1
+case $call in
+    "cargo tree"*) printf 'saga v0.1.0\\n\\nclock v0.1.0\\n' ;;
+    "rustc -vV") echo "${COMPILER:-1.95}" ;;
+    "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
+esac
+'''
+SCRIPTS = ["backends", "check", "lint", "package", "test"]
+COMMANDS = ["apt-get", "cargo", "rustc"]
+
+
+@unittest.skipUnless(is_linux(), "CI runs on Linux")
+class Case(unittest.TestCase):
+    def setUp(self) -> None:
+        self.repository = Repository(self)
+        shutil.copytree(ROOT / ".ci", self.repository.root / ".ci", ignore=shutil.ignore_patterns("smoke.d"))
+        self.repository.write(".ci/smoke.d/one.sh", "scripts/check smoke")
+        self.repository.write(".cargo/config.toml")
+        self.repository.write(".gitignore", "target/\n")
+        for name in [*(f"scripts/{script}" for script in SCRIPTS), *(f"bin/{command}" for command in COMMANDS)]:
+            self.repository.write(name, STAND_IN).chmod(0o755)
+        self.repository.commit()
+        self.cache = self.repository.outside / "cache"
+
+    def run_script(self, *command: str, **variables: str) -> tuple[int, list[str]]:
+        """Returns the exit status, and the calls of the stand-ins."""
+        log = self.repository.outside / "log"
+        log.write_text("")
+        path = f"{self.repository.root / 'bin'}{os.pathsep}{os.environ['PATH']}"
+        environment = {"PATH": path, "LOG": str(log), "CI_CACHE": str(self.cache), **variables}
+
+        status = subprocess.run(command, cwd=self.repository.root, env=environment, capture_output=True, check=False).returncode
+        return status, [call.strip() for call in log.read_text().splitlines() if not call.startswith("apt-get")]
+
+
+class Gate(Case):
+    def runs_in(self, directory: str) -> int:
+        return len((self.cache / directory / "runs").read_text().split())
+
+    def test_the_cache_is_kept_but_the_workspace_is_compiled_again(self) -> None:
+        self.assertEqual(self.run_script(".ci/run")[0], 0)
+        status, calls = self.run_script(".ci/run")
+
+        self.assertEqual((status, self.runs_in("compiled"), self.runs_in("servers")), (0, 2, 2))
+        self.assertLess(calls.index("cargo clean --quiet --locked --package=saga --package=clock"), calls.index("check clippy"))
+        self.assertFalse((self.repository.root / "target").exists())
+
+    def test_each_failure_fails_the_gate_stops_the_servers_and_keeps_the_cache(self) -> None:
+        self.run_script(".ci/run")
+        for failing in ["cargo tree", "cargo clean", "lint", "check clippy", "test", "check smoke"]:
+            with self.subTest(failing):
+                status, calls = self.run_script(".ci/run", FAIL=f"^{failing}")
+                self.assertEqual((status, calls[-1]), (1, "backends down"))
+        self.assertEqual(self.runs_in("compiled"), 2)
+
+    def test_compiled_crates_are_dropped_after_a_killed_run_or_with_other_settings(self) -> None:
+        self.run_script(".ci/run")
+        self.run_script(".ci/run", KILL="clippy")
+        self.run_script(".ci/run")
+        self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 2))
+
+        self.run_script(".ci/run", COMPILER="1.96")
+        self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 3))
+
+        self.repository.write(".cargo/config.toml", "[env]\n")
+        self.run_script(".ci/run", COMPILER="1.96")
+        self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 4))
+
+
+class Full(Case):
+    def test_a_second_call_repeats_only_the_steps_that_failed(self) -> None:
+        command = [".ci/full", "docs", "tests", "models"]
+        self.assertEqual(self.run_script(*command, FAIL="--rest"), (1, ["check docs", "test --rest", "check models"]))
+        self.assertEqual(self.run_script(*command), (0, ["test --rest"]))
+        self.assertEqual(self.run_script(*command), (0, []))
+
+    def test_a_step_runs_again_on_another_commit_or_on_request(self) -> None:
+        self.run_script(".ci/full", "docs")
+        self.repository.commit()
+        self.assertEqual(self.run_script(".ci/full", "docs"), (0, ["check docs"]))
+        self.assertEqual(self.run_script(".ci/full", "--again", "docs", FAIL="docs"), (1, ["check docs"]))
+        self.assertEqual(self.run_script(".ci/full", "docs"), (0, ["check docs"]))
+
+    def test_with_uncommitted_changes_no_step_is_skipped_or_recorded(self) -> None:
+        self.run_script(".ci/full", "docs")
+        untracked = self.repository.write("new.rs")
+        self.assertEqual(self.run_script(".ci/full", "docs", "models"), (0, ["check docs", "check models"]))
+
+        untracked.unlink()
+        self.assertEqual(self.run_script(".ci/full", "docs", "models"), (0, ["check models"]))
+
+    def test_a_step_ends_at_its_first_failed_command(self) -> None:
+        status, calls = self.run_script(".ci/full", "archive", FAIL="cargo build")
+        self.assertEqual((status, len(calls)), (1, 1))
+
+    def test_an_unknown_step_is_refused_before_any_runs(self) -> None:
+        self.assertEqual(self.run_script(".ci/full", "docs", "doc"), (2, []))
+
+    def test_the_workflow_runs_every_step(self) -> None:
+        steps = subprocess.run([ROOT / ".ci/full", "--list"], capture_output=True, text=True, check=True).stdout.split()
+        self.assertEqual(re.findall(r"step: \[(.*)\]", (ROOT / ".github/workflows/ci.yml").read_text()), [", ".join(steps)])
