@@ -22,9 +22,9 @@ examples:
   scripts/test --changed main                        everything that your branch may have broken
 
 Any other arguments go to cargo test, as in scripts/test -p saga --test it -- --nocapture. In that case, all servers are started and left
-running, and the tests of both tiers run.
+running, and cargo also runs the slow tests that otherwise need --all.
 
-The exit status is 0 if no test has failed. It is 1 if a test has failed, or if your selection matches none.
+The exit status is 0 if no test has failed. A partial run that matches no test fails too, except with --changed.
 """
 
 BACKENDS = [*plan.FAMILIES, *plan.LOCAL_LABELS]
@@ -61,12 +61,14 @@ def parse() -> argparse.Namespace:
     part = parser.add_argument_group("selecting tests", "A partial run shares its build with a complete one, and starts only the servers "
                                                         "that the selected tests need.")
     packages = part.add_mutually_exclusive_group()
-    packages.add_argument("--only", type=comma_separated, action="extend", default=[], metavar="PACKAGE,..", help="test these packages")
+    packages.add_argument("--only", type=comma_separated, action="extend", default=[], metavar="PACKAGE,..",
+                          help="test these packages; the package of a command ends in -bin, as in saga-bin")
     packages.add_argument("--changed", nargs="?", const="HEAD", metavar="BASE",
-                          help="test the packages that have changed since BASE and their dependents, and run the tidy tests; "
-                               "without BASE, only uncommitted changes count")
+                          help="test the packages that have changed since BASE and their dependents, and check the invariants of "
+                               "ARCHITECTURE.md with the tidy tests; without BASE, only uncommitted changes count")
     part.add_argument("--backend", type=backend_names, action="extend", default=[], metavar="KIND,..",
-                      help=f"run only the tests on these backends; {plan.NO_SERVER} stands for all tests that need no server")
+                      help=f"run only the tests with one of these labels: {', '.join(sorted(BACKENDS))}; {plan.NO_SERVER} stands for all "
+                           "tests that need no server, and scylla includes Cassandra")
     part.add_argument("--name", default="", metavar="TEXT", help="run only the tests whose name contains TEXT, and no doctests")
 
     options, cargo_arguments = parser.parse_known_args()
@@ -75,6 +77,6 @@ def parse() -> argparse.Namespace:
     options.is_for_cargo = bool(options.package or cargo_arguments)
     if options.is_partial and options.is_for_cargo:
         culprit = "-p" if options.package else cargo_arguments[0]
-        parser.error(f"{culprit} is for cargo, and cannot be combined with --only, --changed, --backend or "
-                     "--name; select packages with --only, and tests with --name")
+        parser.error(f"unexpected argument {culprit!r}: a partial run passes no arguments to cargo; select packages with --only, "
+                     "separated by commas, and tests with --name")
     return options

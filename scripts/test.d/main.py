@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import argparse
+import difflib
 import io
 import locale
 import os
@@ -52,9 +53,12 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
         servers.stop_all_but(set())
 
     if options.is_partial and (left_out := plan.count(built, wanted._replace(extended=True)) - plan.count(built, wanted)):
-        print(f"\nmatching tests that run only with --all: {left_out}")
+        print(f"\nmatching tests that need --all: {left_out}")
     if not scheduler.outcomes:
-        sys.exit("scripts/test: no test matches")
+        total = sum(len(program.tests) for program in built)
+        print(f"scripts/test: none of the {total} tests of these packages was selected", file=sys.stderr)
+        # A change may well affect no test of a backend, but other empty selections are mistakes.
+        return int(options.changed is None)
 
     print_summary(scheduler.outcomes, seconds_to_build, time.monotonic() - start)
     return int(any(outcome.failed for _, outcome in scheduler.outcomes))
@@ -76,7 +80,8 @@ def selected_packages(options: argparse.Namespace, workspace: Workspace) -> list
 
     for name in options.only:
         if name not in workspace.packages:
-            sys.exit(f"scripts/test: unknown package {name!r}: choose from {', '.join(sorted(workspace.packages))}")
+            choices = difflib.get_close_matches(name, workspace.packages) or sorted(workspace.packages)
+            sys.exit(f"scripts/test: unknown package {name!r}: try one of {', '.join(choices)}")
     return list(options.only or workspace.packages)
 
 

@@ -58,12 +58,22 @@ class Command(test_systems.Case):
         status, output = mac.test("--only", "saga", "--name", "misspelt")
 
         self.assertEqual(status, 1)
-        self.assertIn("no test matches", output)
+        self.assertIn("none of the 1 tests of these packages was selected", output)
         self.assertNotIn("docker", mac.log())
+
+    def test_a_change_that_affects_no_test_of_a_backend_passes(self) -> None:
+        mac = self.machine("darwin", has_docker=False)
+        mac.install("git")
+        output = self.succeeds(mac.test("--changed", "--backend", "kafka"))
+
+        self.assertIn("no package", output)
+        self.assertRegex(mac.log(), "--package=testkit .* --test=tidy")
 
     def test_a_mistake_is_named_before_the_build(self) -> None:
         mac = self.machine("darwin", has_docker=False)
-        for arguments, message in [(["--only", "sagas"], "unknown package 'sagas': choose from backends, saga, shop"),
+        for arguments, message in [(["--only", "sagas"], "unknown package 'sagas': try one of saga\n"),
+                                   (["--only", "x"], "try one of backends, saga, shop"),
+                                   (["--only", "saga", "shop"], "separated by commas"),
                                    (["--backend", "redis,mysql"], "unknown backend 'mysql'"),
                                    (["-p", "saga", "--backend", "none"], "select packages with --only")]:
             status, output = mac.test(*arguments)
