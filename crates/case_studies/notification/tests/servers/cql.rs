@@ -139,7 +139,11 @@ async fn a_save_without_a_reply_cannot_undo_a_later_opt_out(url: &str) {
     let mut save = Box::pin(recipients.update(ada, Profile::default()));
     assert!(poll_fn(|context| Poll::Ready(save.as_mut().poll(context).is_pending())).await);
     drop(save);
-    recipients.opt_out(ada, 0, Sms.into()).await.unwrap();
+
+    // The opt-out may collide with that save, which a cluster reports as a timeout. A caller then repeats it.
+    while let Err(error) = recipients.opt_out(ada, 0, Sms.into()).await {
+        assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
+    }
 
     // That save reaches the server only now.
     let late_save = format!("UPDATE {table} SET choices = 0 {partition} AND person = 0 IF epoch = {epoch}");
