@@ -9,6 +9,7 @@
 //! | [`CoarseClock`] | the interval it was started with | 1 ns | the hottest paths |
 //! | [`WallClock`] | nanoseconds | 25 ns | stored times that other processes compare |
 //! | [`ManualClock`] | exact | 1 ns | tests, virtual time |
+//! | `TokioClock` (feature `tokio`) | nanoseconds | as `tokio::time::Instant` | tests that pause Tokio's time |
 //!
 //! ```
 //! use clock::{Clock, ManualClock};
@@ -26,12 +27,16 @@ mod coarse;
 mod manual;
 mod precise;
 mod time;
+#[cfg(feature = "tokio")]
+mod tokio_clock;
 mod wall;
 
 pub use coarse::CoarseClock;
 pub use manual::ManualClock;
 pub use precise::PreciseClock;
 pub use time::Time;
+#[cfg(feature = "tokio")]
+pub use tokio_clock::TokioClock;
 pub use wall::WallClock;
 
 use std::{fmt, sync::Arc};
