@@ -6,6 +6,9 @@
 use std::cell::Cell;
 
 use serde::{Serialize, de::DeserializeOwned, ser::Error as _};
+/// Returns a value as JSON, with `null` for NaN and the infinities. This is for messages, whose readers may
+/// expect that.
+pub use serde_json::to_vec as to_vec_lenient;
 pub use serde_json::{Error, from_slice};
 
 use self::strict::Strict;
@@ -33,12 +36,24 @@ pub fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
     Ok(json)
 }
 
-/// Appends `value` as JSON to `out`, and checks that it can be read as a `T` again.
+/// Appends `value` as JSON to `out`, and checks that it can be read as a `T` again. A `Some` whose content is
+/// null may be read as `None`.
 ///
 /// # Errors
 ///
 /// As [`write()`]. Also if `T` refuses its own JSON, as with `skip_serializing_if` on a field without a
-/// default, or if a `Some` would be read as `None`. `out` is then unchanged.
+/// default. `out` is then unchanged.
+pub fn write_readable<T: Serialize + DeserializeOwned>(out: &mut Vec<u8>, value: &T) -> Result<(), Error> {
+    let start = out.len();
+    write(out, value)?;
+    check_readable::<T>(&out[start..], 0).inspect_err(|_| out.truncate(start))
+}
+
+/// Appends `value` as JSON to `out`, and checks that it is read as the same `T` again.
+///
+/// # Errors
+///
+/// As [`write_readable`]. Also if a `Some` would be read as `None`. `out` is then unchanged.
 pub fn write_checked<T: Serialize + DeserializeOwned>(out: &mut Vec<u8>, value: &T) -> Result<(), Error> {
     let start = out.len();
     let null_somes = write_counting(out, value)?;

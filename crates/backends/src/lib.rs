@@ -47,6 +47,8 @@ mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod handler;
+#[doc(hidden)]
+pub mod health;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;
@@ -59,6 +61,8 @@ pub mod json;
     expect(unreachable_pub, dead_code, reason = "public with it")
 )]
 mod kafka;
+#[doc(hidden)]
+pub mod lease;
 mod name;
 #[cfg(feature = "postgres")]
 #[cfg_attr(

@@ -74,6 +74,16 @@ pub mod kit {
         with_recorder(|recorder| recorder.register_gauge(&key, &METADATA).set(value));
     }
 
+    /// Gives a counter its help text. Call it where the counter is registered at zero.
+    pub fn describe_counter(metric: &'static str, help: &'static str) {
+        with_recorder(|recorder| recorder.describe_counter(metric.into(), None, help.into()));
+    }
+
+    /// Gives a gauge its help text.
+    pub fn describe_gauge(metric: &'static str, help: &'static str) {
+        with_recorder(|recorder| recorder.describe_gauge(metric.into(), None, help.into()));
+    }
+
     fn key(metric: &'static str, labels: &[(&'static str, &str)]) -> Key {
         let labels = labels.iter().filter(|(_, value)| !value.is_empty());
         let labels: Vec<Label> = labels
