@@ -14,6 +14,7 @@ use crate::{
     probes::{reduce, set_bit},
     rate,
     sync::{AtomicU64, Ordering},
+    union,
 };
 
 pub(crate) mod rule;
@@ -212,10 +213,10 @@ impl Merge for Blocked {
             ));
         }
 
-        self.lines.merge(&other.lines);
-
-        // This is an upper bound, because keys in both filters count twice.
-        self.len.fetch_add(other.len(), Ordering::Relaxed);
+        let estimate = self
+            .lines
+            .merge(&other.lines, rate::bits_per_blocked_key(self.positions));
+        union::set_len(&self.len, other.len(), estimate);
         Ok(())
     }
 }

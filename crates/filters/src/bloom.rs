@@ -17,6 +17,7 @@ use crate::{
     probes::{Probes, reduce, set_bit},
     rate,
     sync::{AtomicU64, Ordering},
+    union,
 };
 
 /// The classical Bloom filter: each key sets [`positions`](Plan::positions) bits anywhere in the table.
@@ -310,12 +311,8 @@ impl Merge for Bloom {
             ));
         }
 
-        for (word, other) in self.words.iter().zip(&other.words) {
-            word.fetch_or(other.load(Ordering::Relaxed), Ordering::Relaxed);
-        }
-
-        // This is an upper bound, because keys in both filters count twice.
-        self.len.fetch_add(other.len(), Ordering::Relaxed);
+        let estimate = union::merge_words(self.words.iter(), other.words.iter(), self.positions.into());
+        union::set_len(&self.len, other.len(), estimate);
         Ok(())
     }
 }

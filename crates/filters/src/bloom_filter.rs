@@ -78,6 +78,7 @@ impl BloomFilter {
     }
 
     /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
+    /// After a merge, the number is estimated from the bits that are set.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.keyed.filter().len()

@@ -322,7 +322,7 @@ impl Merge for Counting {
             }
         }
 
-        // This is an upper bound, because keys in both filters count twice.
+        // A key in both filters counts twice, as it does in the counters.
         self.len.fetch_add(other.len(), Ordering::Relaxed);
         Ok(())
     }

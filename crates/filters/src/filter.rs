@@ -21,6 +21,7 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>);
 
     /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
+    /// After a merge, the number is estimated from the bits that are set.
     fn len(&self) -> u64;
 
     /// Returns whether the filter has no keys.

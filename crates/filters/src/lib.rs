@@ -57,6 +57,7 @@ mod ribbon;
 mod size;
 mod split;
 mod sync;
+mod union;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::HostedBloom;

@@ -11,6 +11,7 @@ use crate::{
     prefetch,
     probes::reduce,
     sync::{AtomicU64, Ordering},
+    union,
 };
 
 /// The number of bits in a line.
@@ -128,11 +129,9 @@ impl Lines {
         })
     }
 
-    /// Sets all bits that are set in `other`, which has as many lines.
-    pub(crate) fn merge(&self, other: &Self) {
-        for (word, other) in self.words().zip(other.words()) {
-            word.fetch_or(other.load(Ordering::Relaxed), Ordering::Relaxed);
-        }
+    /// Sets all bits that are set in `other`, which has as many lines. Returns an estimate of the keys.
+    pub(crate) fn merge(&self, other: &Self, bits_per_key: f64) -> u64 {
+        union::merge_words(self.words(), other.words(), bits_per_key)
     }
 
     pub(crate) const fn count(&self) -> u64 {

@@ -69,6 +69,20 @@ pub fn split(blocks: u64, items: u64) -> f64 {
     })
 }
 
+/// Estimates the number of keys in a table from its set bits, if a key sets `bits_per_key` different bits on
+/// average. `n` keys leave `e^(-n * bits_per_key / m)` of the bits at zero, also in a table of blocks.
+pub(crate) fn keys_from_bits(set_bits: u64, total_bits: u64, bits_per_key: f64) -> f64 {
+    // A full table counts as having half a zero bit, which keeps the logarithm finite.
+    let zero_bits = (total_bits.saturating_sub(set_bits) as f64).max(0.5);
+    let total_bits = total_bits as f64;
+    -(zero_bits / total_bits).ln() * total_bits / bits_per_key
+}
+
+/// Returns how many different bits a key sets in a block of 512, where several positions may select the same one.
+pub(crate) fn bits_per_blocked_key(positions: u32) -> f64 {
+    512.0 * (1.0 - (1.0 - 1.0 / 512.0_f64).powf(positions.into()))
+}
+
 /// Returns the mean of `rate` over blocks whose number of keys has a Poisson distribution with this `mean`.
 /// `rate` takes the number of keys in a block.
 fn poisson_mean(mean: f64, rate: impl Fn(f64) -> f64) -> f64 {

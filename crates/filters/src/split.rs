@@ -12,6 +12,7 @@ use crate::{
     plan::invalid,
     prefetch, rate,
     sync::{AtomicU64, Ordering},
+    union,
 };
 
 mod portable;
@@ -189,10 +190,8 @@ impl Merge for Split {
             return Err(invalid("filters of different size cannot be merged".to_owned()));
         }
 
-        self.lines.merge(&other.lines);
-
-        // This is an upper bound, because keys in both filters count twice.
-        self.len.fetch_add(other.len(), Ordering::Relaxed);
+        let estimate = self.lines.merge(&other.lines, LANES as f64);
+        union::set_len(&self.len, other.len(), estimate);
         Ok(())
     }
 }

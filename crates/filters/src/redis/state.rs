@@ -175,18 +175,10 @@ impl HostedBloom {
     }
 }
 
-/// Returns the expected share of a block's bits that one key sets. Several positions may select the same bit.
-fn set_ratio_per_key(positions: u32) -> f64 {
-    1.0 - (1.0 - 1.0 / rule::BITS as f64).powf(positions.into())
-}
-
-/// Estimates the number of keys in a block from the share of set bits. Keys are distributed over blocks as in
-/// a Poisson process, so `e^(-keys * set_ratio_per_key)` of the bits are zero.
+/// Estimates the number of keys in a block from the share of set bits.
 fn estimate_keys(set_bits: u64, total_bits: u64, positions: u32) -> f64 {
-    // A full table counts as having half a zero bit, which keeps the logarithm finite.
-    let zero_bits = (total_bits.saturating_sub(set_bits) as f64).max(0.5);
-    let zero_ratio = zero_bits / total_bits as f64;
-    -zero_ratio.ln() / set_ratio_per_key(positions)
+    rate::keys_from_bits(set_bits, total_bits, rate::bits_per_blocked_key(positions)) * rule::BITS as f64
+        / total_bits as f64
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Merges filters of the same shape.
 
-use filters::{Blocked, Bloom, ErrorKind, Filter, Insert, Keyed, Merge, Plan, RFilter, Xxh3};
+use filters::{Blocked, Bloom, ErrorKind, Filter, Insert, Keyed, Merge, Plan, RFilter, Split, Xxh3};
 use proptest::prelude::*;
 
 use crate::common::hash;
@@ -16,8 +16,36 @@ fn is_union<F: Insert + Merge>(new: impl Fn() -> F, left: &[u64], right: &[u64])
     merged.merge(&of(right)).expect("one shape");
     let union = of(&[left, right].concat());
 
-    // Skip the header, where the number of keys is only an upper bound.
-    merged.encode(7)[64..] == union.encode(7)[64..] && merged.len() >= union.len()
+    // Skip the header, where the number of keys is only an estimate.
+    merged.encode(7)[64..] == union.encode(7)[64..]
+}
+
+/// Returns the count of two filters with 500 keys in all, after each of five mutual merges.
+fn counts_after_merges<F: Insert + Merge>(new: impl Fn() -> F) -> [u64; 5] {
+    let (left, right) = (new(), new());
+    (0..300).for_each(|key| _ = left.insert_hash(hash(key)));
+    (200..500).for_each(|key| _ = right.insert_hash(hash(key)));
+
+    left.merge(&new()).expect("one shape");
+    assert_eq!(left.len(), 300, "an empty filter adds nothing");
+
+    [(); 5].map(|()| {
+        left.merge(&right).and(right.merge(&left)).expect("one shape");
+        left.len()
+    })
+}
+
+#[test]
+fn keys_of_both_filters_count_once() {
+    let plan = Plan::for_bits(1_000, 16.0).unwrap();
+    for counts in [
+        counts_after_merges(|| Bloom::new(plan).unwrap()),
+        counts_after_merges(|| Blocked::new(plan).unwrap()),
+        counts_after_merges(|| Split::new(plan).unwrap()),
+    ] {
+        assert!(counts[0].abs_diff(500) <= 15, "{counts:?}");
+        assert_eq!(counts, [counts[0]; 5]);
+    }
 }
 
 proptest! {
