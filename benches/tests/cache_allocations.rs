@@ -18,7 +18,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn nothing_is_allocated_by_a_read() {
     for policy in [Policy::Lru, Policy::S3Fifo] {
         let store = Memory::builder()
-            .capacity(KEYS as usize)
+            .max_capacity(KEYS as usize)
             .policy(policy)
             .build::<String, u64>()
             .unwrap();

@@ -93,7 +93,7 @@ fn cached_entries(items: u64) -> Result<Cost, Error> {
     let meter = Meter::start()?;
     // The shards are not equally full.
     let store = cache::Memory::builder()
-        .capacity(usize::try_from(items + items / 5)?)
+        .max_capacity(usize::try_from(items + items / 5)?)
         .build()?;
     for key in scattered(items) {
         store.put_now(

@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             may_answer: Mutex::new(Some(may_answer)),
         };
 
-        let store = Memory::builder().capacity(100).build()?;
+        let store = Memory::builder().max_capacity(100).build()?;
         let cache = Cache::builder(source, store).protocol(protocol).build()?;
         let key = "price".to_owned();
 

@@ -34,7 +34,7 @@ use crate::{
 ///
 /// let squares = ReadOnly::new(Reads::Latest, async |n: u64| Ok(Row::new(n * n, Version::MAX)));
 /// let cache = Cache::builder(squares, Memory::builder().build()?)
-///     .ttl(Duration::from_secs(300))
+///     .time_to_live(Duration::from_secs(300))
 ///     .stale_for(Duration::from_secs(30))
 ///     .build()?;
 /// # Ok::<(), cache::Error>(())
@@ -122,13 +122,14 @@ impl<S, T> Builder<S, T> {
     }
 
     /// Sets how long an entry is fresh; a minute by default.
-    pub const fn ttl(mut self, ttl: Duration) -> Self {
-        self.settings.ttl = ttl;
+    pub const fn time_to_live(mut self, duration: Duration) -> Self {
+        self.settings.ttl = duration;
         self
     }
 
     /// Sets how long a stale entry is still served while it is refreshed in the background. By default stale
-    /// entries are not served.
+    /// entries are not served. Unlike [`stale_if_error`](crate::SimpleBuilder::stale_if_error), this does not wait
+    /// for a load to fail, so it also applies while the database is healthy.
     ///
     /// Only [`Protocol::Lease`] refreshes entries before they expire. A stale entry is old, but no write
     /// through this cache has changed its row: an invalidation removes the entry.

@@ -54,7 +54,7 @@ use crate::{
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<()> {
-/// let cache = Cache::builder(Greetings, Memory::builder().capacity(10_000).build()?).build()?;
+/// let cache = Cache::builder(Greetings, Memory::builder().max_capacity(10_000).build()?).build()?;
 /// assert_eq!(cache.get(&"ann".to_owned()).await?.as_deref(), Some("hello, ann"));
 /// assert_eq!(cache.stats().misses, 1);
 /// # Ok(())

@@ -1,9 +1,10 @@
-//! The names of release 0.1.0, which keep working. Each forwards to its replacement.
+//! The names of earlier releases, which keep working. Each forwards to its replacement.
 
-use std::hash::Hash;
+use std::{hash::Hash, time::Duration};
 
 use crate::{
-    Ack, Cache, Capability, Clock, Key, LeaseRequest, Memory, MemoryBuilder, Result, Source, Store, Tiered,
+    Ack, Builder, Cache, Capability, Clock, Key, LeaseRequest, Memory, MemoryBuilder, Result, Source, Store,
+    Tiered,
 };
 #[doc(hidden)]
 pub use crate::{
@@ -42,7 +43,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
 impl<C: Clock> MemoryBuilder<C> {
     #[doc(hidden)]
-    #[deprecated(since = "0.1.1", note = "use `build_with_weigher`")]
+    #[deprecated(since = "0.1.1", note = "use `max_weight(..).build()`")]
     pub fn build_weighed<K, V>(
         self,
         max_weight: u64,
@@ -52,7 +53,36 @@ impl<C: Clock> MemoryBuilder<C> {
         K: Clone + Eq + Hash,
         V: Clone,
     {
-        self.build_with_weigher(max_weight, weigh)
+        self.max_weight(max_weight, weigh).build()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "use `max_weight(..).build()`")]
+    pub fn build_with_weigher<K, V>(
+        self,
+        max: u64,
+        weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static,
+    ) -> Result<Memory<K, V, C>>
+    where
+        K: Clone + Eq + Hash,
+        V: Clone,
+    {
+        self.max_weight(max, weigh).build()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "use `max_capacity`")]
+    #[must_use]
+    pub fn capacity(self, entries: usize) -> Self {
+        self.max_capacity(entries)
+    }
+}
+
+impl<S, T> Builder<S, T> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.3", note = "use `time_to_live`")]
+    pub const fn ttl(self, ttl: Duration) -> Self {
+        self.time_to_live(ttl)
     }
 }
 

@@ -93,7 +93,7 @@ pub use crate::scylla::CqlSource;
 pub use backends::telemetry::metrics;
 pub use backends::{self, Ack, Backend, Error, ErrorKind, Result, Retry};
 pub use builder::Builder;
-pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time};
+pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, TokioClock};
 #[cfg(feature = "json")]
 pub use codec::Json;
 pub use codec::{Codec, Raw};
@@ -103,7 +103,7 @@ pub use error::WriteError;
 #[cfg(feature = "json")]
 pub use key::JsonKey;
 pub use key::Key;
-pub use memory::{Memory, MemoryBuilder, Policy, Stats as MemoryStats};
+pub use memory::{Memory, MemoryBuilder, Policy, Stats as MemoryStats, WeightedBuilder};
 pub use open::{open, open_with};
 pub use protocol::{Protocol, StaleRisk, UnknownProtocol};
 pub use simple::{SimpleBuilder, SimpleCache};

@@ -22,9 +22,12 @@ use backends::{Error, ErrorKind, Result, text::is_name};
 use clock::{Clock, CoarseClock};
 use parking_lot::Mutex;
 
-pub use self::builder::MemoryBuilder;
-use self::shard::{Lookup, Miss, Shard};
+pub use self::builder::{MemoryBuilder, WeightedBuilder};
 pub(crate) use self::{builder::DEFAULT_CAPACITY, weight::WeightLimit};
+use self::{
+    builder::MIN_SHARD_CAPACITY,
+    shard::{Group, Lookup, Miss, Shard},
+};
 use crate::{
     Ack, Acks, Capability, Entry, Fill, Floor, LeaseRequest, Store,
     slot::{Content, FillResponse, LeaseResponse, LeaseToken, Refusal},
@@ -44,7 +47,7 @@ pub(crate) const NO_IDLE_TIME: u64 = 0;
 
 type HashBuilder = hashbrown::DefaultHashBuilder;
 
-/// A store in the memory of this process, with at most [`capacity`](MemoryBuilder::capacity) entries.
+/// A store in the memory of this process, with at most [`max_capacity`](MemoryBuilder::max_capacity) entries.
 ///
 /// Leases and floors without content count as entries too. The number of entries never exceeds the capacity,
 /// even for a moment. When the store is full, its [`Policy`] selects the entry to evict. If leases and floors
@@ -66,7 +69,7 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 /// ```
 /// use cache::{Memory, Policy};
 ///
-/// let store: Memory<u64, String> = Memory::builder().capacity(10_000).policy(Policy::Lru).build()?;
+/// let store: Memory<u64, String> = Memory::builder().max_capacity(10_000).policy(Policy::Lru).build()?;
 /// assert!(store.is_empty());
 /// # Ok::<(), cache::Error>(())
 /// ```
@@ -165,7 +168,7 @@ pub struct Stats {
     pub evicted: u64,
     /// Entries with content that were dropped because they had expired.
     pub expired: u64,
-    /// The total weight of the values, for a store built by [`MemoryBuilder::build_with_weigher`].
+    /// The total weight of the values, for a store with a [`max_weight`](MemoryBuilder::max_weight).
     pub weight: u64,
 }
 
@@ -317,7 +320,7 @@ where
             self.sweep_for_elapsed_time(lookup);
         }
 
-        self.enforce_weight_limit();
+        self.enforce_weight_limit(lookup);
         result
     }
 
@@ -356,25 +359,44 @@ where
         (weight > weight_limit.limit()).then_some(weight)
     }
 
-    /// Evicts entries, one shard after the other, until the total weight is within the limit.
+    /// Evicts entries until the total weight is within the limit. `lookup` is that of the key that was just stored.
     #[inline]
-    fn enforce_weight_limit(&self) {
+    fn enforce_weight_limit(&self, lookup: Lookup<'_>) {
         let Some(weight_limit) = &self.weight_limit else {
             return;
         };
 
-        // Stop after a full round in which no shard had anything to evict.
-        let shard_count = self.shards.len();
-        let mut empty_in_a_row = 0;
-        while weight_limit.total() > weight_limit.limit() && empty_in_a_row < shard_count {
-            let shard = &self.shards[weight_limit.next_shard(shard_count)];
-            let evicted = shard.lock().evict_content(self.lookup_without_key());
-            if evicted.is_some() {
-                empty_in_a_row = 0;
-            } else {
-                empty_in_a_row += 1;
+        // The first eviction starts at the shard that has grown, which keeps the shards at their size. A heavy value
+        // needs many evictions, and spreads them.
+        let written = self.shard_index(lookup);
+        let mut first = written;
+
+        while weight_limit.total() > weight_limit.limit() {
+            let group = self.group_from(first, written);
+            let Some((index, queue)) = group.next_in_line() else {
+                return;
+            };
+
+            let entries = group.extrapolate(self.shards.len());
+            let evicted = self.shards[index].lock().evict_oldest(lookup, queue, entries);
+            first += usize::from(evicted.is_some());
+        }
+    }
+
+    /// Joins the shards from `first` on, until they hold as many entries as justify a shard of their own.
+    fn group_from(&self, first: usize, written: usize) -> Group {
+        let count = self.shards.len();
+        let mut group = Group::default();
+
+        for index in (first..first + count).map(|index| index % count) {
+            self.shards[index]
+                .lock()
+                .join(&mut group, index, index == written);
+            if group.entries() >= MIN_SHARD_CAPACITY {
+                break;
             }
         }
+        group
     }
 
     /// Fails for a value that is too heavy. The methods of `Store` report that, whereas the `_now` ones
@@ -467,13 +489,16 @@ where
         self.clock.now().as_nanos() / 1_000_000
     }
 
-    /// Returns the shard of a key. It is selected by the bits of the hash from 40 up, because the shard's own
-    /// table uses the lowest and the highest bits.
     #[inline]
     fn shard(&self, lookup: Lookup<'_>) -> &Mutex<Shard<K, V>> {
-        let mask = self.shards.len() - 1;
-        let index = (lookup.hash >> 40) as usize & mask;
-        &self.shards[index]
+        &self.shards[self.shard_index(lookup)]
+    }
+
+    /// Selects the shard of a key by the bits of the hash from 40 up, because the shard's own table uses the
+    /// lowest and the highest bits.
+    #[inline]
+    fn shard_index(&self, lookup: Lookup<'_>) -> usize {
+        (lookup.hash >> 40) as usize & (self.shards.len() - 1)
     }
 
     fn check_open(&self, op: &'static str) -> Result<()> {

@@ -69,7 +69,7 @@ END $$;
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
 /// let config = backends::Config::parse("postgres://10.0.0.1/shop")?;
 /// let users = PostgresSource::<i64, User>::open(backends::Postgres::connect(&config).await?, "users", "id").await?;
-/// let cache = Cache::builder(users, Memory::builder().capacity(100_000).build()?).build()?;
+/// let cache = Cache::builder(users, Memory::builder().max_capacity(100_000).build()?).build()?;
 /// let ann = cache.get(&7).await?;
 /// # Ok(())
 /// # }

@@ -24,6 +24,7 @@ mod memory;
 #[cfg(feature = "redis")]
 mod redis;
 mod turns;
+mod watches;
 
 /// A cache of values by key: in memory, on Redis, or on Redis with copies in memory.
 ///
@@ -160,8 +161,8 @@ where
     ///
     /// Returns the error of `load`, and no other. While the loads of a key fail, each caller therefore has to run
     /// its own. After a failure, one of the waiting callers loads for the others. If that fails too, they take
-    /// turns, so that at most nine loads of the key run in this process. Callers that arrive faster than these
-    /// loads fail wait longer and longer, until a load succeeds: put a timeout around the call.
+    /// turns, so that at most nine loads of the key run in this process. A caller that has waited for its turn for
+    /// a whole [`load_timeout`](SimpleBuilder::load_timeout) runs its load anyway.
     ///
     /// # Cancel safety
     ///

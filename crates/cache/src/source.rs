@@ -110,7 +110,7 @@ where
 ///     // Rows that never change have one version.
 ///     async move { Ok(capitals.get(&*country).map_or(Row::ABSENT, |name| Row::new(*name, Version::MAX))) }
 /// };
-/// let cache = Cache::builder(ReadOnly::new(Reads::Latest, load), Memory::builder().capacity(100).build()?).build()?;
+/// let cache = Cache::builder(ReadOnly::new(Reads::Latest, load), Memory::builder().max_capacity(100).build()?).build()?;
 /// assert_eq!(cache.get(&"Peru".to_owned()).await?, Some("Lima"));
 /// # Ok(())
 /// # }

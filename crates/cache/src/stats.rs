@@ -24,6 +24,9 @@ macro_rules! counters {
 
         impl Counters {
             pub(crate) fn new(backend: &'static str, cache: &str) -> Self {
+                #[cfg(feature = "metrics")]
+                backends::telemetry::kit::describe_counter(METRIC, "Reads, loads and invalidations of a cache, by outcome.");
+
                 Self { $($name: StripedCounter::new(backend, cache, stringify!($name)),)* }
             }
 
@@ -83,6 +86,9 @@ counters! {
     store_errors,
 }
 
+#[cfg(feature = "metrics")]
+const METRIC: &str = "patterns.cache.events";
+
 const STRIPES: usize = 8;
 
 /// A counter for many threads. It is the sum of several *stripes*, each in a cache line of its own, and a
@@ -118,10 +124,7 @@ impl StripedCounter {
             #[cfg(feature = "metrics")]
             metric: {
                 use backends::telemetry::{BACKEND, NAME, OUTCOME, kit::Counter};
-                Counter::new(
-                    "patterns.cache.events",
-                    &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)],
-                )
+                Counter::new(METRIC, &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)])
             },
         }
     }

@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 
 /// Runs each case with both policies.
 fn memory() -> Setup<Case> {
-    let builder = || Memory::builder().capacity(1_000);
+    let builder = || Memory::builder().max_capacity(1_000);
     let capability = |memory: Memory<String, String>| memory.capability();
     let capability = builder()
         .build()

@@ -57,7 +57,7 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
         }
     });
 
-    let store = cache::Memory::builder().capacity(10_000).build()?;
+    let store = cache::Memory::builder().max_capacity(10_000).build()?;
     let cache = Cache::builder(prices, store).name("prices").build()?;
 
     let price = async move |Path(item): Path<u64>| {

@@ -103,7 +103,7 @@ where
     K: Hash + Eq + Clone + Send + Sync + 'static,
 {
     let memory = Memory::builder()
-        .capacity(CAPACITY)
+        .max_capacity(CAPACITY)
         .policy(policy)
         .build::<K, u64>()?;
     for (value, key) in (0..).zip(keys) {

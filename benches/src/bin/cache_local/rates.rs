@@ -103,7 +103,7 @@ fn run(name: &'static str, keys: &[u64], len: impl Fn() -> usize + Sync, read: i
 /// Uses the store in the same way as a cache: a miss takes a lease, and then fills the entry.
 fn ours(name: &'static str, policy: Policy, keys: &[u64]) -> Result<Rate, BoxError> {
     let memory = Memory::builder()
-        .capacity(CAPACITY)
+        .max_capacity(CAPACITY)
         .policy(policy)
         .build::<u64, u64>()?;
     let request = LeaseRequest {

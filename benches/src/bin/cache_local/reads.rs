@@ -55,8 +55,8 @@ pub(crate) fn cases(
 /// Returns caches that read `choose(key)`, and check the value.
 fn subjects(choose: impl Fn(u64) -> u64 + Copy + Sync + 'static) -> Result<Vec<Subject<u64>>, BoxError> {
     let source = ReadOnly::new(Reads::Latest, |key: u64| ready(Ok(Row::new(key, Version::MAX))));
-    let ours = Cache::builder(source, Memory::builder().capacity(CAPACITY).build()?)
-        .ttl(TTL)
+    let ours = Cache::builder(source, Memory::builder().max_capacity(CAPACITY).build()?)
+        .time_to_live(TTL)
         .build()?;
     let peer = quick_cache::sync::Cache::<u64, u64>::new(CAPACITY);
     Ok(vec![

@@ -77,7 +77,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let store = RedisStore::<String, Bytes>::builder().prefix(PREFIX).build(redis);
     let hour = std::time::Duration::from_secs(3_600);
     let cache: Client = Cache::builder(Same(vec![b'x'; args.payload].into()), store)
-        .ttl(hour)
+        .time_to_live(hour)
         .build()?;
     for from in (0..KEYS).step_by(1_000) {
         let keys: Vec<String> = (from..from + 1_000).map(name).collect();

@@ -67,7 +67,7 @@ impl EntryArgs {
         let capacity = usize::try_from(self.capacity(rows)).context("too many entries for this machine")?;
         Ok(Arc::new(
             Memory::builder()
-                .capacity(capacity)
+                .max_capacity(capacity)
                 .policy(self.policy.unwrap_or_default())
                 .build()?,
         ))
@@ -95,7 +95,7 @@ impl EntryArgs {
         };
 
         Cache::builder(source, store)
-            .ttl(self.ttl)
+            .time_to_live(self.ttl)
             .negative_ttl(negative_ttl)
             .max_pending(MAX_PENDING_INVALIDATIONS)
             .seed(seed)

@@ -24,7 +24,7 @@ impl ReplayCache {
         let clock = ManualClock::new();
         // Keys fall into shards at random. With one, the result is the same on each machine.
         let store = Memory::builder()
-            .capacity(entries.try_into().context("too many entries for this machine")?)
+            .max_capacity(entries.try_into().context("too many entries for this machine")?)
             .policy(policy)
             .shards(1)
             .clock(clock.clone())

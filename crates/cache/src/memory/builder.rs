@@ -1,6 +1,7 @@
 //! The builder of a store in memory.
 
 use std::{
+    fmt,
     hash::Hash,
     sync::{
         Arc, OnceLock,
@@ -18,7 +19,7 @@ use super::{BACKEND, CachePadded, HashBuilder, Memory, Policy, shard::Shard, wei
 pub(crate) const DEFAULT_CAPACITY: usize = 100_000;
 const MAX_CAPACITY: usize = 1 << 31;
 /// The minimum number of entries that justifies another shard.
-const MIN_SHARD_CAPACITY: usize = 512;
+pub(super) const MIN_SHARD_CAPACITY: usize = 512;
 const MAX_SHARDS: usize = 1 << 12;
 
 /// Builds a [`Memory`] store.
@@ -28,6 +29,13 @@ pub struct MemoryBuilder<C = CoarseClock> {
     policy: Policy,
     shards: Option<usize>,
     clock: ClockChoice<C>,
+}
+
+/// Builds a [`Memory`] store with a [maximum weight](MemoryBuilder::max_weight).
+#[must_use]
+pub struct WeightedBuilder<K, V, C = CoarseClock> {
+    builder: MemoryBuilder<C>,
+    limit: WeightLimit<K, V>,
 }
 
 #[derive(Clone, Debug)]
@@ -76,7 +84,7 @@ fn shared_clock() -> Result<CoarseClock> {
 impl<C: Clock> MemoryBuilder<C> {
     /// Sets the maximum number of entries.
     #[must_use]
-    pub fn capacity(self, entries: usize) -> Self {
+    pub fn max_capacity(self, entries: usize) -> Self {
         Self {
             capacity: entries,
             ..self
@@ -134,10 +142,12 @@ impl<C: Clock> MemoryBuilder<C> {
         self.build_with(None)
     }
 
-    /// Builds a store that also limits the total weight of all values to `max`. `weigh` returns
-    /// the weight of a value, such as its length in bytes. When the limit is exceeded, the policy selects
-    /// values to evict. While a value is being stored, the total may exceed the limit by that value. A value
-    /// that is heavier than `max` is refused with [`Invalid`](ErrorKind::Invalid).
+    /// Also limits the total weight of all values to `max`. `weigh` returns the weight of a value, such as its
+    /// length in bytes. Call this last, because it fixes the types of keys and values.
+    ///
+    /// When the limit is exceeded, the policy selects values to evict. While a value is being stored, the total
+    /// may exceed the limit by that value. A value that is heavier than `max` is refused with
+    /// [`Invalid`](ErrorKind::Invalid).
     ///
     /// `weigh` is called under the lock of a shard, and more than once for a value. It must always return the
     /// same weight for the same value.
@@ -146,29 +156,19 @@ impl<C: Clock> MemoryBuilder<C> {
     /// use std::sync::Arc;
     ///
     /// // Pages of at most 64 MiB.
-    /// let pages = cache::Memory::builder().build_with_weigher(64 << 20, |_: &String, page: &Arc<str>| page.len())?;
+    /// let pages = cache::Memory::builder().max_weight(64 << 20, |_: &String, page: &Arc<str>| page.len()).build()?;
     /// # let _: cache::Memory<String, Arc<str>> = pages;
     /// # Ok::<(), cache::Error>(())
     /// ```
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](ErrorKind::Config) if `max` is zero, or the capacity or the number of shards is invalid.
-    /// [`Unavailable`](ErrorKind::Unavailable) if the clock cannot be started.
-    pub fn build_with_weigher<K, V>(
+    pub fn max_weight<K, V>(
         self,
         max: u64,
         weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static,
-    ) -> Result<Memory<K, V, C>>
-    where
-        K: Clone + Eq + Hash,
-        V: Clone,
-    {
-        if max == 0 {
-            let message = "the maximum weight must be above zero";
-            return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
+    ) -> WeightedBuilder<K, V, C> {
+        WeightedBuilder {
+            builder: self,
+            limit: WeightLimit::new(max, Box::new(weigh)),
         }
-        self.build_with(Some(Arc::new(WeightLimit::new(max, Box::new(weigh)))))
     }
 
     pub(crate) fn build_with<K, V>(
@@ -212,6 +212,23 @@ impl<C: Clock> MemoryBuilder<C> {
         ))
     }
 }
+
+impl<K: Clone + Eq + Hash, V: Clone, C: Clock> WeightedBuilder<K, V, C> {
+    /// Builds the store.
+    ///
+    /// # Errors
+    ///
+    /// As [`MemoryBuilder::build`], and [`Config`](ErrorKind::Config) if the maximum weight is zero.
+    pub fn build(self) -> Result<Memory<K, V, C>> {
+        if self.limit.limit() == 0 {
+            let message = "the maximum weight must be above zero";
+            return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
+        }
+        self.builder.build_with(Some(Arc::new(self.limit)))
+    }
+}
+
+backends::impl_debug!(<K, V, C: fmt::Debug> WeightedBuilder { builder, limit });
 
 impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
     /// Creates a store with the default settings, and the valid capacity that is nearest to `capacity`.

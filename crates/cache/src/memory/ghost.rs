@@ -29,6 +29,10 @@ impl Ghost {
         }
     }
 
+    pub(super) const fn capacity(&self) -> usize {
+        self.capacity
+    }
+
     /// Remembers the key with this `hash`. If the ring is full, the oldest key is forgotten.
     pub(super) fn insert(&mut self, hash: u64) {
         if self.capacity == 0 {

@@ -25,6 +25,7 @@ use std::{
 
 use hashbrown::HashTable;
 
+pub(super) use self::by_weight::Group;
 use super::{
     HashBuilder, NO_IDLE_TIME, Policy, ShardStats,
     ghost::Ghost,
@@ -36,6 +37,8 @@ use crate::{
     Entry, Floor,
     slot::{Admission, Content, FillResponse, LeaseResponse, LeaseToken, Slot},
 };
+
+mod by_weight;
 
 /// The table and the queues refer to nodes by their index.
 #[repr(C)]
@@ -56,6 +59,10 @@ pub(super) struct Shard<K, V> {
     capacity: usize,
     policy: Policy,
     weight_limit: Option<Arc<WeightLimit<K, V>>>,
+    /// With a weight limit, when the node at the same index entered its queue, in the order of the whole store.
+    places: Vec<u64>,
+    /// The node that was filled last.
+    newest: Option<u32>,
 }
 
 pub(super) struct Node<K, V> {
@@ -104,6 +111,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             policy,
             stats: ShardStats::default(),
             weight_limit,
+            places: Vec::new(),
+            newest: None,
         }
     }
 
@@ -425,7 +434,12 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     #[inline]
     fn record_use(&mut self, index: u32) {
         match self.policy {
-            Policy::Lru => self.queues.move_to_front_within(index, Queue::Main),
+            Policy::Lru => {
+                self.queues.move_to_front_within(index, Queue::Main);
+                if let Some(weight_limit) = &self.weight_limit {
+                    self.places[index as usize] = weight_limit.latest_place();
+                }
+            }
             Policy::S3Fifo => self.queues.record_use(index),
         }
     }
@@ -433,22 +447,39 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Moves an entry that was filled to its queue. Under S3-FIFO, an entry that had content before keeps its
     /// place.
     fn record_fill(&mut self, lookup: Lookup<'_>, index: u32) {
+        self.newest = Some(index);
+
         match (self.policy, self.queues.queue(index)) {
-            (Policy::Lru, _) => self.queues.move_to_front(index, Queue::Main),
+            (Policy::Lru, _) => self.move_to_front(index, Queue::Main),
             (Policy::S3Fifo, Queue::Bare) => {
                 let skips_small =
                     self.is_cold && self.queues.len(Queue::Small) >= small_capacity(self.capacity);
-                let queue = if skips_small || self.ghost.remove(lookup.hash) {
+                let queue = if skips_small || self.was_evicted(lookup.hash) {
                     Queue::Main
                 } else {
                     Queue::Small
                 };
 
-                self.queues.move_to_front(index, queue);
+                self.move_to_front(index, queue);
                 self.queues.set_uses(index, 0);
             }
             (Policy::S3Fifo, Queue::Small | Queue::Main) => (),
         }
+    }
+
+    /// Moves an entry with content to the front of `queue`.
+    #[inline]
+    fn move_to_front(&mut self, index: u32, queue: Queue) {
+        self.queues.move_to_front(index, queue);
+        if let Some(weight_limit) = &self.weight_limit {
+            self.set_place(index, weight_limit.next_place());
+        }
+    }
+
+    /// Returns whether a ghost remembers the key with this `hash`, and lets it forget the key.
+    fn was_evicted(&mut self, hash: u64) -> bool {
+        let by_weight = self.weight_limit.as_ref();
+        self.ghost.remove(hash) || by_weight.is_some_and(|limit| limit.forget_evicted(hash))
     }
 
     fn has_ended(&self, now: u64, index: u32) -> bool {
@@ -482,41 +513,25 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     fn evict(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
         let index = self.select_victim(lookup.now)?;
-        self.evict_index(lookup, index)
-    }
-
-    /// Evicts an entry with content, if there is one, to reduce the weight.
-    pub(super) fn evict_content(&mut self, lookup: Lookup<'_>) -> Evicted<K, V> {
-        let index = match self.policy {
-            Policy::Lru => self.queues.back(Queue::Main),
-            // There may be far fewer entries than the capacity allows.
-            // The size of the small queue therefore follows from the actual number.
-            Policy::S3Fifo => self.select_s3_fifo_victim(
-                lookup.now,
-                self.queues.len(Queue::Small) + self.queues.len(Queue::Main),
-            ),
-        };
-
-        self.evict_index(lookup, index?)
-    }
-
-    fn evict_index(&mut self, lookup: Lookup<'_>, index: u32) -> Evicted<K, V> {
         let hash = lookup.hasher.hash_one(&self.nodes[index as usize].as_ref()?.key);
-        let queue = self.queues.queue(index);
+
+        if self.count_eviction(lookup.now, index) && self.queues.queue(index) == Queue::Small {
+            self.ghost.insert(hash);
+        }
+        self.remove_node(hash, index)
+    }
+
+    /// Counts the eviction of the node at `index`. Returns `false` if the node had ended anyway.
+    fn count_eviction(&mut self, now: u64, index: u32) -> bool {
         self.is_cold = false;
 
-        if self.has_ended(lookup.now, index) {
-            if queue != Queue::Bare {
-                self.stats.expired += 1;
-            }
-        } else {
+        let has_ended = self.has_ended(now, index);
+        if !has_ended {
             self.stats.evicted += 1;
-            if queue == Queue::Small {
-                self.ghost.insert(hash);
-            }
+        } else if self.queues.queue(index) != Queue::Bare {
+            self.stats.expired += 1;
         }
-
-        self.remove_node(hash, index)
+        !has_ended
     }
 
     /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they
@@ -538,14 +553,13 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
         let with_content = match self.policy {
             Policy::Lru => self.queues.back(Queue::Main),
-            Policy::S3Fifo => self.select_s3_fifo_victim(now, self.capacity),
+            Policy::S3Fifo => self.select_s3_fifo_victim(now),
         };
         with_content.or(oldest_bare)
     }
 
-    /// Selects an entry by S3-FIFO, for queues that hold `capacity` entries. Entries that it passes over move
-    /// to the front of the main queue.
-    fn select_s3_fifo_victim(&mut self, now: u64, capacity: usize) -> Option<u32> {
+    /// Selects an entry by S3-FIFO. Entries that it passes over move to the front of the main queue.
+    fn select_s3_fifo_victim(&mut self, now: u64) -> Option<u32> {
         // An entry that has ended goes first.
         for queue in [Queue::Small, Queue::Main] {
             if let Some(oldest) = self.queues.back(queue)
@@ -555,7 +569,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             }
         }
 
-        let small_limit = small_capacity(capacity);
+        let small_limit = small_capacity(self.capacity);
         loop {
             let oldest_small = self.queues.back(Queue::Small);
             let oldest_main = self.queues.back(Queue::Main);
@@ -566,18 +580,28 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             } else {
                 oldest_main.or(oldest_small)?
             };
-            let uses = self.queues.uses(index);
 
-            // An entry that was used more than once in the small queue moves to the main one. There, each use
-            // buys it another round.
-            match self.queues.queue(index) {
-                Queue::Small if uses > 1 => self.queues.set_uses(index, 0),
-                Queue::Main if uses > 0 => self.queues.set_uses(index, uses - 1),
-                _ => return Some(index),
+            if !self.keep_if_used(index) {
+                return Some(index);
             }
-
-            self.queues.move_to_front(index, Queue::Main);
         }
+    }
+
+    /// Moves the oldest entry of a queue to the front of the main queue if it has earned that, which only happens
+    /// under S3-FIFO. Returns whether it has.
+    fn keep_if_used(&mut self, index: u32) -> bool {
+        let uses = self.queues.uses(index);
+
+        // An entry that was used more than once in the small queue moves to the main one. There, each use buys it
+        // another round.
+        match self.queues.queue(index) {
+            Queue::Small if uses > 1 => self.queues.set_uses(index, 0),
+            Queue::Main if uses > 0 => self.queues.set_uses(index, uses - 1),
+            _ => return false,
+        }
+
+        self.move_to_front(index, Queue::Main);
+        true
     }
 }
 

@@ -1,6 +1,10 @@
 //! Tracks the total weight of the values in a store in memory, if the user has limited it.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+
+use super::ghost::Ghost;
 
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
@@ -9,7 +13,11 @@ pub(crate) struct WeightLimit<K, V> {
     weigh: Weigh<K, V>,
     max: u64,
     total: AtomicU64,
-    next_shard: AtomicUsize,
+    /// Counts the entries that have entered a queue in any shard.
+    places: AtomicU64,
+    /// The keys that were evicted for their weight. The ghost of a shard is sized by its capacity, which may be far
+    /// above the number of values that fit.
+    ghost: Mutex<Ghost>,
 }
 
 impl<K, V> WeightLimit<K, V> {
@@ -18,7 +26,8 @@ impl<K, V> WeightLimit<K, V> {
             weigh,
             max,
             total: AtomicU64::new(0),
-            next_shard: AtomicUsize::new(0),
+            places: AtomicU64::new(0),
+            ghost: Mutex::new(Ghost::new(0)),
         }
     }
 
@@ -55,9 +64,28 @@ impl<K, V> WeightLimit<K, V> {
         self.total.load(Relaxed)
     }
 
-    /// Returns the shard, out of `count`, that must evict an entry next.
-    pub(super) fn next_shard(&self, count: usize) -> usize {
-        self.next_shard.fetch_add(1, Relaxed) % count
+    /// Returns a place after all earlier ones.
+    pub(super) fn next_place(&self) -> u64 {
+        self.places.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Returns the last place again, so that hits write to no memory that shards share.
+    pub(super) fn latest_place(&self) -> u64 {
+        self.places.load(Relaxed)
+    }
+
+    /// Remembers an evicted key for about as many evictions as the store has `entries`.
+    pub(super) fn remember_evicted(&self, hash: u64, entries: usize) {
+        let mut ghost = self.ghost.lock();
+        if !(entries / 2..=entries * 2).contains(&ghost.capacity()) {
+            *ghost = Ghost::new(entries);
+        }
+        ghost.insert(hash);
+    }
+
+    /// Returns whether the key was evicted recently, and forgets it.
+    pub(super) fn forget_evicted(&self, hash: u64) -> bool {
+        self.ghost.lock().remove(hash)
     }
 }
 

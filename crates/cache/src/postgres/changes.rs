@@ -93,7 +93,7 @@ where
     /// ```no_run
     /// # use cache::{Cache, Memory, PostgresSource};
     /// # async fn f(users: PostgresSource<i64, String>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let cache = Cache::builder(users, Memory::builder().capacity(100_000).build()?).build()?;
+    /// let cache = Cache::builder(users, Memory::builder().max_capacity(100_000).build()?).build()?;
     /// let follower = cache.clone();
     /// tokio::spawn(async move {
     ///     if let Err(error) = follower.follow_changes().await {

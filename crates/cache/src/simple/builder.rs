@@ -11,6 +11,7 @@ use super::{
     expiry::Expiry,
     memory::{ExpiryClock, MemoryEntries, SharedStore},
     turns::Turns,
+    watches::Watches,
 };
 use crate::{
     Codec, Key, Memory,
@@ -127,7 +128,8 @@ where
     /// Such reads are counted in [`Stats::stale_hits`](crate::Stats::stale_hits).
     ///
     /// - If a load fails, its callers get the value whose lifetime has ended, in place of the error. A value that
-    ///   was invalidated or has been idle is never returned.
+    ///   was invalidated or has been idle is never returned. On Redis, a call that is already running notices only
+    ///   the invalidations of this cache and its clones.
     /// - If Redis fails, reads get the [local copy](Self::local_copies), without a load. It may have missed the
     ///   changes of other processes.
     ///
@@ -278,6 +280,7 @@ where
         Arc::new(SharedStore {
             memory,
             flights: Flights::new(),
+            watches: Watches::new(),
         })
     }
 

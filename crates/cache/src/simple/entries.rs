@@ -7,6 +7,7 @@ use std::{convert::Infallible, hash::Hash};
 
 use backends::Result;
 
+use super::watches::Watches;
 use crate::{
     BoxFuture,
     flights::{Flights, Leader},
@@ -19,6 +20,9 @@ use crate::{
 /// values that can be encoded.
 pub(super) trait Entries<K, V>: Send + Sync {
     fn flights(&self) -> &Flights<K, V>;
+
+    /// Returns `None` if this cache serves no stale values.
+    fn watches(&self) -> Option<&Watches<K>>;
 
     fn counters(&self) -> &Counters;
 

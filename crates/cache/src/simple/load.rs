@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{
     Inner,
     entries::{BoxLease, Entries, Lease, Lookup},
+    watches::Watch,
 };
 use crate::{
     deadlock::{self, WaitGuard},
@@ -51,6 +52,12 @@ impl<E: Send + Sync + 'static> ErrorSharing<Arc<E>> {
     };
 }
 
+/// The value that a read may return if its load fails.
+struct Stale<'a, K: Eq + Hash, V> {
+    value: V,
+    watch: Watch<'a, K>,
+}
+
 /// Returns the value of a key that is not in the memory of this process.
 ///
 /// No `E` lives across an `await` here. The future is therefore `Send` even if `E` is not.
@@ -65,11 +72,13 @@ where
     V: Clone + Send + Sync + 'static,
 {
     let entries = cache.entries();
+    let watch = entries.watches().map(|watches| watches.watch(&key));
     let (stale, lease) = match entries.get(&key, true).await {
         Lookup::Hit(value) => return Ok(value),
         Lookup::Miss(stale) => (stale, None),
         Lookup::Leased(lease) => (None, Some(lease)),
     };
+    let stale = stale.zip(watch).map(|(value, watch)| Stale { value, watch });
 
     // This future runs only if the caller becomes the leader, or gives up waiting.
     let load = pin!(run_and_count(entries.counters(), load));
@@ -88,7 +97,7 @@ async fn follow_or_lead<K, V, E>(
     key: &K,
     load: impl Future<Output = Result<V, E>> + Unpin,
     sharing: &ErrorSharing<E>,
-    stale: Option<&V>,
+    stale: Option<&Stale<'_, K, V>>,
     mut lease: Option<BoxLease<'_, V>>,
 ) -> Result<V, E>
 where
@@ -197,7 +206,8 @@ where
     V: Clone + Send + Sync + 'static,
 {
     let entries = cache.entries();
-    let turn = cache.turns.wait(key).await;
+    // If callers arrive faster than their loads fail, the queue would otherwise grow without end.
+    let turn = timeout(cache.load_timeout, cache.turns.wait(key)).await;
 
     let mut loading = pin!(lead(
         entries,
@@ -303,9 +313,11 @@ async fn run_and_count<V, E>(counters: &Counters, load: impl Future<Output = Res
     loaded
 }
 
-/// Returns the stale value for a read whose load has failed, and counts it.
-fn serve_stale<V: Clone>(counters: &Counters, stale: Option<&V>) -> Option<V> {
-    stale.inspect(|_| counters.stale_hits.increment()).cloned()
+/// Returns the stale value for a read whose load has failed, unless its key has changed meanwhile.
+fn serve_stale<K: Eq + Hash, V: Clone>(counters: &Counters, stale: Option<&Stale<'_, K, V>>) -> Option<V> {
+    let stale = stale.filter(|stale| stale.watch.is_unchanged())?;
+    counters.stale_hits.increment();
+    Some(stale.value.clone())
 }
 
 /// Detects deadlocks between loads that read the cache themselves. If the caller is such a load, records that

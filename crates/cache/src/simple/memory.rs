@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::{
     entries::{BoxLease, Entries, Lease, Lookup},
     expiry::Expiry,
+    watches::Watches,
 };
 use crate::{
     BoxFuture, Fill, FillResponse, LeaseToken, Memory,
@@ -48,6 +49,7 @@ pub(super) struct MemoryEntries<K, V> {
 pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
+    pub(super) watches: Watches<K>,
 }
 
 /// The clock by which entries expire.
@@ -121,6 +123,10 @@ where
         &self.shared.flights
     }
 
+    fn watches(&self) -> Option<&Watches<K>> {
+        (self.stale_ms > 0).then_some(&self.shared.watches)
+    }
+
     fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -177,12 +183,14 @@ where
             // The old value must not stay.
             None => self.shared.memory.remove_now(&key),
         }
+        self.shared.watches.changed(&key);
         Box::pin(ready(Ok(())))
     }
 
     fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
         self.shared.flights.detach(&key);
         self.shared.memory.remove_now(&key);
+        self.shared.watches.changed(&key);
         self.counters.invalidations.increment();
         Box::pin(ready(Ok(())))
     }
@@ -190,6 +198,7 @@ where
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
         self.shared.flights.detach_all();
         self.shared.memory.clear();
+        self.shared.watches.changed_all();
         Box::pin(ready(Ok(())))
     }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{
     entries::{BoxLease, Entries, Lease, Lookup},
     expiry::Expiry,
+    watches::Watches,
 };
 use crate::{
     BoxFuture, Cache, Codec, Entry, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
@@ -175,6 +176,7 @@ struct Server<K: Key, V, T> {
     cache: Arc<Inner<K, V, NoSource, T>>,
     copies: Option<Arc<LocalCopies<K, V>>>,
     expiry: Expiry<K, V>,
+    watches: Arc<Watches<K>>,
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V, T> {
@@ -195,6 +197,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V
             cache,
             copies,
             expiry: settings.expiry,
+            watches: Arc::new(Watches::new()),
         })
     }
 
@@ -290,6 +293,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
         &self.cache.flights
     }
 
+    fn watches(&self) -> Option<&Watches<K>> {
+        (self.expiry.stale_ms() > 0).then_some(&self.watches)
+    }
+
     fn counters(&self) -> &Counters {
         &self.cache.counters
     }
@@ -326,6 +333,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
         let cache = Arc::clone(&self.cache);
+        let watches = Arc::clone(&self.watches);
         let fill = self.expiry.to_fill(&key, value);
 
         Box::pin(self.run_change("insert", async move {
@@ -341,15 +349,20 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
                 drop(cache.invalidate(&key, Floor::UNKNOWN).await);
             }
 
+            watches.changed(&key);
             stored
         }))
     }
 
     fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
         let cache = Arc::clone(&self.cache);
+        let watches = Arc::clone(&self.watches);
 
         Box::pin(self.run_change("invalidate", async move {
-            match cache.invalidate(&key, Floor::UNKNOWN).await {
+            let invalidated = cache.invalidate(&key, Floor::UNKNOWN).await;
+            watches.changed(&key);
+
+            match invalidated {
                 Ok(_) => Ok(()),
                 Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, .. }) => Err(error),
                 Err(other) => Err(Error::transient(other)),
@@ -367,6 +380,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
             if let Some(copies) = &self.copies {
                 copies.clear();
             }
+            self.watches.changed_all();
             cleared.map(|_| ())
         })
     }

@@ -78,7 +78,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
             .weight_limit
             .map(|limit| Arc::new(limit.for_wrapper(|copy: &LocalCopy<V>| copy.value.as_ref())));
         let memory = Memory::builder()
-            .capacity(self.capacity)
+            .max_capacity(self.capacity)
             .build_with(weight_limit)?;
 
         Tiered::with_memory(memory, self.shared, self.ttl, self.stale_if_error)

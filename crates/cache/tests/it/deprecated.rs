@@ -1,4 +1,4 @@
-//! The names of release 0.1.0 keep working.
+//! The names of earlier releases keep working.
 #![expect(deprecated, unused_qualifications, reason = "the old names are the subject")]
 
 use std::{num::NonZeroU64, time::Duration};
@@ -10,8 +10,15 @@ use cache::{
 #[test]
 fn old_names_lead_to_the_new_ones() {
     let memory = Memory::builder()
+        .capacity(7)
         .build_weighed(100, |_: &u64, _: &u64| 1)
         .unwrap();
+    assert_eq!(memory.capacity(), 7);
+    assert!(
+        Memory::builder()
+            .build_with_weigher(0, |_: &u64, _: &u64| 1)
+            .is_err()
+    );
     assert!(memory.capability().gives(Ack::None));
 
     let token: slot::Token = Token(NonZeroU64::MIN);
@@ -37,7 +44,7 @@ fn old_names_lead_to_the_new_ones() {
     assert_eq!(filled, Filled::Stored);
 
     let source = ReadOnly::new(Reads::MayLag, async |key: u64| Ok(Row::new(key, Version::MAX)));
-    let cache = Cache::builder(source, memory).build().unwrap();
+    let cache = Cache::builder(source, memory).ttl(ttl).build().unwrap();
     assert_eq!(cache.gaps(), [Gap::ReplicaLag]);
     assert_eq!(cache.not_kept(), None);
 }

@@ -25,7 +25,7 @@ type Client<T = Arc<Local>> = Cache<u64, String, Rows, T>;
 fn local() -> (ManualClock, Arc<Local>) {
     let clock = ManualClock::new();
     let memory = Memory::builder()
-        .capacity(1_000)
+        .max_capacity(1_000)
         .clock(clock.clone())
         .build()
         .unwrap();
@@ -335,7 +335,7 @@ async fn a_database_that_is_down_is_not_asked_at_every_stale_read() {
     let rows = Rows::new().with(1, "old");
     let (clock, store) = local();
     let cache = exact(&rows, &store)
-        .ttl(ms(100))
+        .time_to_live(ms(100))
         .stale_for(ms(3_600_000))
         .build()
         .unwrap();
@@ -375,7 +375,7 @@ async fn a_database_that_is_down_is_not_asked_at_every_stale_read() {
 async fn the_longest_lifetime_is_one() {
     let rows = Rows::new().with(1, "one");
     let cache = exact(&rows, &local().1)
-        .ttl(Duration::MAX)
+        .time_to_live(Duration::MAX)
         .stale_for(Duration::MAX)
         .jitter(0.1)
         .build()
@@ -420,7 +420,7 @@ async fn an_absent_row_is_remembered_no_longer_than_its_own_time() {
     let rows = Rows::new();
     let (clock, store) = local();
     let cache = exact(&rows, &store)
-        .ttl(ms(5_000))
+        .time_to_live(ms(5_000))
         .stale_for(ms(5_000))
         .negative_ttl(Some(ms(100)));
     let cache = cache.build().unwrap();
@@ -438,7 +438,7 @@ async fn something_stale_is_served_while_one_loads_it_anew() {
     let rows = Rows::new().with(1, "one");
     let (clock, store) = local();
     let cache = exact(&rows, &store)
-        .ttl(ms(100))
+        .time_to_live(ms(100))
         .stale_for(ms(1_000))
         .build()
         .unwrap();
@@ -479,7 +479,7 @@ async fn what_a_write_made_stale_is_not_served_while_it_is_loaded() {
     let rows = Rows::new().with(1, "one");
     let (clock, store) = local();
     let cache = exact(&rows, &store)
-        .ttl(ms(100))
+        .time_to_live(ms(100))
         .stale_for(ms(1_000))
         .build()
         .unwrap();
@@ -507,7 +507,7 @@ async fn entries_are_loaded_anew_before_they_become_stale() {
     let eager = Cache::builder(rows.clone(), Arc::clone(&store))
         .jitter(0.0)
         .early_refresh(1_000.0)
-        .ttl(ms(10_000));
+        .time_to_live(ms(10_000));
     let cache = eager.build().unwrap();
 
     cache.get(&1).await.unwrap();
@@ -536,7 +536,7 @@ async fn what_was_filled_together_does_not_expire_together() {
     let builder = Cache::builder(rows.clone(), Arc::clone(&store))
         .jitter(0.5)
         .early_refresh(0.0)
-        .ttl(ms(1_000));
+        .time_to_live(ms(1_000));
     let cache = builder.seed(1).build().unwrap();
     let keys: Vec<u64> = (0..500).collect();
 

@@ -16,7 +16,7 @@ fn hash(key: u64) -> u64 {
 }
 
 fn client(rows: &Rows, filter: &Local) -> Client {
-    let store = Memory::builder().capacity(1_000).build().unwrap();
+    let store = Memory::builder().max_capacity(1_000).build().unwrap();
     Cache::builder(rows.clone(), store)
         .filter(Arc::new(filter.clone()), HASHER)
         .build()

@@ -10,6 +10,7 @@ use clock::{ManualClock, Time};
 
 mod bound;
 mod order;
+mod weight;
 
 type Store = Memory<u64, u64, ManualClock>;
 
@@ -47,7 +48,7 @@ fn lasting(value: u64, keep: Duration) -> Fill<u64> {
 fn store(capacity: usize, policy: Policy) -> (Store, ManualClock) {
     let clock = ManualClock::at(Time::ZERO + Duration::from_secs(1_000));
     let builder = Memory::builder()
-        .capacity(capacity)
+        .max_capacity(capacity)
         .policy(policy)
         .shards(1)
         .clock(clock.clone());
@@ -63,13 +64,19 @@ const POLICIES: [Policy; 2] = [Policy::Lru, Policy::S3Fifo];
 #[test]
 fn refuses_what_cannot_work() {
     let kind = |builder: cache::MemoryBuilder| builder.build::<u64, u64>().unwrap_err().kind();
-    assert_eq!(kind(Memory::builder().capacity(0)), ErrorKind::Config);
-    assert_eq!(kind(Memory::builder().capacity(usize::MAX)), ErrorKind::Config);
+    assert_eq!(kind(Memory::builder().max_capacity(0)), ErrorKind::Config);
+    assert_eq!(
+        kind(Memory::builder().max_capacity(usize::MAX)),
+        ErrorKind::Config
+    );
 
     for shards in [0, 3, 8_192] {
         assert_eq!(kind(Memory::builder().shards(shards)), ErrorKind::Config);
     }
-    assert_eq!(kind(Memory::builder().capacity(3).shards(4)), ErrorKind::Config);
+    assert_eq!(
+        kind(Memory::builder().max_capacity(3).shards(4)),
+        ErrorKind::Config
+    );
 }
 
 #[test]

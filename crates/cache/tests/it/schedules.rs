@@ -8,6 +8,7 @@ use clock::ManualClock;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
 mod bounds;
+mod options;
 mod world;
 
 use world::{Chance, Database, Far, KEYS, Rules};
@@ -87,7 +88,7 @@ async fn schedule(rules: Rules, seed: u64) -> (bool, bool, bool) {
 
     let memory = Arc::new(
         Memory::builder()
-            .capacity(64)
+            .max_capacity(64)
             .clock(clock.clone())
             .build()
             .unwrap(),
@@ -271,7 +272,7 @@ fn a_lagging_replica_is_closed_by_the_floor_until_that_is_evicted_or_ends_which_
     let database = Database::new(lags, Chance::new(0));
     assert_eq!(database.reads(), Reads::MayLag);
 
-    let memory = Memory::builder().capacity(1).build().unwrap();
+    let memory = Memory::builder().max_capacity(1).build().unwrap();
     let cache = Cache::builder(Arc::new(database), memory)
         .build::<u64, u64>()
         .unwrap();

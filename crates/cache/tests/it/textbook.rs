@@ -20,7 +20,10 @@ fn lru_evicts_as_its_textbook_form() {
         let capacity = random.of(&[1, 4, 12]);
         let mut textbook = Lru::new(capacity, 60);
 
-        let builder = Memory::builder().capacity(capacity).policy(Policy::Lru).shards(1);
+        let builder = Memory::builder()
+            .max_capacity(capacity)
+            .policy(Policy::Lru)
+            .shards(1);
         let store: Memory<u64, u64, _> = builder.clock(ManualClock::new()).build().unwrap();
 
         for read in 0..500 {

@@ -11,6 +11,7 @@ use cache::{
     Tiered, TieredBuilder, Version,
 };
 use parking_lot::Mutex;
+use testkit::SplitMix64;
 use tokio::sync::{Semaphore, mpsc};
 
 const LONG: Duration = Duration::from_secs(1_000);
@@ -103,7 +104,7 @@ async fn tiered_with(
 ) -> Tiered<u64, String, Shared> {
     let (tell, told) = mpsc::channel(8);
     tell.try_send(InvalidationEvent::Linked).unwrap();
-    let store = Memory::builder().capacity(100).build().unwrap();
+    let store = Memory::builder().max_capacity(100).build().unwrap();
 
     let shared = Shared {
         store,
@@ -242,5 +243,59 @@ async fn a_copy_that_has_ended_is_served_only_while_the_shared_store_fails() {
             .await
             .unwrap();
         store.get(&1).await.unwrap_err();
+    }
+}
+
+/// Writes the row `key`, whose value is as long as its version is high, here or in another process.
+async fn write(store: &Tiered<u64, String, Shared>, key: u64, version: usize, is_other: bool) {
+    let (shared, floor) = (store.shared(), Floor::UNKNOWN);
+    if is_other {
+        let event = InvalidationEvent::Invalidated { key, floor };
+        shared.tell.try_send(event).unwrap();
+        while shared.tell.capacity() < shared.tell.max_capacity() {
+            tokio::task::yield_now().await;
+        }
+    } else {
+        store.invalidate(&key, floor, LONG, Ack::None).await.unwrap();
+    }
+
+    let value = Some("x".repeat(version));
+    shared.store.put_now(&key, Fill { value, ..old(LONG) });
+}
+
+#[tokio::test]
+async fn no_combination_of_options_serves_a_copy_that_was_invalidated() {
+    for seed in 0..100 {
+        let mut random = SplitMix64(seed);
+        let mut either = |one, other| if random.below(2) == 0 { one } else { other };
+        let (max_age, stale_if_error) = (either(Duration::ZERO, LONG), either(Duration::ZERO, LONG));
+        let max_weight = 5 + random.below(40);
+        let store = tiered_with(max_age, |builder| {
+            let weighted = builder.max_weight(max_weight, |_, text| text.len());
+            weighted.stale_if_error(stale_if_error)
+        })
+        .await;
+
+        let mut versions = [0; 6];
+        for _ in 0..200 {
+            let key = random.below(6);
+            let version = &mut versions[key as usize];
+            match random.below(8) {
+                0 | 1 => {
+                    *version += 1;
+                    write(&store, key, *version, random.below(2) == 0).await;
+                }
+                2 => store.shared().is_down.store(random.below(2) == 0, Relaxed),
+                _ => match store.get(&key).await {
+                    Ok(entry) => {
+                        let value = entry.and_then(|entry| entry.value).unwrap_or_default();
+                        assert_eq!(value.len(), *version, "seed {seed}");
+                    }
+                    Err(_) => assert!(store.shared().is_down.load(Relaxed), "seed {seed}"),
+                },
+            }
+
+            assert!(store.stats().weight <= max_weight, "seed {seed}");
+        }
     }
 }

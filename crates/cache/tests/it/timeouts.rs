@@ -81,7 +81,7 @@ async fn a_hung_refresh_makes_room_for_the_next() {
     let clock = ManualClock::new();
     let store = Memory::builder().clock(clock.clone()).build().unwrap();
     let builder = Cache::builder(hangs_at(1), store)
-        .ttl(SECOND)
+        .time_to_live(SECOND)
         .stale_for(3_600 * SECOND);
     let cache = builder.max_refreshes(1).load_timeout(SECOND).build().unwrap();
     cache.get(&7).await.unwrap();

@@ -246,7 +246,12 @@ async fn lifetimes(url: &str) -> Result<(), Failed> {
 
         assert_eq!(ages.get_or_insert_with(&ended, async { 37 }).await, 37);
         assert_eq!(ages.get_with(&ended, async { Err("down") }).await, Ok(37));
-        ages.invalidate(&ended).await?;
+
+        // Only an invalidation of the key itself withdraws its old value, even during the load.
+        for (key, expected) in [(&valid, Ok(37)), (&ended, Err("down"))] {
+            let load = async { ages.invalidate(key).await.map_or(Ok(0), |()| Err("down")) };
+            assert_eq!(ages.get_with(&ended, load).await, expected);
+        }
         assert_eq!(ages.get_with(&ended, async { Err("down") }).await, Err("down"));
         ages.invalidate_all().await?;
     }

@@ -52,10 +52,10 @@ impl<S: Store> Cached<S> {
     ///
     /// [`Config`](ErrorKind::Config) if `links` is zero.
     pub fn new(store: S, links: usize) -> Result<Self> {
-        let memory = Memory::builder().capacity(links).build()?;
+        let memory = Memory::builder().max_capacity(links).build()?;
         // Without a negative TTL, the absence of a link is not cached.
         let cache = Cache::builder(LinkSource(store), memory)
-            .ttl(Duration::from_secs(60))
+            .time_to_live(Duration::from_secs(60))
             .negative_ttl(None);
         Ok(Self {
             cache: cache.build()?,

@@ -128,7 +128,10 @@ async fn what_cannot_work_is_refused_when_it_is_built() {
         built.map(|_| ()).unwrap_err().kind()
     };
 
-    assert_eq!(kind(|builder| builder.ttl(Duration::ZERO)), ErrorKind::Config);
+    assert_eq!(
+        kind(|builder| builder.time_to_live(Duration::ZERO)),
+        ErrorKind::Config
+    );
     assert_eq!(
         kind(|builder| builder.negative_ttl(Some(Duration::ZERO))),
         ErrorKind::Config

@@ -17,7 +17,7 @@ fn there_are_never_more_entries_than_the_capacity() {
 
     for policy in POLICIES {
         let builder = Memory::builder()
-            .capacity(CAPACITY)
+            .max_capacity(CAPACITY)
             .policy(policy)
             .clock(PreciseClock::new());
         let store = builder.build::<u64, u64>().unwrap();
@@ -124,7 +124,7 @@ fn loads_that_are_under_way_keep_their_leases_while_the_store_is_full() {
 fn shards_share_the_capacity_out_to_the_last_entry() {
     for capacity in [1, 7, 511, 512, 513, 1_024, 10_007] {
         let builder = Memory::builder()
-            .capacity(capacity)
+            .max_capacity(capacity)
             .policy(Policy::Lru)
             .clock(PreciseClock::new());
         let store = builder.build::<u64, u64>().unwrap();
@@ -139,11 +139,12 @@ fn values_never_weigh_more_than_they_may() {
 
     for policy in POLICIES {
         let builder = Memory::builder()
-            .capacity(10_000)
+            .max_capacity(10_000)
             .policy(policy)
             .clock(ManualClock::new());
         let store = builder
-            .build_with_weigher(MOST, |_: &u64, value: &Vec<u8>| value.len())
+            .max_weight(MOST, |_: &u64, value: &Vec<u8>| value.len())
+            .build()
             .unwrap();
 
         let fill = |len: u64| {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use cache::{
-    BoxFuture, Cache, Clock, DynStore, Error, Floor, Memory, ReadOnly, Reads, Row, SimpleCache, Time, Version,
+    BoxFuture, Cache, DynStore, Error, Floor, Memory, ReadOnly, Reads, Row, SimpleCache, TokioClock, Version,
 };
 use tokio::{
     task::JoinSet,
@@ -64,15 +64,6 @@ impl Database {
     }
 }
 
-#[derive(Debug)]
-struct TokioClock(Instant);
-
-impl Clock for TokioClock {
-    fn now(&self) -> Time {
-        Time::ZERO + self.0.elapsed()
-    }
-}
-
 type Call<T> = Box<dyn Fn(u64) -> BoxFuture<'static, T>>;
 
 /// A cache of any kind in front of a database.
@@ -98,9 +89,9 @@ impl Subject {
             async { Ok(Row::new(load.await?, Version::MAX)) }
         });
 
-        let memory = Memory::builder().clock(TokioClock(Instant::now())).build();
+        let memory = Memory::builder().clock(TokioClock::new()).build();
         let store: Arc<dyn DynStore<u64, Value>> = Arc::new(memory.unwrap());
-        let reader = Cache::builder(source, store).ttl(ttl).build().unwrap();
+        let reader = Cache::builder(source, store).time_to_live(ttl).build().unwrap();
         let writer = reader.clone();
 
         Self {
@@ -206,12 +197,7 @@ async fn a_read_ends_within_three_loads_while_another_process_keeps_taking_the_l
         sleep(load_time).await;
         Ok(Row::new(7, Version::MAX))
     }));
-    let store = Arc::new(
-        Memory::builder()
-            .clock(TokioClock(Instant::now()))
-            .build()
-            .unwrap(),
-    );
+    let store = Arc::new(Memory::builder().clock(TokioClock::new()).build().unwrap());
     let [writer, reader] = [(); 2].map(|()| {
         Cache::builder(Arc::clone(&source), Arc::clone(&store))
             .build()
@@ -239,7 +225,8 @@ async fn a_read_ends_within_three_loads_while_another_process_keeps_taking_the_l
 async fn the_loads_of_a_key_stay_within_their_bound() {
     for (kind, seed) in cases() {
         let chance = Chance::new(seed);
-        let is_down = chance.one_in(2);
+        // Callers of `get_with` that have waited for a `load_timeout` load regardless of the bound.
+        let is_down = chance.one_in(2) && kind != Kind::GetWith;
         let subject = Subject::new(kind, FOR_EVER, database(&chance, is_down));
 
         subject.traffic(&chance, 0).await;
@@ -249,7 +236,6 @@ async fn the_loads_of_a_key_stay_within_their_bound() {
         let timeouts = database.load_time.as_secs() / LOAD_TIMEOUT.as_secs();
         let bound = match kind {
             Kind::Cache => 1,
-            Kind::GetWith if is_down => 9 * (1 + timeouts),
             Kind::GetWith | Kind::TryGetWith => 1 + timeouts,
         };
 
@@ -264,6 +250,40 @@ async fn the_loads_of_a_key_stay_within_their_bound() {
             "{kind:?}, seed {seed}: {database:?}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn get_with_runs_at_most_nine_failing_loads_while_no_caller_waits_too_long() {
+    for seed in 0..schedules().div_ceil(200) {
+        let chance = Chance::new(seed);
+        let database = Database {
+            load_time: Duration::from_millis(100 + chance.below(1_900)),
+            is_down: true,
+            ..Database::default()
+        };
+        let subject = Subject::new(Kind::GetWith, FOR_EVER, database);
+
+        subject.traffic(&chance, 0).await;
+        assert!(subject.database.most_running.load(Relaxed) <= 9, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn get_with_does_not_queue_without_end_while_loads_fail() {
+    let load_time = Duration::from_secs(2);
+    let database = Database {
+        load_time,
+        is_down: true,
+        ..Database::default()
+    };
+    let subject = Subject::new(Kind::GetWith, FOR_EVER, database);
+
+    let start = Instant::now();
+    let reads: JoinSet<_> = (0..1_000).map(|_| (subject.read)(KEY)).collect();
+    reads.join_all().await;
+
+    // Each caller waits for two loads of others and for its turn, and then runs its own.
+    assert!(start.elapsed() <= 3 * load_time + LOAD_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]

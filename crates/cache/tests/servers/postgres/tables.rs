@@ -134,7 +134,7 @@ impl Shop {
         V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
     {
         let source = PostgresSource::open(self.postgres.clone(), &self.table(table), "id").await?;
-        Ok(Cache::builder(source, Memory::builder().capacity(100_000).build()?).build()?)
+        Ok(Cache::builder(source, Memory::builder().max_capacity(100_000).build()?).build()?)
     }
 }
 
@@ -493,7 +493,7 @@ async fn missing_right(shop: &Shop) -> Result<(), Failed> {
     let url = format!("{}&user=reader&dbname=postgres", shop.url);
     let postgres = Postgres::connect(&Config::parse(&url)?).await?;
     let source = Sql::open(postgres, &shop.table("a"), "id").await?;
-    let cache = Cache::builder(source, Memory::builder().capacity(10).build()?).build()?;
+    let cache = Cache::builder(source, Memory::builder().max_capacity(10).build()?).build()?;
     let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
 
     assert!(

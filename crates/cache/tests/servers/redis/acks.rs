@@ -217,7 +217,7 @@ pub(crate) async fn an_invalidation_is_on_disk(program: &str) -> Result<(), Fail
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(error.to_string().contains("build_with_fsync"), "{error}");
 
-    let memory = Memory::builder().capacity(1).build()?;
+    let memory = Memory::builder().max_capacity(1).build()?;
     let error = Cache::builder(NoRows, memory)
         .ack(ON_DISK)
         .build::<String, String>()

@@ -1,0 +1,84 @@
+//! A bound by weight evicts the same kind of entries as a bound by count.
+
+use cache::{Memory, Policy};
+use clock::ManualClock;
+use testkit::SplitMix64;
+
+use super::{POLICIES, read, value};
+
+type Store = Memory<u64, u64, ManualClock>;
+
+/// Returns two stores with room for `room` values: one bounded by count, and one by weight. The weight of a
+/// value is the value itself.
+fn stores(room: usize, policy: Policy) -> [Store; 2] {
+    let builder = Memory::builder().policy(policy).clock(ManualClock::new());
+    let by_count = builder.clone().max_capacity(room).build();
+    let by_weight = builder
+        .max_weight(room as u64, |_, value| *value as usize)
+        .build();
+    [by_count.unwrap(), by_weight.unwrap()]
+}
+
+/// Reads `key`, and stores a value of the weight 1 after a miss. Returns whether it was a hit.
+fn read_through(store: &Store, key: u64) -> bool {
+    let is_hit = read(store, key).is_some();
+    if !is_hit {
+        store.put_now(&key, value(1));
+    }
+    is_hit
+}
+
+#[test]
+fn the_hit_rate_is_within_two_points_of_a_bound_by_count() {
+    const READS: usize = 15_000;
+
+    for policy in POLICIES {
+        for room in [10, 100, 1_000] {
+            let [by_count, by_weight] = stores(room, policy).map(|store| {
+                let mut random = SplitMix64(7);
+                // The logarithm of the key is uniform, which is close to Zipf's law.
+                let mut key = || (20.0 * room as f64).powf(random.below(1 << 20) as f64 / f64::from(1 << 20));
+                (0..READS).filter(|_| read_through(&store, key() as u64)).count()
+            });
+
+            assert!(
+                by_weight + READS / 50 >= by_count,
+                "{policy:?}, room for {room}: {by_weight} hits against {by_count}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_hot_key_outlasts_keys_that_are_read_once() {
+    for policy in POLICIES {
+        let [_, store] = stores(10, policy);
+        store.put_now(&0, value(1));
+
+        for cold_key in 1..2_000 {
+            assert!((0..3).all(|_| read_through(&store, 0)), "{policy:?}: {cold_key}");
+            read_through(&store, cold_key);
+        }
+    }
+}
+
+#[test]
+fn a_value_is_never_evicted_to_make_room_for_itself() {
+    for policy in POLICIES {
+        let [_, store] = stores(100, policy);
+        let mut random = SplitMix64(7);
+
+        for _ in 0..2_000 {
+            let key = random.below(200);
+            let weight = if random.below(20) == 0 {
+                50 + random.below(51)
+            } else {
+                1
+            };
+            store.put_now(&key, value(weight));
+
+            assert_eq!(read(&store, key), Some(weight), "{policy:?}");
+            assert!(store.stats().weight <= 100, "{policy:?}");
+        }
+    }
+}
