@@ -6,9 +6,9 @@ use std::{
     collections::{HashMap, HashSet},
     env,
     fs::{self, File},
-    iter,
+    io, iter,
     net::TcpListener,
-    process::{self, Child, ExitCode},
+    process::{self, Child, ExitCode, ExitStatus},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use testkit::{Backend, Binary, Failed, Scratch, Setup, Suite, eventually, unique};
 use tokio::{
     task::{JoinSet, block_in_place},
@@ -74,6 +75,14 @@ fn main() -> ExitCode {
 
 /// A copy of the shop, which is killed when this is dropped.
 struct Shop(Child);
+
+impl Shop {
+    /// Sends `SIGTERM`, and waits for the process to exit.
+    fn terminate(mut self) -> io::Result<ExitStatus> {
+        kill_process(Pid::from_child(&self.0), Signal::TERM)?;
+        self.0.wait()
+    }
+}
 
 impl Drop for Shop {
     fn drop(&mut self) {
@@ -170,7 +179,14 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
     })?;
 
     check_at_the_door(ports[0], &sold).await?;
-    drop(shops);
+    for path in ["healthz", "readyz", "progress"] {
+        let response = reqwest::get(format!("http://127.0.0.1:{}/{path}", ports[0])).await?;
+        assert_eq!(response.text().await?, "ok\n", "{path}");
+    }
+
+    for shop in shops {
+        assert!(block_in_place(|| shop.terminate())?.success());
+    }
 
     if at.starts_with("scylla:") {
         keyspace::remove(&storage, &name).await
