@@ -111,6 +111,14 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
         assert_eq!(request(address, path).await.0, status, "{path}");
     }
 
+    // An alert on the increase of this counter would miss the first errors if it began with them.
+    let (_, metrics) = request(address, "/metrics").await;
+    assert!(
+        metrics.contains("patterns_http_requests{status=\"5xx\"} 0\n"),
+        "{metrics}"
+    );
+    assert!(metrics.contains("# HELP patterns_http_requests "), "{metrics}");
+
     is_up.send_replace(false);
     assert_eq!(request(address, "/readyz").await.0, 503);
     is_up.send_replace(true);

@@ -120,6 +120,12 @@ impl Worker {
         publisher: Publisher,
         max_open_orders: Arc<AtomicUsize>,
     ) -> Self {
+        #[cfg(feature = "metrics")]
+        backends::telemetry::kit::describe_counter(
+            "patterns.exchange.requests",
+            "Orders, changes and cancellations, by outcome.",
+        );
+
         Self {
             market,
             is_paused: journal.as_ref().is_some_and(JournalFile::is_paused),

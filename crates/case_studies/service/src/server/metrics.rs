@@ -6,7 +6,9 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use backends::telemetry::metrics::{counter, histogram, set_global_recorder};
+use backends::telemetry::metrics::{
+    counter, describe_counter, describe_histogram, histogram, set_global_recorder,
+};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::time::interval;
 
@@ -25,6 +27,14 @@ pub(super) fn install() -> Result<Option<PrometheusHandle>, BuildError> {
     if set_global_recorder(recorder).is_err() {
         return Ok(None);
     }
+
+    describe_counter!(
+        "patterns.http.requests",
+        "Responses, by the class of their status."
+    );
+    describe_histogram!("patterns.http.seconds", "Seconds until a response begins.");
+    // Prometheus computes an increase from two values, so it would miss the first errors of a new counter.
+    counter!("patterns.http.requests", "status" => "5xx").increment(0);
 
     tokio::spawn(run_upkeep(handle.clone()));
     Ok(Some(handle))
