@@ -16,7 +16,7 @@ import arguments
 import changes
 import plan
 import programs
-from prerequisites import BROWSER, Setup
+from prerequisites import BROWSER, Setup, provide_promtool
 from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
 from servers import Servers, backends, fetch, reserve, runnable
@@ -38,6 +38,9 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
         return run_cargo(options, wanted, workspace, setup)
 
     names = selected_packages(options, workspace)
+    if wanted.extended and "case_studies" in names:
+        provide_promtool(setup)
+
     if options.is_partial:
         built = build_packages(names, workspace, with_tidy=options.changed is not None)
         servers = prepare_jobs(plan.jobs(built, wanted), workspace, setup)

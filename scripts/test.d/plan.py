@@ -35,6 +35,7 @@ EXTENDED_NAMES = [
     r"\[redis\] .*(cluster|failover)",  # private clusters
     r"^pubsub/servers \[redis\] .*(slot|promoted_replica|master)",  # failovers of private clusters
     OTHER_ISOLATION,
+    r"^case_studies/.* alerts::",  # needs promtool
     r"\bkills\b|(after|survive)_kills|survive_killed",  # series of kills
     r"whatever_a_dead_process|whichever_process_dies|may_die_between|dies_anywhere",  # a death at every step
 ]

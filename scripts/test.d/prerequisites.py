@@ -5,7 +5,9 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import NamedTuple
 
 from programs import ROOT
@@ -86,3 +88,21 @@ def add_tool_to_path(tool: str) -> None:
     path = subprocess.run(["scripts/tool", tool, "printenv", "PATH"], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if path.returncode == 0:
         os.environ["PATH"] = path.stdout.strip()
+
+
+def provide_promtool(setup: Setup) -> None:
+    """Puts promtool on the path. Debian's package is only unpacked, because installing it would start a Prometheus server."""
+    home = ROOT / (os.environ.get("BACKENDS_HOME") or ".backends") / "dist" / "promtool"
+    os.environ["PATH"] += f"{os.pathsep}{home / 'usr' / 'bin'}"
+
+    # Newer releases of Debian and Ubuntu have a package for the tool alone.
+    for package in ["promtool", "prometheus"]:
+        if not shutil.which("promtool") and shutil.which("apt-get"):
+            with tempfile.TemporaryDirectory() as downloads:
+                subprocess.run(["apt-get", "download", package], cwd=downloads, capture_output=True, check=False)
+                for archive in Path(downloads).glob("*.deb"):
+                    home.mkdir(parents=True, exist_ok=True)
+                    succeeds("dpkg-deb", "--extract", str(archive), str(home))
+
+    if not shutil.which("promtool"):
+        setup.skip("the tests of alerts, since promtool is missing: it comes with Prometheus")
