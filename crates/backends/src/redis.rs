@@ -197,11 +197,21 @@ impl Redis {
     /// # Errors
     ///
     /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// [`Closed`](crate::ErrorKind::Closed). [`Config`](crate::ErrorKind::Config) if a sentinel rejects this
+    /// client and no other one replies. Requests still work then, but a failover would lose them.
     pub async fn health(&self) -> Result<()> {
         let mut connection = self.open("health")?;
         let pong = ping(&mut connection).await;
-        pong.map_err(|error| redis_error(self.backend(), "health", error).mark_idempotent())
+        pong.map_err(|error| redis_error(self.backend(), "health", error).mark_idempotent())?;
+
+        if let Server::Single(node) = connection.server()
+            && let Some(watcher) = node.settings.watch_sentinels()
+        {
+            watcher
+                .health()
+                .map_err(|failure| failure.into_error(self.backend(), "health"))?;
+        }
+        Ok(())
     }
 
     /// Runs a command with one key, and then waits until replicas have received the write, or until it is on
@@ -235,6 +245,9 @@ impl Redis {
     /// Changes the login, for passwords that change while the service runs, and for tokens that expire. An
     /// empty `user` is the default user. Existing connections log in again and continue; those of
     /// subscriptions do so within a second. The change applies to all clones of this handle.
+    ///
+    /// If the URL has the same user and password for the sentinels, later connections to them try the new login
+    /// first, and then that of the URL.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
     ///

@@ -12,7 +12,12 @@ pub fn set_fallback(print: fn(&str)) {
     FALLBACK.get_or_init(|| print);
 }
 
-#[cfg(any(feature = "kafka", feature = "scylla", feature = "postgres"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "kafka",
+    feature = "scylla",
+    feature = "postgres"
+))]
 pub(crate) fn warn(config: &crate::Config, text: &str) {
     if tracing::event_enabled!(target: "backends", tracing::Level::WARN) {
         tracing::warn!(target: "backends", "{config}: {text}");

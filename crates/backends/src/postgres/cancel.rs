@@ -1,15 +1,17 @@
 //! Cancels a running statement. PostgreSQL accepts the request only on a separate connection.
 
 use std::{
+    convert::Infallible,
+    future::{Ready, ready},
     io,
     net::SocketAddr,
     pin::Pin,
-    task::{Context, Poll, ready},
+    task::{self, Context, Poll},
     time::Duration,
 };
 
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite, ReadBuf, join},
     net::TcpStream,
     time::timeout,
 };
@@ -23,6 +25,9 @@ use crate::BoxFuture;
 
 /// PgBouncer keeps a request for up to 10 s while all its connections are in use.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Identifies a cancel request in the protocol. The process id follows it.
+const CANCEL_REQUEST_CODE: [u8; 4] = 80_877_102_u32.to_be_bytes();
 
 /// The address of the server that a connection leads to.
 #[derive(Clone)]
@@ -58,6 +63,20 @@ pub(super) fn cancel(token: CancelToken, peer: Peer, tls: Option<Tls>) {
     }));
 }
 
+/// The process id that the server or a pooler has announced at the login. The driver reveals it only in a
+/// cancel request, so this writes one to memory.
+pub(super) async fn announced_pid(token: CancelToken) -> Option<i32> {
+    let mut request = Vec::new();
+    // `S` is the reply of a server that accepts TLS, in case the driver asks for that.
+    let stream = join(&b"S"[..], &mut request);
+    token.cancel_query_raw(stream, Unencrypted).await.ok()?;
+
+    let pid = request
+        .windows(8)
+        .find_map(|bytes| bytes.strip_prefix(&CANCEL_REQUEST_CODE))?;
+    pid.try_into().ok().map(i32::from_be_bytes)
+}
+
 async fn send<S>(token: CancelToken, stream: S, host: &str, tls: Option<Tls>) -> Result<(), Error>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -82,6 +101,19 @@ struct WaitForClose<S>(S);
 /// Establishes TLS connections as `T` does, and wraps their streams in [`WaitForClose`].
 struct WaitForCloseTls<T>(T);
 
+/// Takes the place of TLS for a request that stays in memory.
+struct Unencrypted;
+
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsConnect<S> for Unencrypted {
+    type Stream = WaitForClose<S>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Stream, Infallible>>;
+
+    fn connect(self, stream: S) -> Self::Future {
+        ready(Ok(WaitForClose(stream)))
+    }
+}
+
 impl<S, T> TlsConnect<S> for WaitForCloseTls<T>
 where
     T: TlsConnect<S>,
@@ -97,9 +129,10 @@ where
     }
 }
 
-impl<S: TlsStream + Unpin> TlsStream for WaitForClose<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for WaitForClose<S> {
+    /// Only a login uses the binding, and a cancel request has none.
     fn channel_binding(&self) -> ChannelBinding {
-        self.0.channel_binding()
+        ChannelBinding::none()
     }
 }
 
@@ -131,7 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WaitForClose<S> {
             // Discards whatever arrives, until the server closes its end.
             let mut bytes = [0; 64];
             let mut buffer = ReadBuf::new(&mut bytes);
-            let read = ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer));
+            let read = task::ready!(Pin::new(&mut self.0).poll_read(context, &mut buffer));
             if read.is_err() || buffer.filled().is_empty() {
                 return Pin::new(&mut self.0).poll_shutdown(context);
             }

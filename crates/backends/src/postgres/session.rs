@@ -25,7 +25,7 @@ use tokio_postgres::{
 
 use super::{
     Value,
-    cancel::{Peer, cancel},
+    cancel::{Peer, announced_pid, cancel},
     tls::Tls,
 };
 
@@ -40,11 +40,6 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 const STATUS_COLUMNS: &str = "current_setting('transaction_read_only'), pg_is_in_recovery(), \
                       current_setting('default_transaction_isolation')";
 
-/// An SQL expression that is true if no pooler stands between. The driver sets `client_encoding` in its
-/// startup message, which reaches the server only on a direct connection.
-const IS_DIRECT: &str =
-    "(SELECT source = 'client' FROM pg_catalog.pg_settings WHERE name = 'client_encoding')";
-
 /// `DISCARD ALL`, except that it keeps the prepared statements, which the driver and its user still refer to.
 const RESET: &str = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; UNLISTEN *; \
                      DISCARD TEMP; SELECT pg_advisory_unlock_all();";
@@ -58,10 +53,9 @@ pub(super) struct Session {
     /// Where a cancel request has to go, and how it is encrypted.
     peer: Peer,
     tls: Option<Tls>,
-    /// Whether no pooler stands between.
-    is_direct: bool,
-    /// See [`server_keepalives`].
-    keepalives: Option<String>,
+    /// The statements that reset the session. There are none behind a pooler, where they would reach a server
+    /// connection that other clients use.
+    reset: String,
     status: Status,
     /// When `status` was read.
     pub(super) checked_at: Instant,
@@ -107,22 +101,21 @@ impl Session {
             runtime: Handle::current(),
             peer: peer.clone(),
             tls,
-            is_direct: false,
-            keepalives: server_keepalives(driver),
+            reset: String::new(),
             status: Status::default(),
             checked_at: Instant::now(),
             skipped_replication,
         };
 
-        let keepalives = match &session.keepalives {
-            Some(query) => format!("{query} WHERE {IS_DIRECT};"),
-            None => String::new(),
-        };
-        session
-            .read_status(&format!(
-                "{BEGIN}; {keepalives} SELECT {STATUS_COLUMNS}, {IS_DIRECT}; COMMIT"
-            ))
-            .await?;
+        let script = format!("{BEGIN}; SELECT {STATUS_COLUMNS}, pg_backend_pid(); COMMIT");
+        let backend_pid = session.read_status(&script).await?;
+
+        // A pooler makes up the process id that it announces, because the server process changes.
+        if backend_pid.is_some() && backend_pid == announced_pid(session.client.cancel_token()).await {
+            let keepalives = server_keepalives(driver).unwrap_or_default();
+            session.client.batch_execute(&keepalives).await?;
+            session.reset = format!("{RESET} {keepalives}");
+        }
         Ok(session)
     }
 
@@ -134,16 +127,12 @@ impl Session {
     pub(super) async fn check(&mut self) -> Result<(), Error> {
         self.read_status(&format!("{BEGIN}; SELECT {STATUS_COLUMNS}; COMMIT"))
             .await
+            .map(drop)
     }
 
     /// Undoes what a user has left, and reads the status again. Fails within a failed transaction.
     pub(super) async fn reset(&mut self) -> Result<(), Error> {
-        // Behind a pooler, `RESET` would reach an arbitrary server connection, so it is left out.
-        let reset = match &self.keepalives {
-            _ if !self.is_direct => String::new(),
-            Some(query) => format!("{RESET} {query};"),
-            None => RESET.to_owned(),
-        };
+        let reset = &self.reset;
 
         // `ROLLBACK` ends a transaction that the user left open. The `BEGIN` before it avoids a warning in
         // the server's log if there is none.
@@ -155,16 +144,16 @@ impl Session {
         Ok(())
     }
 
-    /// Runs `script`, whose last row has the columns of [`STATUS_COLUMNS`], and optionally [`IS_DIRECT`]
-    /// after them.
-    async fn read_status(&mut self, script: &str) -> Result<(), Error> {
+    /// Runs `script`, whose last row has the columns of [`STATUS_COLUMNS`], and optionally a process id
+    /// after them, which is returned.
+    async fn read_status(&mut self, script: &str) -> Result<Option<i32>, Error> {
         let messages = self.client.simple_query(script).await?;
         let row = messages.iter().rev().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
         // The columns arrive as text: `transaction_read_only`, whether the server is in recovery, the default
-        // isolation level, and `IS_DIRECT`.
+        // isolation level, and the process id.
         let column = |index: usize| row.and_then(|row| row.try_get(index).ok().flatten());
 
         self.status = Status {
@@ -173,12 +162,8 @@ impl Session {
             is_read_committed: column(2) == Some("read committed"),
         };
 
-        // Only the first script of a session has this column.
-        if column(3) == Some("t") {
-            self.is_direct = true;
-        }
         self.checked_at = Instant::now();
-        Ok(())
+        Ok(column(3).and_then(|pid| pid.parse().ok()))
     }
 
     /// Runs a statement in a transaction of its own at READ COMMITTED, in one round trip.
@@ -246,11 +231,12 @@ impl Session {
     }
 }
 
-/// The query that makes the server probe an idle session as the client does, unless the URL says otherwise.
+/// The statements that make the server probe an idle session as the client does, unless the URL says otherwise.
 ///
 /// The client gives up a connection within seconds of an outage, and the server does not learn of that. By
 /// default it keeps the session for two hours, so a few outages would use up its `max_connections`. These
-/// settings cannot be in the startup message, where a pooler refuses them.
+/// settings cannot be in the startup message, where a pooler refuses them. Unlike `set_config`, `SET` needs no
+/// right to execute a function.
 fn server_keepalives(driver: &DriverConfig) -> Option<String> {
     let is_set_by_user = driver
         .get_options()
@@ -264,11 +250,11 @@ fn server_keepalives(driver: &DriverConfig) -> Option<String> {
         ("interval", driver.get_keepalives_interval()?.as_secs()),
         ("count", driver.get_keepalives_retries()?.into()),
     ];
-    let calls = settings.map(|(name, value)| {
+    let statements = settings.map(|(name, value)| {
         let value = i32::try_from(value).unwrap_or(i32::MAX);
-        format!("set_config('tcp_keepalives_{name}', '{value}', false)")
+        format!("SET tcp_keepalives_{name} = {value};")
     });
-    Some(format!("SELECT {}", calls.join(", ")))
+    Some(statements.concat())
 }
 
 /// Whether a statement neither reads nor writes rows. `query` does not wrap such a statement in a

@@ -28,6 +28,7 @@ use super::{
     sentinel::{Sentinels, Term, Watcher},
     tcp,
     tls::Tls,
+    topology::is_lost,
     writes::LastRefusal,
 };
 use crate::{Config, ErrorKind, Result, Retry, Scheme};
@@ -135,6 +136,11 @@ impl Settings {
         previous
     }
 
+    /// What the servers are checked against, if they are nodes of a known cluster.
+    pub(super) fn members(&self) -> Option<Arc<Members>> {
+        self.cluster.upgrade()?.members()
+    }
+
     /// The watcher of the sentinels, if the URL names any. It runs while somebody holds it.
     pub(super) fn watch_sentinels(self: &Arc<Self>) -> Option<Arc<Watcher>> {
         Some(self.sentinels.as_ref()?.watcher(self))
@@ -196,6 +202,12 @@ impl Settings {
 
     /// Opens a connection to exactly this address, with TLS if configured, and sends nothing on it.
     pub(super) async fn dial_to(&self, address: &Address, deadline: Instant) -> Result<Stream, Failure> {
+        if !self.is_single && is_lost(address) {
+            return Err(Failure::down(
+                "the cluster has lost the address of the node, which another server may have now",
+            ));
+        }
+
         let is_unix_socket = address.port == 0;
         if is_unix_socket {
             return dial_unix_socket(address, deadline).await;
@@ -244,7 +256,7 @@ impl Settings {
             commands.push((GreetingStep::Name, set_name));
         }
 
-        if let Some(members) = self.cluster.upgrade().and_then(|cluster| cluster.members()) {
+        if let Some(members) = self.members() {
             let step = GreetingStep::Membership(members, address.clone());
             commands.push((step, cmd("CLUSTER").arg("SLOTS").take()));
         }
@@ -352,7 +364,7 @@ pub(super) async fn round_trip(
 /// Fails if the reply to a step of the greeting makes the connection unusable.
 pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(), Failure> {
     if let GreetingStep::Membership(members, address) = step {
-        return members.check(&address, reply);
+        return members.check(&address, &reply);
     }
     let Value::ServerError(error) = reply else {
         return Ok(());

@@ -37,9 +37,12 @@ const MAX_MAJORITY_WAIT: Duration = Duration::from_secs(1);
 
 /// The sentinels, and the name by which they know the master.
 pub(super) struct Sentinels {
+    config: Config,
     nodes: Vec<Address>,
     master: String,
     login: Option<(String, String)>,
+    /// Whether the URL has the same login for the sentinels and the master.
+    shares_login: bool,
     /// One for each runtime, since their tasks end with it.
     watchers: Mutex<Vec<Weak<Watcher>>>,
 }
@@ -68,8 +71,10 @@ impl Sentinels {
             .map(|(user, password)| (user.to_owned(), password.to_owned()));
 
         Some(Arc::new(Self {
+            config: config.clone(),
             nodes: nodes_of(config),
             master: sentinel.master.clone(),
+            shares_login: login.is_some() && sentinel.login() == config.login(),
             login,
             watchers: Mutex::default(),
         }))
@@ -109,6 +114,15 @@ impl Sentinels {
         watchers.push(Arc::downgrade(&watcher));
         watcher
     }
+
+    /// The logins to try in turn. A shared login follows `renew_login`, but that of the URL is kept because
+    /// the password may have changed only on the master.
+    fn logins(&self, settings: &Settings) -> Vec<(String, String)> {
+        let renewed = settings
+            .login()
+            .filter(|login| self.shares_login && Some(login) != self.login.as_ref());
+        renewed.into_iter().chain(self.login.clone()).collect()
+    }
 }
 
 impl Watcher {
@@ -144,6 +158,15 @@ impl Watcher {
                 return Err(self.no_reply());
             }
         }
+    }
+
+    /// Fails if the client would miss a failover because its sentinels reject it.
+    pub(super) fn health(&self) -> Result<(), Failure> {
+        let Some(cause) = self.reports.borrow().rejection() else {
+            return Ok(());
+        };
+        let text = format!("no sentinel accepts this client, so it would miss a failover: {cause}");
+        Err(Failure::new(ErrorKind::Config, Retry::Never, text))
     }
 
     fn no_reply(&self) -> Failure {

@@ -30,7 +30,8 @@ pub(super) struct SlotRange {
 pub(super) struct NodeView {
     pub(super) ranges: Vec<SlotRange>,
     pub(super) node_ids: HashSet<Vec<u8>>,
-    /// Whether it reports that the cluster is down. It may have lost contact with the other nodes.
+    /// Whether it reports that the cluster is down, or lacks the address of a master. It may have lost contact
+    /// with the other nodes.
     pub(super) is_cluster_down: bool,
 }
 
@@ -101,6 +102,11 @@ pub(super) fn node_ids(reply: &Value) -> HashSet<Vec<u8>> {
         .collect()
 }
 
+/// Whether a cluster has lost the address of this node. That happens when a node with another id replies there.
+pub(super) fn is_lost(address: &Address) -> bool {
+    address.port == 0
+}
+
 fn info_contains(info: &[u8], text: &str) -> bool {
     info.windows(text.len()).any(|part| part == text.as_bytes())
 }
@@ -128,15 +134,22 @@ async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView
         });
     }
 
+    // The node may have joined another cluster since the connection was opened.
+    if let Some(members) = node.settings.members() {
+        members.check(&node.address, &slots_reply)?;
+    }
+
+    let ranges = parse_ranges(&slots_reply, &node.address)?;
+    let reports_down = matches!(info_reply, Some(Value::BulkString(info)) if reports_cluster_down(&info));
     Ok(NodeView {
-        ranges: parse(&slots_reply, &node.address)?,
+        is_cluster_down: reports_down || ranges.iter().any(|range| is_lost(&range.master)),
+        ranges,
         node_ids: node_ids(&slots_reply),
-        is_cluster_down: matches!(info_reply, Some(Value::BulkString(info)) if reports_cluster_down(&info)),
     })
 }
 
 /// Parses the reply of the node at `source`.
-fn parse(reply: &Value, source: &Address) -> Result<Vec<SlotRange>, Failure> {
+pub(super) fn parse_ranges(reply: &Value, source: &Address) -> Result<Vec<SlotRange>, Failure> {
     let Value::Array(ranges) = reply else {
         return Err(malformed_reply());
     };
@@ -227,7 +240,7 @@ mod tests {
         let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
 
         let source = at("asked", 1);
-        let [first, second] = &parse(&reply, &source).unwrap()[..] else {
+        let [first, second] = &parse_ranges(&reply, &source).unwrap()[..] else {
             panic!("two ranges")
         };
 
@@ -246,7 +259,7 @@ mod tests {
             *2\r\n$2\r\nip\r\n$8\r\n10.0.0.7\r\n";
         let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
         assert_eq!(
-            parse(&reply, &at("asked", 1)).unwrap()[0].master,
+            parse_ranges(&reply, &at("asked", 1)).unwrap()[0].master,
             at("10.0.0.7", 7000)
         );
     }
@@ -262,14 +275,14 @@ mod tests {
         ] {
             let reply = redis::parse_redis_value(reply.as_bytes()).unwrap();
             assert_eq!(
-                parse(&reply, &source).unwrap_err().kind(),
+                parse_ranges(&reply, &source).unwrap_err().kind(),
                 ErrorKind::Corrupt,
                 "{reply:?}"
             );
         }
 
         assert_eq!(
-            parse(&Value::Array(vec![]), &source).unwrap_err().kind(),
+            parse_ranges(&Value::Array(vec![]), &source).unwrap_err().kind(),
             ErrorKind::Unavailable
         );
     }

@@ -12,7 +12,7 @@ mod postgres;
 mod redis;
 #[cfg(feature = "scylla-1")]
 mod scylla;
-#[cfg(any(feature = "rdkafka-0_39", feature = "scylla-1"))]
+#[cfg(any(feature = "redis-1", feature = "rdkafka-0_39", feature = "scylla-1"))]
 mod warnings;
 
 fn main() -> ExitCode {
@@ -60,6 +60,9 @@ fn on_own_redis() -> Suite<Test> {
         redis::cluster::a_promoted_replica_is_found,
         redis::cluster::another_cluster_is_used_only_when_the_own_is_gone,
         redis::cluster::another_cluster_is_not_used_while_the_own_is_broken,
+        redis::cluster::an_empty_node_at_a_known_address_is_not_used,
+        redis::cluster::a_connected_node_does_not_lead_to_another_cluster,
+        redis::cluster::a_restored_cluster_is_used_while_old_replicas_run,
         redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
         redis::durable::a_durable_write_counts_replicas,
         redis::durable::a_durable_write_does_not_delay_other_requests,
@@ -90,6 +93,10 @@ fn on_own_redis() -> Suite<Test> {
         redis::ordinary::a_login_is_renewed_while_connected,
         redis::sentinel::a_planned_failover_is_followed,
         redis::sentinel::the_highest_epoch_is_believed,
+        redis::sentinel::a_foreign_sentinel_does_not_overrule_the_others,
+        redis::sentinel::a_sentinel_with_a_dead_master_does_not_overrule_the_others,
+        redis::sentinel::a_rejected_client_works_and_is_unhealthy_until_its_login_is_renewed,
+        redis::sentinel::one_sentinel_and_the_right_to_ask_for_the_address_are_enough,
         redis::sentinel::no_task_outlives_the_last_handle,
         redis::vanished::impatient_callers_leave_a_vanished_host,
         redis::vanished::a_connection_recovers_without_requests,
@@ -213,6 +220,7 @@ fn on_postgres() -> Suite<Test> {
         postgres::pool::the_default_isolation_is_only_that_of_users,
         postgres::pool::an_unconfirmed_commit_is_ambiguous,
         postgres::pool::a_read_only_server_is_left,
+        postgres::pool::only_a_session_without_a_pooler_is_changed,
         postgres::vanished::the_server_probes_idle_sessions_as_the_client_does,
     ];
     let tls = tests![

@@ -338,6 +338,12 @@ pub(crate) async fn tls_proves_the_server(program: &str) -> Result<(), Failed> {
     let secure = connect(&format!("{url}&sslrootcert={cert}&channel_binding=require")).await?;
     secure.health().await?;
 
+    // Keep-alives are set only on a session that is recognized as having no pooler.
+    let rows = secure
+        .query("read", "SELECT current_setting('tcp_keepalives_idle')", &[])
+        .await?;
+    assert_eq!(column::<String>("read", &rows[0], 0)?, "4");
+
     // The server takes only encrypted connections.
     for options in ["", "sslmode=allow", "channel_binding=require"] {
         connect(&format!("{}?{options}", server.url())).await?;

@@ -15,7 +15,7 @@ use crate::{
         endpoint::Address,
         error::Failure,
         node::Node,
-        topology::{NodeView, fetch_view},
+        topology::{NodeView, fetch_view, is_lost},
     },
     stagger::Staggered,
 };
@@ -101,14 +101,20 @@ impl Cluster {
         self.slot_map_mut().replace(&view.ranges, &self.settings);
 
         let mut state = self.refresh_state();
-        state.members = Some(Arc::new(Members::new(view.node_ids)));
         if !view.is_cluster_down {
             state.seen_up_at = Some(Instant::now());
         }
+        state.members = Some(Arc::new(Members::new(view, state.members.as_deref())));
     }
 
+    /// The nodes to ask first. There are none if the map lacks the address of a master, because the connected
+    /// nodes may then be leftovers of a cluster that was restored.
     fn connected_nodes(&self) -> Vec<Arc<Node>> {
         let slot_map = self.slot_map();
+        if slot_map.owners().iter().any(|owner| is_lost(&owner.address)) {
+            return Vec::new();
+        }
+
         slot_map
             .nodes()
             .iter()

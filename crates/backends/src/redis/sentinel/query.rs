@@ -25,6 +25,7 @@ use crate::{
         replies::field,
         resp::Reply,
     },
+    warning::warn,
 };
 
 /// The pause between two queries. Events may be lost, or forbidden to the user.
@@ -61,7 +62,7 @@ impl Poller {
                 result = self.poll(&has_event) => result,
                 never = self.forward_events(&has_event) => match never {},
             };
-            self.record(Err(self.as_unsent(failure)));
+            self.record_failure(self.as_unsent(failure));
 
             if started_at.elapsed() > POLL_INTERVAL {
                 backoff = BACKOFF;
@@ -74,9 +75,7 @@ impl Poller {
     async fn poll(&self, has_event: &Notify) -> Result<Infallible, Failure> {
         let deadline = self.deadline();
         let connection = self.settings.dial_to(self.address(), deadline).await?.multiplex();
-        let login = self.sentinels.login.iter();
-        let auth = login.map(|(user, password)| (GreetingStep::Login, auth_command(user, password)));
-        greet(&connection, auth.collect(), deadline).await?;
+        self.log_in(&connection, deadline).await?;
 
         loop {
             let report = self.query(&connection).await?;
@@ -91,26 +90,42 @@ impl Poller {
         }
     }
 
+    async fn log_in(&self, connection: &MultiplexedConnection, deadline: Instant) -> Result<(), Failure> {
+        let mut result = Ok(());
+        for (user, password) in self.sentinels.logins(&self.settings) {
+            let auth = (GreetingStep::Login, auth_command(&user, &password));
+            result = greet(connection, vec![auth], deadline).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
     async fn query(&self, connection: &MultiplexedConnection) -> Result<Report, Failure> {
         // `MASTER` has an address too, but during a failover it pairs the old one with the new epoch. It is
         // sent first, so that the address is never older than the epoch.
         let name = self.sentinels.master.as_bytes();
-        let pending = connection.send(2, |out| {
+        let pending = connection.send(3, |out| {
             write_command(out, &[b"SENTINEL", b"MASTER", name]);
             write_command(out, &[b"SENTINEL", b"GET-MASTER-ADDR-BY-NAME", name]);
+            write_command(out, &[b"SENTINEL", b"REPLICAS", name]);
         })?;
 
         let replies = connection.wait(pending, self.deadline()).await?;
         let mut replies = replies.into_iter().map(Reply::into_value);
         let details = replies.next().unwrap_or(Value::Nil);
         let master = self.parse_master(replies.next().unwrap_or(Value::Nil))?;
+        let replicas = replies.next().unwrap_or(Value::Nil);
 
         // A user may lack the right to `MASTER`. All epochs are then equal, and the majority decides.
         let epoch = field(&details, "config-epoch").and_then(|epoch| epoch.parse().ok());
         Ok(Report {
-            master,
             epoch: epoch.unwrap_or(0),
             is_promoting: is_promoting(&details),
+            is_down: is_down(&details, &master),
+            servers: servers(&details, &replicas),
+            master,
         })
     }
 
@@ -143,7 +158,8 @@ impl Poller {
     /// the epoch, so each is only a reason to ask.
     async fn subscribe(&self, has_event: &Notify) -> Option<()> {
         let mut request = Vec::new();
-        if let Some((user, password)) = &self.sentinels.login {
+        // The last login that the sentinel accepts is the one that counts.
+        for (user, password) in self.sentinels.logins(&self.settings).iter().rev() {
             auth_command(user, password).write_packed_command(&mut request);
         }
         // One command for each event, since a user may have the right to only some.
@@ -171,6 +187,18 @@ impl Poller {
         }
     }
 
+    /// Records a failure, and warns when the sentinel begins to reject the client.
+    fn record_failure(&self, failure: Failure) {
+        if failure.retry() == Retry::Never && !self.reports.borrow().is_rejected_by(self.index) {
+            let text = format!(
+                "the sentinel at {} rejects this client: {failure}",
+                self.address()
+            );
+            warn(&self.sentinels.config, &text);
+        }
+        self.record(Err(failure));
+    }
+
     fn record(&self, result: Result<Report, Failure>) {
         self.reports
             .send_modify(|reports| reports.record(self.index, result, Instant::now()));
@@ -195,6 +223,29 @@ fn is_promoting(details: &Value) -> bool {
     }
 }
 
+/// Whether the reply to `SENTINEL MASTER` says that `master` is down. During a failover, the reply is still
+/// about the old master.
+fn is_down(details: &Value, master: &Address) -> bool {
+    address_of(details).as_ref() == Some(master)
+        && field(details, "flags").is_some_and(|flags| flags.contains("s_down"))
+}
+
+/// The servers in the replies to `SENTINEL MASTER` and `SENTINEL REPLICAS`, unless the second was refused.
+fn servers(details: &Value, replicas: &Value) -> Option<Vec<Address>> {
+    let Value::Array(replicas) = replicas else {
+        return None;
+    };
+    Some(replicas.iter().chain([details]).filter_map(address_of).collect())
+}
+
+/// The address in a sentinel's description of a server.
+fn address_of(server: &Value) -> Option<Address> {
+    Some(Address {
+        host: field(server, "ip")?.into(),
+        port: field(server, "port")?.parse().ok()?,
+    })
+}
+
 fn parse_address(reply: &[Value]) -> Option<Address> {
     let [Value::BulkString(host), Value::BulkString(port)] = reply else {
         return None;
@@ -205,4 +256,29 @@ fn parse_address(reply: &[Value]) -> Option<Address> {
         host: str::from_utf8(host).ok()?.into(),
         port,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flags_of_the_old_master_do_not_count_against_its_successor() {
+        let fields = [
+            "ip",
+            "old",
+            "port",
+            "1",
+            "flags",
+            "s_down,o_down,master,failover_in_progress",
+        ];
+        let details = Value::Array(fields.map(|text| Value::BulkString(text.into())).to_vec());
+        let at = |host: &str| Address {
+            host: host.into(),
+            port: 1,
+        };
+
+        assert!(is_down(&details, &at("old")));
+        assert!(!is_down(&details, &at("new")));
+    }
 }

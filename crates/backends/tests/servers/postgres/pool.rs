@@ -1,13 +1,17 @@
 //! What the pool promises whatever its users and its server do.
 
-use std::time::Duration;
+use std::{io, net::SocketAddr, time::Duration};
 
 use backends::{
     ErrorKind, Postgres, Retry,
     tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
 use testkit::{Failed, PostgresServer, unique};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
 
 use super::{connect, drop_schema, kind_and_retry, table};
 
@@ -245,4 +249,53 @@ pub(crate) async fn a_read_only_server_is_left(program: &str) -> Result<(), Fail
     primary.sql("BEGIN READ WRITE; ALTER ROLE postgres RESET ALL; COMMIT")?;
     writer.query("write", insert, &[]).await?;
     Ok(checker.health().await?)
+}
+
+/// Relays one connection like a pooler that passes the client's settings on, but announces its own process id.
+async fn relay_as_pooler(listener: TcpListener, server: SocketAddr) -> io::Result<()> {
+    let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
+    let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });
+
+    loop {
+        let kind = from_server.read_u8().await?;
+        let len = from_server.read_u32().await?;
+        let mut body = vec![0; len as usize - 4];
+        from_server.read_exact(&mut body).await?;
+
+        // `BackendKeyData` begins with the process id.
+        if kind == b'K' {
+            body[0] ^= 0x40;
+        }
+        to_client
+            .write_all(&[&[kind][..], &len.to_be_bytes(), &body].concat())
+            .await?;
+    }
+}
+
+pub(crate) async fn only_a_session_without_a_pooler_is_changed(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &["fsync=off", "tcp_keepalives_idle=99"], LOGIN)?;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let pooler = listener.local_addr()?;
+    tokio::spawn(relay_as_pooler(listener, server.addr()));
+
+    // Some databases forbid `set_config`, to protect the settings that their row security relies on.
+    server.sql("CREATE ROLE app LOGIN; REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")?;
+
+    for (address, expected) in [(server.addr(), "0 4"), (pooler, "30s 99")] {
+        let postgres = connect(&format!(
+            "postgres://app@{address}/postgres?sslmode=disable&max_connections=1"
+        ))
+        .await?;
+        postgres
+            .connection()
+            .await?
+            .batch_execute("SET statement_timeout = '30s'")
+            .await?;
+
+        let settings =
+            "current_setting('statement_timeout') || ' ' || current_setting('tcp_keepalives_idle')";
+        assert_eq!(text(&postgres, settings).await?, expected);
+    }
+    Ok(())
 }

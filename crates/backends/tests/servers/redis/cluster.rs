@@ -197,6 +197,11 @@ pub(crate) async fn a_promoted_replica_is_found(program: &str) -> Result<(), Fai
 
 /// Turns an empty node into a cluster of its own, as if a node of another cluster had got its address.
 async fn replace_by_stranger(node: &RedisServer) -> Result<(), Failed> {
+    become_own_cluster(node).await?;
+    drop_clients(node)
+}
+
+async fn become_own_cluster(node: &RedisServer) -> Result<(), Failed> {
     node.command(&["CLUSTER", "RESET", "HARD"])?;
     node.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
 
@@ -209,7 +214,10 @@ async fn replace_by_stranger(node: &RedisServer) -> Result<(), Failed> {
         assert!(Instant::now() < deadline, "the node does not serve its slots");
         look_again().await;
     }
+    Ok(())
+}
 
+fn drop_clients(node: &RedisServer) -> Result<(), Failed> {
     node.command(&["CLIENT", "KILL", "TYPE", "normal"])?;
     node.command(&["CLIENT", "KILL", "TYPE", "pubsub"])?;
     Ok(())
@@ -260,7 +268,6 @@ pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &
 pub(crate) async fn another_cluster_is_not_used_while_the_own_is_broken(program: &str) -> Result<(), Failed> {
     let cluster = RedisCluster::builder(program).masters(3).start()?;
     let redis = patient(&cluster.url()).await?;
-    let mut connection = redis.connection()?;
     let slot = cluster.slot("key")?;
     let owner = cluster.first_master(slot);
     let [reused, silent, broken] = [0, 1, 2].map(|offset| cluster.node((owner + offset) % 3));
@@ -269,16 +276,92 @@ pub(crate) async fn another_cluster_is_not_used_while_the_own_is_broken(program:
     broken.command(&["CLUSTER", "FLUSHSLOTS"])?;
     replace_by_stranger(reused).await?;
 
-    // A refresh asks a node up to twice, so two have ended before the fifth request.
-    let before = broken.calls("cluster|info")?;
-    let deadline = Instant::now() + 3 * LONG;
-    while broken.calls("cluster|info")? < before + 5 {
-        assert!(Instant::now() < deadline, "the slot map is not refreshed");
-        increment(&mut connection, "key").await.unwrap_err();
-        look_again().await;
-    }
+    fail_during_refreshes(&redis, broken).await?;
     assert_eq!(reused.command(&["DBSIZE"])?.integer(), Some(0));
     Ok(())
+}
+
+/// Checks that writes fail until `node` has been asked for two whole refreshes of the slot map.
+async fn fail_during_refreshes(redis: &Redis, node: &RedisServer) -> Result<(), Failed> {
+    // A refresh asks a node up to twice, so two have ended before the fifth request.
+    let before = node.calls("cluster|info")?;
+    let deadline = Instant::now() + 3 * LONG;
+    while node.calls("cluster|info")? < before + 5 {
+        assert!(Instant::now() < deadline, "the slot map is not refreshed");
+        increment(&mut redis.connection()?, "key").await.unwrap_err();
+        look_again().await;
+    }
+    Ok(())
+}
+
+async fn until_writes_fail_with(redis: &Redis, cause: &str) -> Result<(), Failed> {
+    let deadline = Instant::now() + LONG;
+    loop {
+        let error = increment(&mut redis.connection()?, "key").await.unwrap_err();
+        if error.to_string().contains(cause) {
+            return Ok(());
+        }
+        assert!(Instant::now() < deadline, "{error}");
+        look_again().await;
+    }
+}
+
+pub(crate) async fn an_empty_node_at_a_known_address_is_not_used(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).masters(2).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let owner = cluster.first_master(cluster.slot("key")?);
+    let (reused, remaining) = (cluster.node(owner), cluster.node(1 - owner));
+
+    // The other node is frozen, so that it cannot tell the client of the change.
+    remaining.freeze()?;
+    reused.command(&["CLUSTER", "RESET", "HARD"])?;
+    drop_clients(reused)?;
+    until_writes_fail_with(&redis, "knows of no slots").await?;
+
+    remaining.thaw()?;
+    until_writes_fail_with(&redis, "has lost the address").await?;
+
+    become_own_cluster(reused).await?;
+    fail_during_refreshes(&redis, remaining).await?;
+    assert_eq!(reused.command(&["DBSIZE"])?.integer(), Some(0));
+    Ok(())
+}
+
+pub(crate) async fn a_connected_node_does_not_lead_to_another_cluster(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).masters(2).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let owner = cluster.first_master(cluster.slot("key")?);
+    let (broken, moved) = (cluster.node(owner), cluster.node(1 - owner));
+
+    // Only the node that has left reports a healthy cluster, and it keeps its connections.
+    broken.command(&["CLUSTER", "FLUSHSLOTS"])?;
+    become_own_cluster(moved).await?;
+
+    fail_during_refreshes(&redis, broken).await?;
+    assert_eq!(moved.command(&["DBSIZE"])?.integer(), Some(0));
+    Ok(())
+}
+
+pub(crate) async fn a_restored_cluster_is_used_while_old_replicas_run(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program).masters(2).replicas(1).start()?;
+    let redis = patient(&cluster.url()).await?;
+    let [first, second] = [0, 16_383].map(|slot| cluster.node(cluster.first_master(slot)));
+
+    // The masters get new ids. The client learns from the replicas that the old ones are gone.
+    for master in [first, second] {
+        master.command(&["CLUSTER", "RESET", "HARD"])?;
+        drop_clients(master)?;
+    }
+    until_writes_fail_with(&redis, "has lost the address").await?;
+
+    first.command(&["CLUSTER", "ADDSLOTSRANGE", "0", "8191"])?;
+    second.command(&["CLUSTER", "ADDSLOTSRANGE", "8192", "16383"])?;
+    let port = second.addr().port().to_string();
+    let bus_port = second.bus_port().ok_or("no bus")?.to_string();
+    first.command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port])?;
+
+    until(|| async { increment(&mut redis.connection()?, "key").await }).await?;
+    Ok(until(|| redis.health()).await?)
 }
 
 pub(crate) async fn a_subscription_leaves_a_node_that_has_lost_its_cluster(

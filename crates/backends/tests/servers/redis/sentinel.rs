@@ -8,7 +8,7 @@ use std::{
 };
 
 use backends::{Config, ErrorKind, Redis, Retry, redis_1::Wait};
-use testkit::{Failed, FaultProxy, RedisServer, Server};
+use testkit::{Direction, Failed, FaultProxy, RedisServer, Server};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
@@ -18,14 +18,34 @@ use super::{
     subscribe::{linked, lost, message, publish},
     until, wait_for,
 };
+use crate::warnings;
 
 /// Starts a sentinel that knows `master` by the name `main`, as the result of the failover with `epoch`.
 fn start_sentinel(program: &str, master: &RedisServer, epoch: u64) -> Result<Server, Failed> {
-    let master_port = master.addr().port();
+    start_sentinel_with(program, master.addr(), epoch, "")
+}
+
+/// The settings of a sentinel that has `replica` on its list. It neither learns that server's role nor meets
+/// other sentinels there, so it keeps its opinion.
+fn with_outdated_replica(replica: &RedisServer) -> String {
+    format!(
+        "sentinel known-replica main 127.0.0.1 {}\nsentinel rename-command main INFO NONE\n\
+         sentinel rename-command main PUBLISH NONE\nsentinel rename-command main SUBSCRIBE NONE\n",
+        replica.addr().port()
+    )
+}
+
+fn start_sentinel_with(
+    program: &str,
+    master: SocketAddr,
+    epoch: u64,
+    settings: &str,
+) -> Result<Server, Failed> {
+    let master_port = master.port();
     let arguments = |port, data: &Path| {
         let text = format!(
             "port {port}\nbind 127.0.0.1\ndir {}\nsentinel monitor main 127.0.0.1 {master_port} 1\n\
-             sentinel down-after-milliseconds main 60000\nsentinel config-epoch main {epoch}\n",
+             sentinel down-after-milliseconds main 60000\nsentinel config-epoch main {epoch}\n{settings}",
             data.display()
         );
 
@@ -36,6 +56,24 @@ fn start_sentinel(program: &str, master: &RedisServer, epoch: u64) -> Result<Ser
 
     let is_ready = |addr: SocketAddr| TcpStream::connect(addr).map(drop);
     Ok(Server::start(program, arguments, is_ready)?)
+}
+
+/// Sends a command to a sentinel as its default user, and returns the reply as text.
+async fn ask(sentinel: &Server, command: &str) -> Result<String, Failed> {
+    let admin = connect(&format!("redis://{}", sentinel.addr())).await?;
+    let mut words = redis::Cmd::new();
+    words.arg(command.split(' ').collect::<Vec<_>>());
+    let reply: redis::Value = words.query_async(&mut admin.connection()?).await?;
+    Ok(format!("{reply:?}"))
+}
+
+async fn until_reply_has(sentinel: &Server, command: &str, text: &str) -> Result<(), Failed> {
+    let deadline = Instant::now() + LONG;
+    while !ask(sentinel, command).await?.contains(text) {
+        assert!(Instant::now() < deadline, "{command} does not show {text}");
+        look_again().await;
+    }
+    Ok(())
 }
 
 fn count_on(server: &RedisServer) -> Result<i64, Failed> {
@@ -94,7 +132,7 @@ pub(crate) async fn the_highest_epoch_is_believed(program: &str) -> Result<(), F
     // The first sentinel has missed a failover. The one that knows of it is cut off at first.
     let old = RedisServer::builder(program).start()?;
     let new = RedisServer::builder(program).start()?;
-    let outdated = start_sentinel(program, &old, 1)?;
+    let outdated = start_sentinel_with(program, old.addr(), 1, &with_outdated_replica(&new))?;
     let informed = start_sentinel(program, &new, 2)?;
     let proxy = FaultProxy::start(informed.addr())?;
     proxy.refuse();
@@ -124,6 +162,126 @@ pub(crate) async fn the_highest_epoch_is_believed(program: &str) -> Result<(), F
     increment(&mut connect(&url).await?.connection()?, "n").await?;
     assert_eq!((count_on(&old)?, count_on(&new)?), (1, 3));
     Ok(())
+}
+
+/// Writes through `lone` and two sentinels of `master`, and checks that the write reaches `master`.
+async fn check_majority_wins(program: &str, lone: &Server, master: &RedisServer) -> Result<(), Failed> {
+    let first = start_sentinel(program, master, 0)?;
+    let second = start_sentinel(program, master, 0)?;
+
+    // The delay makes sure that the client has the report of `lone` before it has a majority.
+    let late = FaultProxy::start(second.addr())?;
+    late.delay(Direction::ToClient, Duration::from_millis(100));
+
+    let url = format!(
+        "redis-sentinel://{},{},{}/main?connect_timeout=20s",
+        lone.addr(),
+        first.addr(),
+        late.addr()
+    );
+    let redis = connect(&url).await?;
+    increment(&mut redis.connection()?, "n").await?;
+    assert_eq!(count_on(master)?, 1);
+    Ok(redis.health().await?)
+}
+
+pub(crate) async fn a_foreign_sentinel_does_not_overrule_the_others(program: &str) -> Result<(), Failed> {
+    let own = RedisServer::builder(program).start()?;
+    let other = RedisServer::builder(program).start()?;
+    let foreign = start_sentinel(program, &other, 7)?;
+    check_majority_wins(program, &foreign, &own).await
+}
+
+pub(crate) async fn a_sentinel_with_a_dead_master_does_not_overrule_the_others(
+    program: &str,
+) -> Result<(), Failed> {
+    // The new master has the address of a former replica, so both seem to be one deployment.
+    let fresh = RedisServer::builder(program).start()?;
+    let dead = FaultProxy::start(fresh.addr())?;
+    dead.refuse();
+
+    let settings = with_outdated_replica(&fresh) + "sentinel down-after-milliseconds main 100\n";
+    let stale = start_sentinel_with(program, dead.addr(), 7, &settings)?;
+    until_reply_has(&stale, "SENTINEL MASTER main", "s_down").await?;
+    check_majority_wins(program, &stale, &fresh).await
+}
+
+pub(crate) async fn a_rejected_client_works_and_is_unhealthy_until_its_login_is_renewed(
+    program: &str,
+) -> Result<(), Failed> {
+    warnings::collect();
+    let master = RedisServer::builder(program).start()?;
+    let sentinel = start_sentinel(program, &master, 0)?;
+    master.command(&[
+        "ACL", "SETUSER", "app", "on", ">one", ">two", ">three", "~*", "+@all",
+    ])?;
+    ask(&sentinel, "ACL SETUSER app on >one &* +@all").await?;
+
+    let address = sentinel.addr();
+    let redis = connect(&format!(
+        "redis-sentinel://app:one@{address}/main?sentinel_user=app&sentinel_password=one"
+    ))
+    .await?;
+    let warning = || warnings::about(&format!("{address} rejects this client"));
+
+    // The password changes only on the master, and the sentinel still gets the old one.
+    redis.renew_login("app", "two").await?;
+    ask(&sentinel, "CLIENT KILL USER app").await?;
+    until_reply_has(&sentinel, "CLIENT LIST TYPE normal", "user=app").await?;
+    redis.health().await?;
+    assert_eq!(warning(), None);
+
+    ask(&sentinel, "ACL SETUSER app resetpass >three").await?;
+    ask(&sentinel, "CLIENT KILL USER app").await?;
+    wait_for("the rejection is logged", || warning().is_some()).await;
+    let error = redis.health().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("wrongpass"), "{error}");
+    increment(&mut redis.connection()?, "n").await?;
+
+    redis.renew_login("app", "three").await?;
+    until_reply_has(&sentinel, "CLIENT LIST TYPE pubsub", "user=app").await?;
+    let deadline = Instant::now() + LONG;
+    while let Err(error) = redis.health().await {
+        assert!(Instant::now() < deadline, "{error}");
+        look_again().await;
+    }
+    Ok(())
+}
+
+pub(crate) async fn one_sentinel_and_the_right_to_ask_for_the_address_are_enough(
+    program: &str,
+) -> Result<(), Failed> {
+    let old = RedisServer::builder(program).start()?;
+    let new = RedisServer::builder(program).start()?;
+    let sentinel = start_sentinel(program, &old, 0)?;
+    ask(
+        &sentinel,
+        "ACL SETUSER app on >one +sentinel|get-master-addr-by-name",
+    )
+    .await?;
+
+    let url = format!(
+        "redis-sentinel://{}/main?sentinel_user=app&sentinel_password=one",
+        sentinel.addr()
+    );
+    let redis = connect(&url).await?;
+    increment(&mut redis.connection()?, "n").await?;
+    redis.health().await?;
+
+    ask(&sentinel, "SENTINEL REMOVE main").await?;
+    ask(
+        &sentinel,
+        &format!("SENTINEL MONITOR main 127.0.0.1 {} 1", new.addr().port()),
+    )
+    .await?;
+    let deadline = Instant::now() + LONG;
+    while count_on(&new)? == 0 {
+        assert!(Instant::now() < deadline, "the client stays with the old master");
+        until(|| async { increment(&mut redis.connection()?, "n").await }).await?;
+        look_again().await;
+    }
+    Ok(redis.health().await?)
 }
 
 pub(crate) async fn no_task_outlives_the_last_handle(program: &str) -> Result<(), Failed> {
