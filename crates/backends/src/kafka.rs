@@ -16,7 +16,7 @@ use rdkafka::{ClientConfig, error::KafkaResult, metadata::Metadata, producer::Pr
 #[cfg(feature = "rdkafka-0_39")]
 use rdkafka::{error::KafkaError, producer::FutureProducer};
 
-use crate::{Config, Error, ErrorKind, Result, Scheme, config::Sasl};
+use crate::{Config, Error, ErrorKind, Result, Scheme, config::Sasl, warning::warn};
 
 mod error;
 #[cfg(feature = "rdkafka-0_39")]
@@ -125,9 +125,16 @@ impl Kafka {
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "connect", text));
         }
 
+        let producer_config = producer_config(config);
+        if skips_host_names(&producer_config) {
+            let text = "ssl.endpoint.identification.algorithm=none turns off the check of host names, so any \
+                        certificate of a trusted authority passes as that of a broker";
+            warn(config, text);
+        }
+
         Ok(Self {
             config: config.clone(),
-            producer: Producer::new(producer_config(config))?,
+            producer: Producer::new(producer_config)?,
             metadata_broker: Arc::new(AtomicI32::new(queries::ANY_BROKER)),
             was_reached: Arc::default(),
         })
@@ -326,6 +333,11 @@ fn uses_scram(config: &Config) -> bool {
     config.login().is_some() && config.sasl() != Sasl::Plain
 }
 
+fn skips_host_names(client: &ClientConfig) -> bool {
+    let algorithm = client.get("ssl.endpoint.identification.algorithm");
+    algorithm.is_some_and(|algorithm| algorithm.eq_ignore_ascii_case("none"))
+}
+
 fn client_config(config: &Config) -> ClientConfig {
     let servers: Vec<_> = config.addresses().collect();
     // The driver refuses timeouts outside of these ranges.
@@ -333,10 +345,20 @@ fn client_config(config: &Config) -> ClientConfig {
     let connect_millis = config.effective_connect_timeout().as_millis().max(1_000);
 
     let mut client = ClientConfig::new();
-    // A broker that returns is found within a second, instead of ten. The URL may override this.
-    client.set("reconnect.backoff.max.ms", "1000");
     for (name, value) in config.driver_settings() {
         client.set(name, value);
+    }
+
+    // A broker that returns is found within a second, instead of ten. The driver refuses a longest pause that
+    // is shorter than the first one.
+    if client.get("reconnect.backoff.max.ms").is_none() {
+        let first_pause = client
+            .get("reconnect.backoff.ms")
+            .and_then(|millis| millis.parse().ok());
+        client.set(
+            "reconnect.backoff.max.ms",
+            first_pause.unwrap_or(0_u32).max(1_000).to_string(),
+        );
     }
 
     client
@@ -417,5 +439,36 @@ mod tests {
         let message_timeout = |url| message_timeout(&Config::parse(url).unwrap());
         assert!(message_timeout("kafka://h") > 2 * Duration::from_secs(9));
         assert_eq!(message_timeout("kafka://h?timeout=3s"), Duration::from_secs(3));
+    }
+
+    #[test]
+    fn the_longest_reconnect_pause_is_a_second_unless_the_url_needs_more() {
+        for (options, expected) in [
+            ("", "1000"),
+            ("?reconnect.backoff.ms=50", "1000"),
+            ("?reconnect.backoff.ms=2000", "2000"),
+            ("?reconnect.backoff.ms=2000&reconnect.backoff.max.ms=9000", "9000"),
+            ("?reconnect.backoff.max.ms=300", "300"),
+        ] {
+            let client = client_config(&Config::parse(&format!("kafka://h{options}")).unwrap());
+            assert_eq!(
+                client.get("reconnect.backoff.max.ms"),
+                Some(expected),
+                "{options}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_url_that_turns_off_the_check_of_host_names_is_worth_a_warning() {
+        for (options, expected) in [
+            ("", false),
+            ("?ssl.endpoint.identification.algorithm=https", false),
+            ("?ssl.endpoint.identification.algorithm=none", true),
+            ("?ssl.endpoint.identification.algorithm=NONE", true),
+        ] {
+            let client = client_config(&Config::parse(&format!("kafka+ssl://h{options}")).unwrap());
+            assert_eq!(skips_host_names(&client), expected, "{options}");
+        }
     }
 }

@@ -123,7 +123,7 @@ pub(crate) async fn a_missing_broker_is_safe_to_repeat(_url: &str) -> Result<(),
 
 pub(crate) async fn settings_of_the_url_reach_the_driver(url: &str) -> Result<(), Failed> {
     let kafka = connect(&format!(
-        "{url}?socket.keepalive.enable=true&message.max.bytes=1000"
+        "{url}?socket.keepalive.enable=true&message.max.bytes=1000&reconnect.backoff.ms=2000"
     ))
     .await?;
     assert_eq!(kafka.client_config().get("socket.keepalive.enable"), Some("true"));

@@ -16,7 +16,6 @@ pub(super) fn producer(kafka: &Kafka) -> Result<Producer> {
         // flight, the broker would still handle them in turn, and might lose records of a new topic.
         .set("linger.ms", "0")
         .set("max.in.flight.requests.per.connection", "1")
-        .set("reconnect.backoff.max.ms", "1000")
         .set("message.max.bytes", MAX_MESSAGE_BYTES.to_string())
         // A deleted topic must not be created again without the settings that keep its records.
         .set("allow.auto.create.topics", "false");

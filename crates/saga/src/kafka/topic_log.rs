@@ -79,10 +79,7 @@ impl TopicLog {
         topic: String,
     ) -> Result<(Arc<Self>, watch::Sender<Progress>)> {
         let (sender, progress) = watch::channel(Progress::default());
-        let offsets_consumer = kafka
-            .client_config()
-            .set("reconnect.backoff.max.ms", "1000")
-            .create();
+        let offsets_consumer = kafka.client_config().create();
         // A random number: each `RandomState` has different keys.
         let writer = RandomState::new().hash_one(0);
 

@@ -405,7 +405,6 @@ fn new_producer(kafka: &Kafka) -> Result<Producer> {
         )
         .set("message.max.bytes", MAX_RECORD_BYTES.to_string())
         .set("linger.ms", "0")
-        .set("reconnect.backoff.max.ms", "1000")
         // A deleted topic must not be created again without the settings that keep its records.
         .set("allow.auto.create.topics", "false");
 
