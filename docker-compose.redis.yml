@@ -48,6 +48,7 @@ services:
     entrypoint: [bash, -euc]
     command:
       - |
+        rm -f /tmp/redis-cluster-ready
         for port in {7000..7019}; do
           mkdir -p $$port
           redis-server --syslog-ident patterns-redis-cluster --port $$port --dir $$port --protected-mode no --appendonly yes --save "" \
@@ -60,16 +61,17 @@ services:
           redis-cli --cluster create 127.0.0.1:{7000..7019} --cluster-replicas 1 --cluster-yes
           touch formed
         fi
+        is_ready() {
+          [[ $$(redis-cli -p $$1 cluster info) == *cluster_state:ok* ]] &&
+            [[ $$(redis-cli -p $$1 cluster nodes | grep -c slave) == 10 ]] &&
+            [[ $$(redis-cli -p $$1 info replication) != *master_link_status:down* ]]
+        }
+        for port in {7000..7019}; do
+          until is_ready $$port; do sleep 0.5; done
+        done
+        touch /tmp/redis-cluster-ready
         wait
+    # The check repeats for as long as the container runs, so it asks only one node. The command above checks all of them once.
     healthcheck:
       <<: *health
-      test:
-        - CMD
-        - bash
-        - -euc
-        - |
-          for port in {7000..7019}; do
-            [[ $$(redis-cli -p $$port cluster info) == *cluster_state:ok* ]] || exit 1
-            [[ $$(redis-cli -p $$port cluster nodes | grep -c slave) == 10 ]] || exit 1
-            [[ $$(redis-cli -p $$port info replication) != *master_link_status:down* ]] || exit 1
-          done
+      test: [CMD-SHELL, "test -e /tmp/redis-cluster-ready && redis-cli -p 7000 cluster info | grep -q cluster_state:ok"]
