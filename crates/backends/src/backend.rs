@@ -111,11 +111,11 @@ impl Backend {
     ///
     /// # Several runtimes
     ///
-    /// Connections and the background tasks of patterns run on the Tokio runtime that first needed them. When that
-    /// runtime ends, calls on other runtimes can fail, some with [`Retry::Ambiguous`](crate::Retry::Ambiguous).
-    /// This happens in actix-web, for example, where each worker has its own runtime and stops as soon as it is
-    /// idle. To avoid it, open the backend on a runtime that outlives the workers, and run your calls there with
-    /// `Handle::spawn`.
+    /// Connections and the background tasks of patterns run on the Tokio runtime that first needed them. When
+    /// that runtime ends, calls on other runtimes can fail, some with
+    /// [`Retry::Ambiguous`](crate::Retry::Ambiguous). This happens in actix-web, for example, where each
+    /// worker has its own runtime and stops as soon as it is idle. To avoid it, open the backend on a runtime
+    /// that outlives the workers, and run your calls there with `Handle::spawn`.
     ///
     /// # Errors
     ///

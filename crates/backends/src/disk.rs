@@ -47,9 +47,10 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// is acknowledged once it is on the disk; concurrent writes share one synchronization. Several processes may
 /// open one directory, and wait for each other's writes for up to 5 s.
 ///
-/// The feature `disk` uses `rusqlite` 0.39, and Cargo allows only one version of its bindings, `libsqlite3-sys`,
-/// in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own `rusqlite` to 0.39. For `sqlx`
-/// 0.8, which conflicts even if you only use PostgreSQL, set `default-features = false` or upgrade to 0.9.
+/// The feature `disk` uses `rusqlite` 0.39, and Cargo allows only one version of its bindings,
+/// `libsqlite3-sys`, in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own
+/// `rusqlite` to 0.39. For `sqlx` 0.8, which conflicts even if you only use PostgreSQL, set `default-features
+/// = false` or upgrade to 0.9.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {

@@ -246,8 +246,8 @@ impl Redis {
     /// empty `user` is the default user. Existing connections log in again and continue; those of
     /// subscriptions do so within a second. The change applies to all clones of this handle.
     ///
-    /// If the URL has the same user and password for the sentinels, later connections to them try the new login
-    /// first, and then that of the URL.
+    /// If the URL has the same user and password for the sentinels, later connections to them try the new
+    /// login first, and then that of the URL.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
     ///

@@ -231,12 +231,13 @@ impl Session {
     }
 }
 
-/// The statements that make the server probe an idle session as the client does, unless the URL says otherwise.
+/// The statements that make the server probe an idle session as the client does, unless the URL says
+/// otherwise.
 ///
 /// The client gives up a connection within seconds of an outage, and the server does not learn of that. By
 /// default it keeps the session for two hours, so a few outages would use up its `max_connections`. These
-/// settings cannot be in the startup message, where a pooler refuses them. Unlike `set_config`, `SET` needs no
-/// right to execute a function.
+/// settings cannot be in the startup message, where a pooler refuses them. Unlike `set_config`, `SET` needs
+/// no right to execute a function.
 fn server_keepalives(driver: &DriverConfig) -> Option<String> {
     let is_set_by_user = driver
         .get_options()

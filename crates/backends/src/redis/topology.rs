@@ -30,8 +30,8 @@ pub(super) struct SlotRange {
 pub(super) struct NodeView {
     pub(super) ranges: Vec<SlotRange>,
     pub(super) node_ids: HashSet<Vec<u8>>,
-    /// Whether it reports that the cluster is down, or lacks the address of a master. It may have lost contact
-    /// with the other nodes.
+    /// Whether it reports that the cluster is down, or lacks the address of a master. It may have lost
+    /// contact with the other nodes.
     pub(super) is_cluster_down: bool,
 }
 
@@ -102,7 +102,8 @@ pub(super) fn node_ids(reply: &Value) -> HashSet<Vec<u8>> {
         .collect()
 }
 
-/// Whether a cluster has lost the address of this node. That happens when a node with another id replies there.
+/// Whether a cluster has lost the address of this node. That happens when a node with another id replies
+/// there.
 pub(super) fn is_lost(address: &Address) -> bool {
     address.port == 0
 }

@@ -58,7 +58,8 @@ impl Members {
         self.has_met_stranger.load(Ordering::Relaxed)
     }
 
-    /// Fails unless the reply to `CLUSTER SLOTS` shows that the server at `address` is a node of this cluster.
+    /// Fails unless the reply to `CLUSTER SLOTS` shows that the server at `address` is a node of this
+    /// cluster.
     pub(in crate::redis) fn check(&self, address: &Address, slots: &Value) -> Result<(), Failure> {
         let is_stranger = match slots {
             // A server without cluster support refuses the command.

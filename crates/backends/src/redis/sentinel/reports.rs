@@ -3,9 +3,10 @@
 //! Each failover has a higher *epoch* than the one before. A sentinel that is cut off from the others goes on
 //! naming the old master, with the old epoch.
 //!
-//! Epochs can only be compared within one *deployment*: a master, its replicas and their sentinels. An address
-//! in the URL may also lead to a sentinel of another deployment, or to one that is left over from an earlier
-//! one. So the client first chooses a deployment by the number of its sentinels, and then its highest epoch.
+//! Epochs can only be compared within one *deployment*: a master, its replicas and their sentinels. An
+//! address in the URL may also lead to a sentinel of another deployment, or to one that is left over from an
+//! earlier one. So the client first chooses a deployment by the number of its sentinels, and then its highest
+//! epoch.
 
 use std::time::Duration;
 
@@ -144,8 +145,8 @@ impl Reports {
             }
         }
 
-        // It takes a majority to overrule a master that is down. Fewer sentinels may have missed a failover, and
-        // their master would lose its writes.
+        // It takes a majority to overrule a master that is down. Fewer sentinels may have missed a failover,
+        // and their master would lose its writes.
         let has_live_majority =
             |master: &Address| self.is_majority(|report| report.master == *master && !report.is_down);
         if reports.iter().any(|report| has_live_majority(&report.master)) {

@@ -251,7 +251,8 @@ pub(crate) async fn a_read_only_server_is_left(program: &str) -> Result<(), Fail
     Ok(checker.health().await?)
 }
 
-/// Relays one connection like a pooler that passes the client's settings on, but announces its own process id.
+/// Relays one connection like a pooler that passes the client's settings on, but announces its own process
+/// id.
 async fn relay_as_pooler(listener: TcpListener, server: SocketAddr) -> io::Result<()> {
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
