@@ -29,10 +29,11 @@ fn an_opt_out_stays_with_the_name_of_its_category() {
     assert_eq!(ask(service.1, "PUT", &path, &Value::Null).unwrap().0, 204);
     drop(service);
 
-    // The first category is the default.
+    // The first category of the first start stays the default.
     let service = start("billing,news,orders");
     assert_eq!(send(&service, Some("news")), "opted-out");
-    assert_eq!(send(&service, None), "sent");
+    assert_eq!(send(&service, None), "opted-out");
+    assert_eq!(send(&service, Some("billing")), "sent");
     drop(service);
 
     let refused = BINARY.run(&format!(
@@ -47,9 +48,10 @@ fn an_opt_out_stays_with_the_name_of_its_category() {
 
     let service = start("billing");
     assert_eq!(send(&service, Some("letters")), "400");
+    assert_eq!(send(&service, None), "opted-out");
     drop(service);
 
-    assert_eq!(send(&start("letters,billing"), None), "opted-out");
+    assert_eq!(send(&start("security!,billing,letters"), None), "opted-out");
 }
 
 /// Sends a text message, and returns the state in which it ends, or the status of the refusal.

@@ -41,6 +41,19 @@ impl Address {
         None
     }
 
+    /// Reads the address in a profile. A phone number that is not international goes to the gateway as it is,
+    /// so it counts too, without its punctuation.
+    pub(crate) fn from_profile(channel: Channel, text: &str) -> Option<Self> {
+        if let Ok(address) = Self::parse(channel, text) {
+            return Some(address);
+        }
+
+        let text = without_phone_punctuation(text);
+        // With an `@`, it could have the key of a mailbox.
+        let is_number = channel == Channel::Sms && !text.is_empty() && !text.contains('@');
+        is_number.then_some(Self { channel, text })
+    }
+
     pub(crate) fn key(&self) -> Box<str> {
         self.text.to_lowercase().into()
     }
@@ -139,12 +152,8 @@ fn normalize_domain(domain: &str) -> Option<String> {
 
 /// Reads an international number, and returns it as E.164 writes it.
 fn parse_phone(text: &str) -> Result<String, &'static str> {
-    /// The last three are the hyphen, the non-breaking hyphen and the en dash of Unicode.
-    const PUNCTUATION: [char; 8] = ['-', '.', '/', '(', ')', '\u{2010}', '\u{2011}', '\u{2013}'];
-
     // The zero in `+49 (0)30 ..` is dialled within the country only.
-    let mut number = strip_scheme(trim(text), "tel:").replacen("(0)", "", 1);
-    number.retain(|c| !c.is_whitespace() && !PUNCTUATION.contains(&c));
+    let number = without_phone_punctuation(&text.replacen("(0)", "", 1));
 
     let international = number.strip_prefix('+').or_else(|| number.strip_prefix("00"));
     let digits = international.unwrap_or(&number);
@@ -159,6 +168,13 @@ fn parse_phone(text: &str) -> Result<String, &'static str> {
         return Err("it does not begin with + and the code of its country");
     }
     Ok(format!("+{digits}"))
+}
+
+fn without_phone_punctuation(text: &str) -> String {
+    /// The last three are the hyphen, the non-breaking hyphen and the en dash of Unicode.
+    const PUNCTUATION: [char; 8] = ['-', '.', '/', '(', ')', '\u{2010}', '\u{2011}', '\u{2013}'];
+
+    strip_scheme(trim(text), "tel:").replace(|c: char| c.is_whitespace() || PUNCTUATION.contains(&c), "")
 }
 
 /// Removes white space, and the invisible characters that come with a copy from an address book.

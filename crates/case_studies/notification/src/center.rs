@@ -313,7 +313,7 @@ fn test_outcome(attempt: Attempt) -> Outcome {
         Attempt::Finished(outcome) => outcome,
         Attempt::Deferred(after) => Outcome::Later {
             after: Some(after),
-            why: "a rate limit or a circuit breaker does not admit it now".into(),
+            why: "a rate limit, a connection limit or a circuit breaker does not admit it now".into(),
         },
         Attempt::Skipped(Verdict::Dropped(DropReason::OptedOut)) => Outcome::Refused {
             why: "the recipient has opted out".into(),

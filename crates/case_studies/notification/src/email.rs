@@ -33,8 +33,9 @@ use smtp::{Failure, Server, Stage};
 /// Begins the reason of a temporary refusal that is about the recipient.
 const RECIPIENT_DEFERRED: &str = "the recipient is refused for now";
 
-/// Sends e-mail over a mail server, and keeps connections for later messages. If the server refuses a further
-/// connection, the mail waits for one of the others, for up to 15 seconds.
+/// Sends e-mail over a mail server, and keeps connections for later messages. If a kept connection fails before
+/// the text is sent, the mail goes over a new one. If the server refuses a further connection, the mail waits
+/// for one of the others, and critical mails go first.
 ///
 /// Each mail has plain text and HTML, and a `Message-ID` that stays the same when it is sent again. If
 /// recipients can opt out of the category, the mail has a link for that, also for the button of mail programs
@@ -133,7 +134,7 @@ impl Email {
 
         match self
             .server
-            .send(&self.from.email, &address, &mail.formatted())
+            .send(&self.from.email, &address, &mail.formatted(), message.priority)
             .await
         {
             Ok(()) => Outcome::Sent,

@@ -15,6 +15,9 @@ use crate::{
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The reason of an [`Outcome::Later`] for a mail that has only waited for its turn, which is no attempt.
+pub(crate) const CONNECTIONS_BUSY: &str = "all connections that the mail server allows are busy";
+
 /// A message to one recipient over one channel, for one attempt.
 #[derive(Clone, Debug)]
 pub struct OutgoingMessage {

@@ -22,6 +22,7 @@ use crate::{
     profile::Profile,
     queue::DropReason,
     recipient_store::{RecipientRecord, RecipientStore},
+    telemetry,
 };
 
 mod category_names;
@@ -84,6 +85,8 @@ pub struct Recipients {
     categories: Box<[Category]>,
     /// The indexes of the categories that are not retired, in the order of the configuration.
     configured: Box<[u8]>,
+    /// The index of the category of posted notifications that name none.
+    default_category: u8,
     preferences: Preferences,
     directory: RwLock<Directory>,
     store: Option<Arc<dyn RecipientStore>>,
@@ -129,6 +132,7 @@ impl Recipients {
         Ok(Self {
             preferences: Preferences::new(mandatory.map(|(index, _)| index)),
             configured: (0..categories.len() as u8).collect(),
+            default_category: 0,
             categories,
             directory: RwLock::default(),
             store: None,
@@ -177,6 +181,9 @@ impl Recipients {
     /// `renames` has pairs of an old and a new name. A store without names takes them from `categories`, so
     /// the first call for existing data needs the list with which that was written.
     ///
+    /// A request over HTTP that names no category gets the first one of the first call, even after that one
+    /// was moved or removed, so that opt-outs keep stopping the same notifications.
+    ///
     /// ```
     /// use notification::{Category, Recipients};
     ///
@@ -216,12 +223,17 @@ impl Recipients {
             store.save_category_names(text).await?;
         }
 
-        let by_index: Vec<Category> = names.0.into_iter().map(|slot| slot.category).collect();
+        let by_index: Vec<Category> = names.slots.into_iter().map(|slot| slot.category).collect();
         let mut recipients = Self::open(by_index, store).await?;
         recipients.configured = configured
             .iter()
             .map(|category| recipients.category(&category.name))
             .collect::<Result<_>>()?;
+
+        recipients.default_category = names.default as u8;
+        if recipients.configured.first() != Some(&recipients.default_category) {
+            telemetry::default_category_kept(&recipients.categories[names.default].name);
+        }
         Ok(recipients)
     }
 
@@ -264,14 +276,17 @@ impl Recipients {
             .ok_or_else(|| self.unknown_category(name))
     }
 
-    /// The index of the category of a new notification, which is the first configured one if `name` is
-    /// `None`. Fails for a retired one.
+    /// The index of the category of a new notification, which is the default one if `name` is `None`. Fails
+    /// for the name of a retired one.
     #[cfg(feature = "http")]
     pub(crate) fn configured_category(&self, name: Option<&str>) -> Result<u8> {
+        let Some(name) = name else {
+            return Ok(self.default_category);
+        };
+
         let mut configured = self.configured.iter().copied();
-        let index = configured
-            .find(|index| name.is_none_or(|name| *self.categories[usize::from(*index)].name == *name));
-        index.ok_or_else(|| self.unknown_category(name.unwrap_or_default()))
+        let index = configured.find(|index| *self.categories[usize::from(*index)].name == *name);
+        index.ok_or_else(|| self.unknown_category(name))
     }
 
     fn unknown_category(&self, name: &str) -> Error {

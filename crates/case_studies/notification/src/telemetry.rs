@@ -1,4 +1,4 @@
-//! Events of `tracing` for operators, and the counter `patterns.notification.messages`. Without the features
+//! Events of `tracing` for operators, and the counters `patterns.notification.*`. Without the features
 //! `tracing` and `metrics`, this compiles to nothing.
 //!
 //! An event identifies a message by the id of the notification and the channel. It has no address and no
@@ -21,11 +21,30 @@ mod redact;
 #[cfg(feature = "tracing")]
 const TARGET: &str = "patterns.notification";
 
+#[cfg(feature = "metrics")]
+const MESSAGES: &str = "patterns.notification.messages";
+#[cfg(feature = "metrics")]
+const EVICTED: &str = "patterns.notification.evicted";
+
 /// Makes the counters of a channel visible before its first message.
 pub(super) fn register_counters(channel: Channel) {
     #[cfg(feature = "metrics")]
-    for outcome in ["sent", "failed", "dead", "expired"] {
-        count_messages(channel, outcome, 0);
+    {
+        use backends::telemetry::kit::{count, describe_counter};
+
+        describe_counter(
+            MESSAGES,
+            "Messages by how they ended, and failed attempts that will be repeated",
+        );
+        for outcome in ["sent", "failed", "dead", "opted_out", "unreachable", "expired"] {
+            count_messages(channel, outcome, 0);
+        }
+
+        describe_counter(
+            EVICTED,
+            "Dead letters that were dropped to make room for newer ones",
+        );
+        count(EVICTED, &[("channel", channel.as_str())], 0);
     }
     let _ = channel;
 }
@@ -34,20 +53,20 @@ pub(super) fn register_counters(channel: Channel) {
 fn count_messages(channel: Channel, outcome: &str, messages: u64) {
     use backends::telemetry::{OP, OUTCOME, kit::count};
     let labels = [(OP, "send"), (OUTCOME, outcome), ("channel", channel.as_str())];
-    count("patterns.notification.messages", &labels, messages);
+    count(MESSAGES, &labels, messages);
 }
 
-/// Counts messages by outcome. Those that wait for quiet hours or a guard are not counted.
-pub(super) fn count_settled(channel: Channel, settled: &[Settled]) {
+/// Counts the messages of one channel by outcome. Those that wait for quiet hours or a guard are not counted.
+pub(super) fn count_settled(settled: &[Settled]) {
     #[cfg(feature = "metrics")]
     // Neighbours mostly have the same outcome, and are counted together.
     for run in settled.chunk_by(|one, other| outcome_label(one) == outcome_label(other)) {
         if let Some(outcome) = outcome_label(&run[0]) {
-            count_messages(channel, outcome, run.len() as u64);
+            count_messages(run[0].channel, outcome, run.len() as u64);
         }
     }
 
-    let _ = (channel, settled);
+    let _ = settled;
 }
 
 #[cfg(feature = "metrics")]
@@ -114,9 +133,18 @@ pub(super) fn message_lost(recipients: &Recipients, message: &OutgoingMessage, r
 
 /// A dead letter was dropped for newer ones.
 pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
+    #[cfg(feature = "metrics")]
+    backends::telemetry::kit::count(EVICTED, &[("channel", channel.as_str())], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, id, %channel, attempt, reason = "there are too many dead letters", "a message is lost");
     let _ = (id, channel, attempt);
+}
+
+/// The default category is not the first of the configuration.
+pub(super) fn default_category_kept(category: &str) {
+    #[cfg(feature = "tracing")]
+    tracing::warn!(target: TARGET, category, "notifications that name no category keep their former one, with its opt-outs");
+    let _ = category;
 }
 
 /// The queue or the store has failed.

@@ -22,7 +22,7 @@ use crate::{
     backoff::{Backoff, mix},
     notification::{Channel, Priority},
     preferences::{Gate, GateGuard},
-    provider::{BoxFuture, Guard, Outcome, OutgoingMessage, Provider},
+    provider::{BoxFuture, CONNECTIONS_BUSY, Guard, Outcome, OutgoingMessage, Provider},
     queue::{DropReason, Queue, Verdict},
     recipients::Recipients,
     telemetry,
@@ -54,7 +54,7 @@ pub(super) struct GuardedProvider {
 pub(super) enum Attempt {
     /// The message must not be sent now, by any provider.
     Skipped(Verdict),
-    /// A guard did not admit the message, and may do so after this time.
+    /// A guard did not admit the message or no connection was free, which may change after this time.
     Deferred(Duration),
     /// The provider was called.
     Finished(Outcome),
@@ -132,7 +132,8 @@ impl Dispatcher {
             Err(_) => outcome_of_panic(),
         };
 
-        let has_failed = matches!(outcome, Outcome::Later { .. } | Outcome::Unknown { .. });
+        let is_busy = matches!(&outcome, Outcome::Later { why, .. } if **why == *CONNECTIONS_BUSY);
+        let has_failed = !is_busy && matches!(outcome, Outcome::Later { .. } | Outcome::Unknown { .. });
         if has_failed {
             telemetry::attempt_failed(guarded.provider.name(), &self.recipients, message, &outcome);
         }
@@ -143,6 +144,9 @@ impl Dispatcher {
             callback(provider_works);
         }
 
+        if is_busy {
+            return Attempt::Deferred(Duration::ZERO);
+        }
         Attempt::Finished(outcome)
     }
 

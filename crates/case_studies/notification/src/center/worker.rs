@@ -136,7 +136,7 @@ impl Worker {
     }
 
     async fn send_batch(&self, batch: &[OutgoingMessage]) -> Vec<Settled> {
-        let mut verdicts = Vec::with_capacity(batch.len());
+        let mut verdicts = CountedVerdicts(Vec::with_capacity(batch.len()));
         let mut now = self.dispatcher.clock.now();
 
         for message in batch {
@@ -145,14 +145,14 @@ impl Worker {
             let verdict = catch_panic(pin!(sending)).await;
             let verdict = verdict.unwrap_or_else(|| self.dispatcher.verdict_after_panic(message));
 
-            verdicts.push(Settled {
+            verdicts.0.push(Settled {
                 handle: message.handle,
                 channel: self.channel,
                 verdict,
             });
         }
 
-        telemetry::count_settled(self.channel, &verdicts);
+        let verdicts = verdicts.count();
         // Most notifications name all channels, so one without a provider would crowd out the other events.
         if self.dispatcher.has_provider[self.channel as usize] {
             self.dispatcher.recent.record(batch, &verdicts, now);
@@ -215,6 +215,22 @@ impl Worker {
             _ => return,
         };
         telemetry::message_lost(&self.dispatcher.recipients, message, reason);
+    }
+}
+
+/// The verdicts of a batch. They are also counted if the worker is aborted before the end of the batch.
+struct CountedVerdicts(Vec<Settled>);
+
+impl CountedVerdicts {
+    fn count(&mut self) -> Vec<Settled> {
+        telemetry::count_settled(&self.0);
+        std::mem::take(&mut self.0)
+    }
+}
+
+impl Drop for CountedVerdicts {
+    fn drop(&mut self) {
+        self.count();
     }
 }
 

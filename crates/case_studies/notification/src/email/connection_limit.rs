@@ -8,19 +8,21 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout_at},
+    sync::{Mutex as Line, Semaphore, SemaphorePermit},
+    time::Instant,
 };
 
-use crate::preferences::MAX_WORKERS;
+use crate::{notification::Priority, preferences::MAX_WORKERS};
 
 /// The time after a refusal in which the limit does not rise.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct ConnectionLimit {
-    /// A mail has a permit while it opens or uses a connection. Permits go to mails in the order of their
-    /// arrival.
+    /// A mail has a permit while it opens or uses a connection.
     permits: Semaphore,
+    /// Mails wait in two lines, in the order of their arrival. Only the first of each waits for a permit.
+    critical_line: Line<()>,
+    ordinary_line: Line<()>,
     state: Mutex<State>,
 }
 
@@ -34,6 +36,8 @@ impl ConnectionLimit {
     pub(super) fn new() -> Self {
         Self {
             permits: Semaphore::new(MAX_WORKERS),
+            critical_line: Line::default(),
+            ordinary_line: Line::default(),
             state: Mutex::new(State {
                 limit: MAX_WORKERS,
                 rises_at: Instant::now(),
@@ -41,9 +45,24 @@ impl ConnectionLimit {
         }
     }
 
-    /// Waits until a connection may be used. Returns `None` at the `deadline`.
-    pub(super) async fn acquire(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
-        timeout_at(deadline, self.permits.acquire()).await.ok()?.ok()
+    /// Waits until a connection may be used. Critical mails go first. Cancel safe.
+    pub(super) async fn acquire(&self, priority: Priority) -> Option<SemaphorePermit<'_>> {
+        if priority == Priority::Critical {
+            let _first = self.critical_line.lock().await;
+            return self.permits.acquire().await.ok();
+        }
+
+        let _first = self.ordinary_line.lock().await;
+        loop {
+            let permit = self.permits.acquire().await.ok()?;
+            if self.critical_line.try_lock().is_ok() {
+                return Some(permit);
+            }
+
+            // Pass the permit on to the critical mails, and wait until they have theirs.
+            drop(permit);
+            drop(self.critical_line.lock().await);
+        }
     }
 
     /// Lowers the limit to the number of other connections, of which `idle` are in the pool, after the server

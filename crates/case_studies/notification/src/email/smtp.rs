@@ -16,11 +16,11 @@ use lettre::{
     },
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::connection_limit::ConnectionLimit;
-use crate::idn;
+use crate::{idn, notification::Priority, provider::CONNECTIONS_BUSY};
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
 const NO_TLS: &str = "TLS cannot be set up for the mail server";
@@ -31,6 +31,8 @@ const CLOSING_CONNECTION: u16 = 421;
 const TOO_MANY_CONNECTIONS: u16 = 432;
 /// The reply of a server that does not accept an address outside ASCII (RFC 6531).
 const MAILBOX_NAME_NOT_ALLOWED: u16 = 553;
+
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Server {
     host: String,
@@ -90,6 +92,18 @@ impl Failure {
         }
     }
 
+    /// Whether the server has refused only this recipient, so that the connection is good for other mails.
+    fn concerns_recipient(&self) -> bool {
+        let is_permanent = self.code.is_some_and(|code| code >= 500);
+        self.stage == Stage::Recipient
+            && !self.is_closed()
+            && (is_permanent || super::blames_recipient(&self.reply_text))
+    }
+
+    fn is_closed(&self) -> bool {
+        matches!(self.code, None | Some(CLOSING_CONNECTION))
+    }
+
     /// A failure that this client has found by itself. `code` is the reply that a server would have given, if
     /// there is one.
     fn local(stage: Stage, code: Option<u16>, reason: &str) -> Self {
@@ -140,15 +154,20 @@ impl Server {
     }
 
     /// Sends one mail. Waits for one of the open connections if the server allows no further one.
-    pub(super) async fn send(&self, from: &Address, to: &Address, mail: &[u8]) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &self,
+        from: &Address,
+        to: &Address,
+        mail: &[u8],
+        priority: Priority,
+    ) -> Result<(), Failure> {
         /// Half of the default timeout of a center, after which the outcome would count as unknown.
         const MAX_WAIT: Duration = Duration::from_secs(15);
 
         let deadline = Instant::now() + MAX_WAIT;
         loop {
-            let Some(permit) = self.limit.acquire(deadline).await else {
-                let reason = "all connections that the mail server allows are busy";
-                return Err(Failure::local(Stage::Connection, None, reason));
+            let Ok(Some(permit)) = timeout_at(deadline, self.limit.acquire(priority)).await else {
+                return Err(Failure::local(Stage::Connection, None, CONNECTIONS_BUSY));
             };
 
             let Err(failure) = self.send_now(from, to, mail).await else {
@@ -164,37 +183,51 @@ impl Server {
         }
     }
 
-    /// Sends one mail, over an idle connection if there is one. Takes another if that turns out to be closed.
+    /// Sends one mail, over an idle connection if there is one, and otherwise over a new one.
     async fn send_now(&self, from: &Address, to: &Address, mail: &[u8]) -> Result<(), Failure> {
-        loop {
-            let idle = self.take_idle();
-            let was_idle = idle.is_some();
-
-            let mut connection = match idle {
-                Some(connection) => connection,
-                None => self.connect().await?,
-            };
-
-            let result = deliver(&mut connection, from, to, mail).await;
-            let Err(Failure { stage, code, .. }) = &result else {
-                self.return_to_pool(connection);
-                return result;
-            };
-
-            // The server may have closed the connection while it was idle, with or without a reply. If the
-            // first command shows that, nothing of the mail was sent, so it is safe to try again.
-            let is_closed = matches!(*code, None | Some(CLOSING_CONNECTION));
-            let is_first_command = *stage == Stage::Sender;
-            if was_idle && is_first_command && is_closed {
-                continue;
+        if let Some(connection) = self.take_idle() {
+            match self.send_over(connection, from, to, mail).await {
+                // Servers end sessions that were idle or have had many mails, with all kinds of replies. The
+                // text was not sent yet, so it is safe to try a new connection.
+                Err(failure) if failure.stage != Stage::Mail && !failure.concerns_recipient() => {
+                    // The other connections have been idle even longer.
+                    if failure.is_closed() {
+                        self.idle.lock().clear();
+                    }
+                }
+                result => return result,
             }
-
-            // After a refusal, the connection can be reset and used again, unless it is one too many.
-            if !is_closed && *code != Some(TOO_MANY_CONNECTIONS) && connection.command(Rset).await.is_ok() {
-                self.return_to_pool(connection);
-            }
-            return result;
         }
+
+        let connection = self.connect().await?;
+        self.send_over(connection, from, to, mail).await
+    }
+
+    /// Sends one mail, and keeps the connection unless it may be the cause of a failure.
+    async fn send_over(
+        &self,
+        mut connection: AsyncSmtpConnection,
+        from: &Address,
+        to: &Address,
+        mail: &[u8],
+    ) -> Result<(), Failure> {
+        let result = deliver(&mut connection, from, to, mail).await;
+
+        let is_usable = match &result {
+            Ok(()) => true,
+            Err(failure) if failure.is_closed() => false,
+            Err(failure) if failure.concerns_recipient() => connection.command(Rset).await.is_ok(),
+            Err(_) => {
+                // A server that limits connections has to learn of the end of this one before the next begins.
+                let _ = timeout(QUIT_TIMEOUT, connection.quit()).await;
+                false
+            }
+        };
+
+        if is_usable {
+            self.return_to_pool(connection);
+        }
+        result
     }
 
     fn take_idle(&self) -> Option<AsyncSmtpConnection> {

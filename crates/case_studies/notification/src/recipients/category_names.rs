@@ -8,6 +8,10 @@
 //! and is `POSITION MARK NAME`. The position is that in the last configuration, or `-` for a retired category.
 //! The mark is `!` for a mandatory category, and `.` otherwise. In the name, `%` and a line feed are `%25` and
 //! `%0A`.
+//!
+//! The *default* category is that of notifications which name none. It stays the same, because recipients have
+//! opted out of it. It has position 0, or else a `+` before its position, which is `+20` if it is retired.
+//! Version 0.1.2 reads these as plain numbers.
 
 use backends::{Error, ErrorKind, Result};
 use service::quote;
@@ -17,9 +21,14 @@ use crate::{invalid, preferences::MAX_CATEGORIES};
 
 const HEADER: &str = "categories 1";
 
-/// The categories of a store, by index.
+/// The categories of a store.
 #[derive(Debug, Default)]
-pub(super) struct CategoryNames(pub(super) Vec<Slot>);
+pub(super) struct CategoryNames {
+    /// By index.
+    pub(super) slots: Vec<Slot>,
+    /// The index of the default category.
+    pub(super) default: usize,
+}
 
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -41,7 +50,7 @@ impl CategoryNames {
         }
         self.refuse_replacements(configured)?;
 
-        for slot in &mut self.0 {
+        for slot in &mut self.slots {
             slot.position = None;
         }
         for (position, category) in configured.iter().enumerate() {
@@ -50,13 +59,13 @@ impl CategoryNames {
                 position: Some(position),
             };
             match self.index_of(&category.name) {
-                Some(index) => self.0[index] = slot,
-                None => self.0.push(slot),
+                Some(index) => self.slots[index] = slot,
+                None => self.slots.push(slot),
             }
         }
 
-        if self.0.len() > usize::from(MAX_CATEGORIES) {
-            let retired = self.0.iter().filter(|slot| slot.position.is_none());
+        if self.slots.len() > usize::from(MAX_CATEGORIES) {
+            let retired = self.slots.iter().filter(|slot| slot.position.is_none());
             let retired: Vec<&str> = retired.map(|slot| &*slot.category.name).collect();
             let text = format!(
                 "{MAX_CATEGORIES} categories are possible, including those that were removed: {}; rename one",
@@ -69,8 +78,13 @@ impl CategoryNames {
 
     pub(super) fn encode(&self) -> String {
         let mut lines = vec![HEADER.to_owned()];
-        for Slot { category, position } in &self.0 {
-            let position = position.map_or_else(|| "-".to_owned(), |position| position.to_string());
+        for (index, Slot { category, position }) in self.slots.iter().enumerate() {
+            let position = match (*position, index == self.default) {
+                (None, false) => "-".to_owned(),
+                (None, true) => format!("+{MAX_CATEGORIES}"),
+                (Some(position @ 1..), true) => format!("+{position}"),
+                (Some(position), _) => position.to_string(),
+            };
             let mark = if category.binding { '!' } else { '.' };
             let name = category.name.replace('%', "%25").replace('\n', "%0A");
             lines.push(format!("{position} {mark} {name}"));
@@ -82,8 +96,11 @@ impl CategoryNames {
         let mut lines = text.split('\n');
         let has_header = lines.next() == Some(HEADER);
 
+        let find = |start: &str| lines.clone().position(|line| line.starts_with(start));
+        let default = find("+").or_else(|| find("0 ")).unwrap_or(0);
+
         match lines.map(Slot::decode).collect() {
-            Some(slots) if has_header => Ok(Self(slots)),
+            Some(slots) if has_header => Ok(Self { slots, default }),
             _ => {
                 let text = "the names of the categories are damaged, or from a later release";
                 Err(Error::new(ErrorKind::Corrupt, "notification", "open", text))
@@ -101,14 +118,14 @@ impl CategoryNames {
             let text = format!("{} cannot be renamed to {}, which exists", quote(old), quote(new));
             return Err(invalid("configure", text));
         }
-        self.0[index].category.name = new.into();
+        self.slots[index].category.name = new.into();
         Ok(())
     }
 
     /// Refuses a new name at the position of a name that is gone. It may be a new category or a new name for
     /// the old one, and either guess could send what recipients have opted out of, or withhold what they want.
     fn refuse_replacements(&self, configured: &[Category]) -> Result<()> {
-        for Slot { category, position } in &self.0 {
+        for Slot { category, position } in &self.slots {
             let is_gone = configured.iter().all(|other| other.name != category.name);
             let successor = position.and_then(|position| configured.get(position));
 
@@ -128,7 +145,7 @@ impl CategoryNames {
     }
 
     fn index_of(&self, name: &str) -> Option<usize> {
-        self.0.iter().position(|slot| *slot.category.name == *name)
+        self.slots.iter().position(|slot| *slot.category.name == *name)
     }
 }
 
@@ -139,12 +156,48 @@ impl Slot {
 
         let position = match position {
             "-" => None,
-            number => Some(number.parse().ok()?),
+            number => Some(number.parse().ok()?).filter(|position| *position < usize::from(MAX_CATEGORIES)),
         };
         let category = Category {
             name: name.replace("%0A", "\n").replace("%25", "%").into(),
             binding: mark == "!",
         };
         Some(Self { category, position })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The stored text after a start with `categories`, and the name of the default category.
+    fn start(stored: &str, categories: &[&str]) -> (String, String) {
+        let mut names = CategoryNames::decode(stored).unwrap();
+        let categories: Vec<_> = categories.iter().map(|name| Category::new(name)).collect();
+        names.configure(&categories, &[]).unwrap();
+        (
+            names.encode(),
+            names.slots[names.default].category.name.to_string(),
+        )
+    }
+
+    #[test]
+    fn the_default_of_the_last_start_stays_when_it_is_moved_or_removed() {
+        // Version 0.1.2 has stored this, and has sent notifications without a category as `billing`.
+        let mut stored = "categories 1\n1 . news\n0 . billing".to_owned();
+
+        for (categories, expected) in [
+            (&["billing", "news"][..], "categories 1\n1 . news\n0 . billing"),
+            (&["news", "billing"], "categories 1\n0 . news\n+1 . billing"),
+            (&["news"], "categories 1\n0 . news\n+20 . billing"),
+            (
+                &["news", "offers"],
+                "categories 1\n0 . news\n+20 . billing\n1 . offers",
+            ),
+        ] {
+            let (text, default) = start(&stored, categories);
+            assert_eq!((&*text, &*default), (expected, "billing"));
+            stored = text;
+        }
     }
 }

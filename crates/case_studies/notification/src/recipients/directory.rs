@@ -160,7 +160,7 @@ impl DirectoryEntry {
     /// The address to which messages on `channel` go, or else the name if that is such an address.
     fn address_on(&self, channel: Channel) -> Option<Address> {
         match self.profile.address(channel) {
-            Some(text) => Address::parse(channel, text).ok(),
+            Some(text) => Address::from_profile(channel, text),
             None => Address::from_name(&self.name).filter(|address| address.channel == channel),
         }
     }

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{Error, ErrorKind, Result, Retry, lease::usable_until};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -39,7 +39,7 @@ struct Inner {
     notify: Notify,
     status: watch::Sender<WriterStatus>,
     claimed_at: Instant,
-    /// No other process can own the queue until this many nanoseconds after `claimed_at`.
+    /// This process may begin to send until this many nanoseconds after `claimed_at`.
     lease_end_nanos: AtomicU64,
     is_releasing: AtomicBool,
 }
@@ -78,7 +78,7 @@ impl LeasedWriter {
             notify: Notify::new(),
             status: watch::Sender::default(),
             claimed_at,
-            lease_end_nanos: AtomicU64::new(nanos(lease)),
+            lease_end_nanos: AtomicU64::new(nanos(usable_until(Duration::ZERO, lease))),
             is_releasing: AtomicBool::new(false),
         });
 
@@ -244,9 +244,7 @@ impl Inner {
             let started = Instant::now();
             match self.storage.write(&batch, self.lease).await {
                 Ok(Ownership::Kept) => {
-                    // The server has renewed the lease at some time after `started`, so this end is never too
-                    // late.
-                    let lease_end = started + self.lease;
+                    let lease_end = usable_until(started, self.lease);
                     self.lease_end_nanos
                         .store(nanos(lease_end - self.claimed_at), Ordering::Release);
                     self.status.send_modify(|status| {

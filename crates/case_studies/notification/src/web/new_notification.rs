@@ -44,7 +44,7 @@ pub struct NewNotification {
     /// `ada@example.com`, or a phone number like `+493012345678`, messages go there until the recipient gets
     /// other addresses. Several addresses may be separated by commas.
     pub to: Box<str>,
-    /// The name of a category; the first one if it is missing.
+    /// The name of a category. The default is the one that was first when the data was created.
     pub category: Option<Box<str>>,
     /// `critical`, `high`, `normal` or `low`; `normal` if it is missing.
     pub priority: Option<Priority>,

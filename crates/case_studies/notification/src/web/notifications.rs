@@ -24,7 +24,8 @@ use crate::{
 /// The length limit of the lists of recurring notifications and of dead letters.
 const MAX_LISTED: usize = 1_000;
 
-const KEY_REUSED: &str = "this key was used for another notification; give each one a key of its own";
+const KEY_REUSED: &str =
+    "this key was used for another notification, so this one is not sent; give each one a key of its own";
 const TOO_LATE: &str = "the notification has been sent, or does not exist";
 
 /// `POST /notifications`. The notifications of a list of recipients are accepted together or not at all.

@@ -445,11 +445,55 @@ async fn messages_are_counted_by_outcome() {
     }
 
     let metrics = recorder.handle().render();
-    for (outcome, count) in [("sent", 2), ("failed", 1), ("dead", 1)] {
+    for (outcome, count) in [
+        ("sent", 2),
+        ("failed", 1),
+        ("dead", 1),
+        ("unreachable", 0),
+        ("expired", 0),
+    ] {
         let labels = format!("op=\"send\",outcome=\"{outcome}\",channel=\"email\"");
         let line = format!("patterns_notification_messages{{{labels}}} {count}");
         assert!(metrics.lines().any(|other| other == line), "{line}\n{metrics}");
     }
+
+    for text in [
+        "# HELP patterns_notification_messages ",
+        "# HELP patterns_notification_evicted ",
+        "patterns_notification_evicted{channel=\"email\"} 0",
+    ] {
+        assert!(metrics.contains(text), "{text}\n{metrics}");
+    }
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test]
+async fn a_worker_that_is_aborted_within_a_batch_counts_what_it_has_sent() {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _counting = backends::telemetry::metrics::set_default_local_recorder(&recorder);
+
+    // The third call never ends.
+    let calls = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&calls);
+    let provider =
+        Scripted::new(move |_| (counted.fetch_add(1, Ordering::SeqCst) < 2).then_some(Outcome::Sent));
+    let workers = WorkerConfig {
+        general: 1,
+        reserved: 0,
+        lot: 3,
+    };
+    let builder = Center::builder(recipients()).provider(Email, provider, vec![]);
+    let center = builder.workers(Email, workers).start().unwrap();
+
+    center.send_all(&vec![only(Email); 3]).await.unwrap();
+    until("the third call begins", || calls.load(Ordering::SeqCst) >= 3).await;
+    center.close(Duration::ZERO).await;
+
+    let sent = "outcome=\"sent\",channel=\"email\"} 2";
+    until("two messages are counted", || {
+        recorder.handle().render().contains(sent)
+    })
+    .await;
 }
 
 #[tokio::test]

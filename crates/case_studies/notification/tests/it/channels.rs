@@ -32,6 +32,7 @@ use tokio::net::TcpListener;
 use crate::world::{LONG, until};
 
 mod circuit;
+mod connections;
 mod smtp;
 
 const SOON: Backoff = Backoff {

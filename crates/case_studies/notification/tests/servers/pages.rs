@@ -140,6 +140,8 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("#letters button")?;
     page.until("document.querySelector('#no-dead').checkVisibility()")?;
     page.until("document.querySelector('#recent').innerText.includes('sent')")?;
+    // On a narrow screen, too, an address has most of the width.
+    page.until("document.querySelector('#recent td:nth-child(2)').offsetWidth > 250")?;
     look(&mut page)?;
 
     // A page whose login has ended goes to the login.

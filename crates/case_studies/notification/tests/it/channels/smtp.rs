@@ -32,8 +32,12 @@ struct State {
     max_connections: AtomicUsize,
     has_tls: AtomicBool,
     mails: Mutex<Vec<String>>,
-    /// The response to the next command of a kind, which is given once.
+    /// The response to a kind of command, until a new connection has got it.
     refusal: Mutex<Option<(&'static str, &'static str)>>,
+    /// The response to a kind of command from the second mail of each connection on.
+    session_limit: Mutex<Option<(&'static str, &'static str)>>,
+    /// Each mail is confirmed only when this is unlocked.
+    confirmation: tokio::sync::Mutex<()>,
 }
 
 impl Sink {
@@ -66,9 +70,20 @@ impl Sink {
         format!("smtp://{}", self.1)
     }
 
-    /// Replies to the next `command` with `reply`.
+    /// Replies to `command` with `reply`, until a new connection has got that reply.
     pub(super) fn refuse(&self, command: &'static str, reply: &'static str) {
         *self.0.refusal.lock().unwrap() = Some((command, reply));
+    }
+
+    /// Replies to `command` with `reply` on every connection that was used for an earlier mail. The command
+    /// `.` is the end of the text, and an empty reply closes the connection.
+    pub(super) fn limit_sessions(&self, command: &'static str, reply: &'static str) {
+        *self.0.session_limit.lock().unwrap() = Some((command, reply));
+    }
+
+    /// Confirms no mail until the result is dropped.
+    pub(super) async fn hold(&self) -> impl Sized {
+        self.0.confirmation.lock().await
     }
 
     /// Accepts `STARTTLS` from now on, with a self-signed certificate for another name.
@@ -117,6 +132,7 @@ impl State {
     async fn talk(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<bool> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
+        let mut mails_begun = 0;
         loop {
             line.clear();
             if stream.read_line(&mut line).await? == 0 {
@@ -124,14 +140,11 @@ impl State {
             }
 
             let command = line.get(..4).unwrap_or_default();
-            let refusal = self
-                .refusal
-                .lock()
-                .unwrap()
-                .take_if(|(refused, _)| *refused == command);
+            mails_begun += usize::from(command == "MAIL");
+            let refusal = self.refusal_of(command, mails_begun > 1);
 
             let answer = match command {
-                _ if refusal.is_some() => refusal.unwrap().1.to_owned(),
+                _ if refusal.is_some() => refusal.unwrap().to_owned(),
                 "EHLO" => "250-sink\r\n250-AUTH PLAIN\r\n250 8BITMIME".to_owned(),
                 "STAR" => self.starttls_reply().to_owned(),
                 "AUTH" => {
@@ -142,8 +155,12 @@ impl State {
                 "DATA" => {
                     stream.write_all(b"354 go on\r\n").await?;
                     let mail = read_mail(&mut stream).await?;
-                    self.mails.lock().unwrap().push(mail);
-                    "250 2.0.0 taken".to_owned()
+                    let refusal = self.refusal_of(".", mails_begun > 1);
+                    if refusal.is_none() {
+                        self.mails.lock().unwrap().push(mail);
+                    }
+                    drop(self.confirmation.lock().await);
+                    refusal.unwrap_or("250 2.0.0 taken").to_owned()
                 }
                 "QUIT" => {
                     stream.write_all(b"221 bye\r\n").await?;
@@ -152,11 +169,28 @@ impl State {
                 _ => "250 2.0.0 ok".to_owned(),
             };
 
+            if answer.is_empty() {
+                return Ok(false);
+            }
             stream.write_all(format!("{answer}\r\n").as_bytes()).await?;
             if command == "STAR" && answer.starts_with("220") {
                 return Ok(true);
             }
         }
+    }
+
+    fn refusal_of(&self, command: &str, is_reused: bool) -> Option<&'static str> {
+        let mut refusal = self.refusal.lock().unwrap();
+        let found = if is_reused {
+            let refusals = [*refusal, *self.session_limit.lock().unwrap()];
+            refusals
+                .into_iter()
+                .flatten()
+                .find(|(refused, _)| *refused == command)
+        } else {
+            refusal.take_if(|(refused, _)| *refused == command)
+        };
+        found.map(|(_, reply)| reply)
     }
 
     fn starttls_reply(&self) -> &'static str {
@@ -178,7 +212,7 @@ impl State {
         let place = self.recipients.fetch_add(1, Ordering::SeqCst);
         if self.refuses > 0 && place.is_multiple_of(self.refuses) {
             self.refused.fetch_add(1, Ordering::SeqCst);
-            return "451 4.7.1 try again later".to_owned();
+            return "451 4.2.0 try again later".to_owned();
         }
 
         "250 2.1.5 ok".to_owned()

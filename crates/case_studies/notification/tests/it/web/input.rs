@@ -122,6 +122,35 @@ async fn an_opt_out_stays_with_an_address_that_its_recipient_leaves() {
 }
 
 #[tokio::test]
+async fn an_opt_out_holds_for_a_phone_number_without_a_country_code() {
+    let recipients = crate::world::recipients();
+    let news = recipients.category("news").unwrap();
+    let sms = notification::Channel::Sms;
+    let with_phone = async |name: &str, phone: &str| {
+        let id = recipients.find_or_add(name).await.unwrap();
+        let profile = Profile {
+            phone: Some(phone.into()),
+            ..Default::default()
+        };
+        recipients.update(id, profile).await.unwrap();
+        id
+    };
+
+    let ann = with_phone("ann", "4155550123").await;
+    let ben = with_phone("ben", "(415) 555-0123").await;
+    let cy = with_phone("cy", "4155550124").await;
+    recipients.opt_out(ann, news, sms.into()).await.unwrap();
+    assert!(recipients.has_opted_out(ben, news, sms));
+    assert!(!recipients.has_opted_out(cy, news, sms));
+
+    with_phone("ann", "4155550199").await;
+    assert!(recipients.has_opted_out(ben, news, sms));
+
+    recipients.opt_in(ben, news, sms.into()).await.unwrap();
+    assert!(!recipients.has_opted_out(ben, news, sms));
+}
+
+#[tokio::test]
 async fn what_does_no_harm_is_accepted() {
     let service = serve(sends()).await;
 

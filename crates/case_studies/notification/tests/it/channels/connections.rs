@@ -1,0 +1,128 @@
+//! How mails use the connections to their server.
+
+use std::time::Duration;
+
+use notification::{
+    Center, Channel::Email, Content, Notification, Outcome, Priority, RecipientId, Route, State,
+};
+
+use super::{end, header, mail_center, mail_center_for, smtp::Sink};
+use crate::world::until;
+
+fn mail(to: RecipientId, subject: &str) -> Notification {
+    Notification::new(to)
+        .route(Route::all(Email.into()))
+        .content(Content::message(subject, "Hi"))
+}
+
+async fn attempt(center: &Center, to: RecipientId) -> Outcome {
+    let content = Content::message("", "Hi");
+    center.send_test(Email, to, 0, content).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_kept_connection_that_fails_before_the_text_is_replaced_within_the_attempt() {
+    for (command, reply) in [
+        ("MAIL", "451 4.4.2 Timeout waiting for data from client"),
+        ("MAIL", "554 5.7.0 too many messages in this session"),
+        ("MAIL", ""),
+        ("RCPT", "452 4.5.3 too many recipients"),
+        ("RCPT", ""),
+        (
+            "DATA",
+            "452 4.4.5 Maximum number of messages per session exceeded",
+        ),
+    ] {
+        let sink = Sink::start(0).await;
+        sink.limit_connections(1);
+        sink.limit_sessions(command, reply);
+        let (center, ada) = mail_center(&sink.url()).await;
+
+        for _ in 0..3 {
+            assert_eq!(attempt(&center, ada).await, Outcome::Sent, "{command}: {reply}");
+        }
+        assert_eq!(sink.mails().len(), 3);
+    }
+}
+
+#[tokio::test]
+async fn a_kept_connection_that_fails_after_the_text_fails_the_attempt_and_is_not_used_again() {
+    for reply in ["", "451 4.3.0 too many messages in this session"] {
+        let sink = Sink::start(0).await;
+        sink.limit_sessions(".", reply);
+        let (center, ada) = mail_center(&sink.url()).await;
+
+        assert_eq!(attempt(&center, ada).await, Outcome::Sent);
+        match attempt(&center, ada).await {
+            Outcome::Unknown { .. } if reply.is_empty() => {}
+            Outcome::Later { .. } if !reply.is_empty() => {}
+            other => panic!("{reply}: {other:?}"),
+        }
+        assert_eq!(attempt(&center, ada).await, Outcome::Sent, "{reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_recipient_is_tried_once_and_costs_no_connection() {
+    for address in ["550-5.1.1@example.com", "452-4.2.2@example.com"] {
+        let sink = Sink::start(0).await;
+        let url = sink.url().replace("//", "//shop:made-up@");
+        let (center, ada) = mail_center_for(&url, address).await;
+
+        for _ in 0..3 {
+            assert_ne!(attempt(&center, ada).await, Outcome::Sent);
+        }
+        assert_eq!((sink.refused(), sink.logins()), (3, 1), "{address}");
+    }
+}
+
+/// Fills the only connection of `sink` with one of `count` mails, so that the others wait for it.
+async fn occupy(sink: &Sink, count: usize) -> (Center, RecipientId) {
+    sink.limit_connections(1);
+    let (center, ada) = mail_center(&sink.url()).await;
+    center.send_all(&vec![mail(ada, "news"); count]).await.unwrap();
+
+    until("the other mails wait", || {
+        sink.mails().len() == 1 && sink.refused() == count - 1
+    })
+    .await;
+    (center, ada)
+}
+
+async fn until_sending(center: &Center, id: u64) {
+    while center.queue().status(id).await.unwrap().unwrap().states[Email as usize] != State::Sending {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn a_critical_mail_takes_the_next_free_connection() {
+    let sink = Sink::start(0).await;
+    let held = sink.hold().await;
+    let (center, ada) = occupy(&sink, 8).await;
+
+    let critical = mail(ada, "reset").priority(Priority::Critical);
+    until_sending(&center, center.send(critical).await.unwrap()).await;
+    drop(held);
+    until("all mails arrive", || sink.mails().len() == 9).await;
+
+    assert_eq!(header(&sink.mails()[1], "Subject"), "reset");
+    assert_eq!(center.queue().counts().await.unwrap().failed, [0; 3]);
+}
+
+#[tokio::test]
+async fn waiting_long_for_a_connection_is_no_failed_attempt() {
+    let sink = Sink::start(0).await;
+    let held = sink.hold().await;
+    let (center, ada) = occupy(&sink, 4).await;
+    until_sending(&center, center.send(mail(ada, "late")).await.unwrap()).await;
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(16)).await;
+    tokio::time::resume();
+    drop(held);
+
+    assert_eq!(end(&center, Email, mail(ada, "last")).await, State::Sent);
+    until("all mails arrive", || sink.mails().len() == 6).await;
+    assert_eq!(center.queue().counts().await.unwrap().failed, [0; 3]);
+}
