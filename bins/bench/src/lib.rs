@@ -54,6 +54,7 @@ struct CompareArgs {
 }
 
 #[derive(clap::Args, Debug)]
+#[command(mut_args(bench::in_summary(&["rate", "stall", "json"])))]
 struct NoopArgs {
     #[command(flatten)]
     run: RunArgs,

@@ -54,6 +54,7 @@ Examples:
 /// Bloom and other filters in front of a cache
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["filter", "bits", "items", "compare-filters", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     given: GivenFlags,

@@ -60,6 +60,7 @@ Examples:
 /// Cache-aside without stale entries, in memory or on Redis
 #[derive(Debug, Parser)]
 #[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["protocol", "capacity", "policy", "ttl", "rows", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     given: GivenFlags,

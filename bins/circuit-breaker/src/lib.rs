@@ -45,6 +45,7 @@ recovery. Rejected calls are judged, too: a bad call would have been slow or fai
 /// Circuit breaker: stops calls to a failing or slow service
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["consecutive", "failures", "window", "open-for", "fleet"])))]
 pub struct Args {
     // Must be the first field.
     #[command(flatten)]

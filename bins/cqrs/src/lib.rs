@@ -44,6 +44,7 @@ Examples:
 /// Event sourcing and CQRS: an event store and read models
 #[derive(Debug, Parser)]
 #[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]
 pub struct Args {
     #[command(flatten)]
     shop: ShopArgs,

@@ -129,7 +129,8 @@ impl RunSettings<'_> {
             read_back_every: shop.read_back,
             reads: Stage::new(1).map_err(anyhow::Error::from_boxed)?,
             stale: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
+            done: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
             durability: shop.durability().await?,
             end: Mutex::default(),
         })

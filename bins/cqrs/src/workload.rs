@@ -51,8 +51,10 @@ pub(crate) struct RunState<S> {
     pub(crate) reads: Stage,
     /// The number of reads that did not show the write that they waited for.
     pub(crate) stale: AtomicU64,
-    /// The number of commands since the warm-up that were done or refused.
-    pub(crate) answered: AtomicU64,
+    /// The number of commands since the warm-up that were done.
+    pub(crate) done: AtomicU64,
+    /// The number of those that were refused, and so stored nothing.
+    pub(crate) refused: AtomicU64,
     pub(crate) durability: Durability,
     pub(crate) end: Mutex<FinalState>,
 }
@@ -358,8 +360,10 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
 
     /// Adds each command that stored an event to the oracle.
     fn settle(&self, _: &mut Client, input: Input, output: Output) -> Outcome {
-        if !matches!(output, Output::Failed(_)) {
-            self.0.answered.fetch_add(1, Ordering::Relaxed);
+        match output {
+            Output::Done | Output::NoEvents => _ = self.0.done.fetch_add(1, Ordering::Relaxed),
+            Output::Refused => _ = self.0.refused.fetch_add(1, Ordering::Relaxed),
+            Output::Failed(_) => {}
         }
 
         match output {
@@ -394,14 +398,16 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
     }
 
     fn begin_measurement(&self) {
-        self.0.answered.store(0, Ordering::Relaxed);
+        self.0.done.store(0, Ordering::Relaxed);
+        self.0.refused.store(0, Ordering::Relaxed);
         self.0.reads.reset();
         *self.0.end.lock() = FinalState::default();
     }
 
     /// The clock runs until the read models have the events of all commands.
     fn completed(&self) -> Option<Completion> {
-        let completion = Completion::new("commands", self.0.answered.load(Ordering::Relaxed));
+        let answered = self.0.done.load(Ordering::Relaxed) + self.0.refused.load(Ordering::Relaxed);
+        let completion = Completion::new("commands", answered);
         Some(completion.with_idle(self.0.end.lock().idle_time))
     }
 
@@ -425,6 +431,8 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
                 "lag of the read models",
                 self.0.end.lock().catch_up_time,
             ),
+            Measurement::outcome("done", self.0.done.load(Ordering::Relaxed)),
+            Measurement::outcome("refused", self.0.refused.load(Ordering::Relaxed)),
         ]
     }
 }

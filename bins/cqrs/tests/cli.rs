@@ -58,6 +58,16 @@ fn runs_that_begin_together_in_a_new_folder_both_hold() {
 }
 
 #[test]
+fn the_report_says_how_many_commands_were_refused() {
+    let (_, report, _) = BINARY.report("--requests 1k --warmup 10ms");
+
+    for class in ["done", "refused"] {
+        let counted = report.measure(&format!("outcome_{class}"));
+        assert_eq!(counted, Some(report.count(class) as f64), "{report:#}");
+    }
+}
+
+#[test]
 fn every_read_model_equals_the_oracle() {
     for args in [
         "--requests 30k --rebuild-every 20ms",

@@ -50,6 +50,7 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
     mut_arg("requests", |arg| arg.default_value("100k")),
     mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64, or 256 with --all-hints]")),
 )]
+#[command(mut_args(bench::in_summary(&["targets", "outages", "outage", "kill", "rate"])))]
 pub struct Args {
     /// Where hints are stored; memory means a directory on this machine
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]

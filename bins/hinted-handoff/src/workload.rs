@@ -70,10 +70,18 @@ const MAX_RETRIES: usize = 1_000;
 const DELIVERED: u8 = 0;
 const HINTED: u8 = 1;
 const FAILED: u8 = 2;
+const RETRIED: u8 = 3;
+
+/// How a request was accepted.
+pub(crate) struct Accepted {
+    sent: Sent,
+    /// The first error of the stream of hints, after which the request was sent again.
+    store_error: Option<Error>,
+}
 
 impl RunState {
     /// Sends the next request of a free key, and repeats it after errors.
-    async fn send(&self, due: Option<Time>) -> Result<Sent, Error> {
+    async fn send(&self, due: Option<Time>) -> Result<Accepted, Error> {
         let reserved = self.schedule.reserve_key().await;
         // Counting the request may begin the next outage.
         self.outages.on_request();
@@ -87,6 +95,7 @@ impl RunState {
         self.handled_log.transit.begin(id, due);
 
         let mut retries = 0;
+        let mut store_error = None;
         loop {
             let request = self.messages.request(reserved.key, reserved.sequence());
             let stage = if target.is_replaying() {
@@ -104,10 +113,15 @@ impl RunState {
                     }
                     // Counts the request as accepted, for the check at the end.
                     reserved.accept();
-                    return Ok(sent);
+                    return Ok(Accepted { sent, store_error });
                 }
                 // The request may have been delivered already. The receiver recognizes the duplicate.
-                Err(_) if retries < MAX_RETRIES => {
+                Err(error) if retries < MAX_RETRIES => {
+                    // The handoff itself refuses hints beyond its limits, which only slows the sender down.
+                    let is_backpressure = error.op() == "hint";
+                    if !is_backpressure {
+                        store_error.get_or_insert(error);
+                    }
                     retries += 1;
                     sleep(RETRY_DELAY).await;
                 }
@@ -249,7 +263,7 @@ impl Workload for RequestWorkload {
     /// In an open loop, when the next request was due.
     type Worker = Option<Time>;
     type Input = ();
-    type Output = Result<Sent, Error>;
+    type Output = Result<Accepted, Error>;
 
     fn classes(&self) -> &'static [Class] {
         &[
@@ -263,6 +277,10 @@ impl Workload for RequestWorkload {
             },
             Class {
                 name: "failed",
+                kind: ClassKind::Error,
+            },
+            Class {
+                name: "retried after its hint failed",
                 kind: ClassKind::Error,
             },
         ]
@@ -303,14 +321,16 @@ impl Workload for RequestWorkload {
     /// An operation needs no input: `send` takes its key from the schedule.
     fn input(&self, _index: u64, _rng: &mut Rng) {}
 
-    async fn op(&self, due: &mut Option<Time>, (): &()) -> Result<Sent, Error> {
+    async fn op(&self, due: &mut Option<Time>, (): &()) -> Result<Accepted, Error> {
         self.state.send(*due).await
     }
 
-    fn settle(&self, _: &mut Option<Time>, (): (), sent: Result<Sent, Error>) -> Outcome {
-        match sent {
-            Ok(Sent::Delivered) => Outcome::Class(DELIVERED),
-            Ok(Sent::Hinted) => Outcome::Class(HINTED),
+    fn settle(&self, _: &mut Option<Time>, (): (), accepted: Result<Accepted, Error>) -> Outcome {
+        match accepted.map(|accepted| (accepted.sent, accepted.store_error)) {
+            // The retries outlast an outage, so a store that takes no hint would otherwise go unnoticed.
+            Ok((_, Some(error))) => Outcome::Error(RETRIED, error.to_string().into()),
+            Ok((Sent::Delivered, None)) => Outcome::Class(DELIVERED),
+            Ok((Sent::Hinted, None)) => Outcome::Class(HINTED),
             Err(error) => Outcome::Error(FAILED, error.to_string().into()),
         }
     }

@@ -24,6 +24,7 @@ fn main() -> ExitCode {
     let on_own_redis = tests![|test, program| test(&RedisServer::builder(program).start()?);
         with_all_hints_each_counted_request_has_passed_through_the_server,
         hints_that_the_server_loses_break_an_invariant,
+        a_server_that_refuses_every_hint_fails_the_run,
     ];
     suite
         .and(on_own_redis.on_own_redis(Test::setup))
@@ -143,6 +144,23 @@ fn hints_that_the_server_loses_break_an_invariant(server: &RedisServer) {
 
     let ended = running.interrupt();
     assert_eq!(ended.code, Some(6), "{ended:?}");
+}
+
+fn a_server_that_refuses_every_hint_fails_the_run(server: &RedisServer) {
+    let flags = "--targets 1 --outages 1 --outage 1s --duration 2s --concurrency 4";
+    let running = BINARY.start(&format!("--backend {} {flags}", server.url()));
+    eventually(Duration::from_secs(60), "the stream of hints is open", || {
+        let commands = server.command(&["INFO", "commandstats"]).unwrap().text();
+        commands.contains("cmdstat_xreadgroup:")
+    });
+    server.command(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+
+    let ended = running.end();
+    assert_eq!(ended.code, Some(1), "{ended:?}");
+    assert!(
+        ended.stdout.starts_with("FAILED") && ended.stdout.contains("out of memory"),
+        "{ended:?}"
+    );
 }
 
 fn hints_can_be_in_postgres(url: &str) {

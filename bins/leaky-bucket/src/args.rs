@@ -40,6 +40,7 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 /// Traffic shaping: bursts go in, a constant rate comes out
 #[derive(Clone, Debug, Parser)]
 #[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["publishers", "burst", "rate", "consumers"])))]
 pub struct Args {
     // Must be the first field.
     #[command(flatten)]

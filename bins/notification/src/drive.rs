@@ -28,6 +28,7 @@ const MAX_COUNT: u64 = 50_000_000;
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
+#[command(mut_args(bench::in_summary(&["folder", "url", "people", "faults", "rate"])))]
 pub(crate) struct BenchArgs {
     /// Notifications per call [default: 64, or 1 with --rate]
     #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=MAX_COUNT))]

@@ -45,6 +45,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
+#[command(mut_args(bench::in_summary(&["public-url", "smtp", "from", "demo"])))]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     service: ServiceArgs,
@@ -56,7 +57,8 @@ pub(crate) struct ServeArgs {
     /// URL from a file
     #[arg(long, value_name = "URL", conflicts_with = "memory")]
     people_url: Option<String>,
-    /// Categories of notifications; those with an exclamation mark have no opt-out. NEW=OLD renames one
+    /// Categories of notifications; those with an exclamation mark have no opt-out. NEW=OLD renames one.
+    /// The first one of the first start stays the default
     #[arg(
         long,
         value_name = "NAMES",

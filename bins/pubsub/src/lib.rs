@@ -35,11 +35,11 @@ Examples:
   pubsub --backend redis-cluster --batch 64 --publishers 8
                                           over a cluster, 64 messages in a round trip
   pubsub --backend kafka --batch 1000     over Apache Kafka; needs cargo's --features kafka
-  pubsub --rate 100k --arrivals poisson   latency at 100k deliveries a second
+  pubsub --rate 100k --arrivals poisson   latency at 100k messages a second
   pubsub --report out/pubsub.html         a report as one HTML page with plots";
 
 const TIMES: &str = "\
---requests counts messages. The throughput and --rate count deliveries: one for each subscription that a message matches.
+--requests counts messages, and --rate calls. The throughput counts deliveries: one for each subscription that a message matches.
 
 Times:
   publish     from the call to its return; in an open loop also from when it was due (response)
@@ -49,6 +49,7 @@ Times:
 /// Publish/subscribe with wildcards and queue groups
 #[derive(Clone, Debug, Parser)]
 #[command(name = "pubsub", version, after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["subscribers", "patterns", "overflow", "rate"])))]
 pub struct Args {
     /// Message broker, or memory
     #[arg(long, default_value = "memory", value_parser = Backend::among_or(Backend::MESSAGING, ["scylla"]))]

@@ -170,8 +170,8 @@ fn the_report_has_ids_and_the_numbers_of_the_pattern() {
 }
 
 #[test]
-fn the_headline_and_the_rate_count_deliveries_and_none_of_the_warm_up() {
-    let flags = "--requests 1k --batch 10 --patterns a.* --subscribers 3 --rate 30k --warmup 100ms";
+fn the_headline_counts_deliveries_and_none_of_the_warm_up() {
+    let flags = "--requests 1k --batch 10 --patterns a.* --subscribers 3 --rate 1k --warmup 100ms";
     let (code, report, stderr) = BINARY.report(flags);
     assert_eq!(code, 0, "{stderr}");
 
@@ -181,6 +181,7 @@ fn the_headline_and_the_rate_count_deliveries_and_none_of_the_warm_up() {
     assert_eq!(report.measure("delivered"), Some(3_000.0));
     assert_eq!(completed["latency"], report["stages"][1]["latency"]);
     assert_eq!(report["summary"]["offered_per_s"], 1_000.0);
+    assert_eq!(completed["offered_per_s"], 30_000.0);
 }
 
 #[test]

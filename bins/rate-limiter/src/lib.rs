@@ -53,6 +53,7 @@ Examples:
 /// Rate limiter: token bucket, GCRA, leaky bucket, windows
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     given: GivenFlags,

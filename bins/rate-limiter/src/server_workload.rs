@@ -304,6 +304,13 @@ impl Workload for ServerWorkload {
     fn measures(&self) -> Vec<Measurement> {
         let mut measures = vec![self.state.tally.admitted()];
         measures.extend(self.state.worst_burst.measures());
+
+        // A batch is one operation, whose class does not tell what was decided.
+        if self.state.batch > 1 {
+            let Counts { allowed, denied } = self.state.tally.measured();
+            measures.push(Measurement::outcome("allowed", allowed));
+            measures.push(Measurement::outcome("denied", denied));
+        }
         measures
     }
 }

@@ -264,6 +264,10 @@ fn batches_on_redis_are_counted_as_decisions(url: &str) {
     );
     assert_eq!(report["summary"]["operations"], 1_000 / batch);
 
+    let [allowed, denied] = ["outcome_allowed", "outcome_denied"].map(|id| report.measure(id).unwrap());
+    assert!(allowed > 0.0, "{report:#}");
+    assert_eq!((allowed + denied) as u64, 1_000);
+
     assert!(has_server_ceiling(&report), "{report:#}");
     assert!(report.measure("server_memory").unwrap() > 100_000.0);
     assert!(report.measure("server_memory_added") < report.measure("server_memory"));

@@ -34,6 +34,7 @@ Times:
 /// Real-time leaderboard of millions, with a live page
 #[derive(Debug, Parser)]
 #[command(name = "realtime-dashboard", version, args_conflicts_with_subcommands = true, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["participants", "k"])))]
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

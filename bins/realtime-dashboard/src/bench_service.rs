@@ -35,6 +35,7 @@ may be restarted during a run.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["url", "token", "participants", "rate"])))]
 pub(crate) struct BenchArgs {
     /// URL of the service
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]

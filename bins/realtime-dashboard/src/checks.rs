@@ -21,18 +21,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ends the run after its last operation, and returns its invariants.
 pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
-    let flush_result = flush_reports(run).await;
+    // Reports are left only if Ctrl-C has cut the drain short.
+    if flush_reports(run).await.is_err() {
+        return abandon(run).await;
+    }
     let observations = stop_watcher(run).await;
 
     let mut invariants = vec![observations.invariant()];
     invariants.extend(check_pages(run, &observations.leaders).await);
     *run.observations.lock() = observations;
 
-    let ranks = match flush_result {
-        Ok(()) => check_ranks(run).await,
-        Err(error) => Err(error),
-    };
-    invariants.push(ranks.unwrap_or_else(|error| {
+    invariants.push(check_ranks(run).await.unwrap_or_else(|error| {
         Invariant::new(
             "in the end, everything that was won is on the board",
             false,
@@ -43,8 +42,17 @@ pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
     invariants
 }
 
+/// Ends a run whose server has not accepted all reports. The board is then expected to differ from the true
+/// points, so only the lists that were shown before can be checked.
+pub(crate) async fn abandon<B>(run: &RunState<B>) -> Vec<Invariant> {
+    let observations = stop_watcher(run).await;
+    let invariant = (observations.shown > 0).then(|| observations.invariant());
+    *run.observations.lock() = observations;
+    invariant.into_iter().collect()
+}
+
 /// Repeats the reports that have failed, until they succeed or the time is up.
-async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
+pub(crate) async fn flush_reports<B: Board>(run: &RunState<B>) -> Result<()> {
     let workers = 0..run.gate.workers.len();
     let repeat_all = async {
         for worker in workers.clone() {

@@ -220,6 +220,7 @@ impl LoadTest<'_> {
             state: Arc::clone(&state),
             durability: self.durability()?,
             warmup_updates: AtomicU64::new(0),
+            flush_error: Mutex::default(),
         };
         binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
     }

@@ -34,6 +34,7 @@ const SERVICE: servicekit::Service = servicekit::Service {
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, mut_args(|arg| SERVICE.explain(arg)))]
+#[command(mut_args(bench::in_summary(&["public-url", "public-reading"])))]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
     service: ServiceArgs,

@@ -14,6 +14,7 @@ use bench::{
 };
 use clock::Time;
 use leaderboard::{Board, Score};
+use parking_lot::Mutex;
 
 use crate::{checks, run_state::RunState};
 
@@ -27,6 +28,8 @@ pub(crate) struct ScoreWorkload<B> {
     pub(crate) durability: Durability,
     /// The number of updates in the warm-up.
     pub(crate) warmup_updates: AtomicU64,
+    /// Why the reports that had failed could not be repeated at the end.
+    pub(crate) flush_error: Mutex<Option<String>>,
 }
 
 pub(crate) struct Worker {
@@ -73,7 +76,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
             .without_class(RANKED)
     }
 
-    /// Reads come on top of the updates that `--rate` asks for. A run of reads alone counts them instead.
+    /// Reads are no updates. A run of reads alone counts them instead.
     fn units_per_operation(&self) -> f64 {
         let update_share = 1.0 - self.state.read_share;
         if update_share > 0.0 {
@@ -142,6 +145,11 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     }
 
     async fn drain(&self) {
+        let flushed = checks::flush_reports(&self.state).await;
+        *self.flush_error.lock() = flushed
+            .err()
+            .map(|error| format!("the server accepts no updates: {error}"));
+
         if let Some(transit) = &self.state.transit {
             transit.wait_for(self.state.gate.updates()).await;
         }
@@ -149,11 +157,16 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
 
     /// Without a bus, an update is on the board when its call returns.
     fn completed(&self) -> Option<Completion> {
-        let transit = self.state.transit.as_ref()?;
         let acknowledged = self.state.gate.updates();
+        let warmup = self.warmup_updates.load(Ordering::Relaxed);
+        if let Some(error) = self.flush_error.lock().clone() {
+            return Some(Completion::new("updates", acknowledged - warmup).with_error(Some(error)));
+        }
+
+        let transit = self.state.transit.as_ref()?;
         // A report that was repeated after an error may be applied twice.
         let applied = transit.applied().min(acknowledged);
-        let measured = applied.saturating_sub(self.warmup_updates.load(Ordering::Relaxed));
+        let measured = applied.saturating_sub(warmup);
 
         let completion = Completion::new("updates", measured).with_failed(acknowledged - applied);
         Some(completion.with_latency(transit.to_board.latency()))
@@ -164,6 +177,9 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+        if self.flush_error.lock().is_some() {
+            return binkit::wait(checks::abandon(&self.state));
+        }
         binkit::wait(checks::finish(&self.state))
     }
 }

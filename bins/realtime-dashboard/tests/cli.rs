@@ -72,12 +72,12 @@ fn boards_ranks_and_open_pages_are_those_of_a_count() {
 }
 
 #[test]
-fn the_rate_counts_updates_beside_reads_and_in_batches() {
+fn the_rate_counts_batches_and_reads() {
     let (code, report, said) =
-        BINARY.report("--participants 1k --rate 1k --batch 10 --reads 50% --duration 200ms");
+        BINARY.report("--participants 1k --rate 200 --batch 10 --reads 50% --duration 200ms");
     assert_eq!(code, 0, "{said}{report:#}");
 
-    // 200 updates take 20 operations, and as many reads come with them.
+    assert_eq!(report["completed"]["offered_per_s"], 1_000.0);
     let operations = report["summary"]["planned"].as_u64().unwrap();
     assert!((39..=41).contains(&operations), "{report:#}");
 }

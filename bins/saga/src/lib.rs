@@ -47,6 +47,7 @@ Examples:
 #[derive(Clone, Debug, Parser)]
 #[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(mut_args(bench::in_summary(&[])))]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,

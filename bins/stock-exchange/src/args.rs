@@ -46,6 +46,7 @@ Examples of load runs, which need no service:
 #[derive(Debug, Parser)]
 #[command(name = "stock-exchange", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(mut_args(bench::in_summary(&["traders", "symbols"])))]
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

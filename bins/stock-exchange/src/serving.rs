@@ -14,6 +14,7 @@ use crate::symbols::Symbols;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
+#[command(mut_args(bench::in_summary(&["symbols", "cash", "shares", "public-url"])))]
 pub(crate) struct Args {
     /// Symbols to trade, separated by commas, or their number; new ones are added to an existing exchange
     /// [default: 8, or those of the journal]

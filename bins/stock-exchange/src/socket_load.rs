@@ -24,6 +24,7 @@ use crate::socket_client::{NewOrder, Response, SocketClient, symbols};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("concurrency", |arg| arg.help("Number of orders in flight [default: 1024]")))]
+#[command(mut_args(bench::in_summary(&["url", "rate"])))]
 pub(crate) struct Args {
     /// URL of the service
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]

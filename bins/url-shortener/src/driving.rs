@@ -33,6 +33,7 @@ use crate::{
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args(bench::in_summary(&["work", "url", "clean-up", "rate"])))]
 pub(crate) struct Args {
     /// What to measure: create makes links, resolve follows them, search finds them by a part of their text;
     /// all does the first two

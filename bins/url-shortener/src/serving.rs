@@ -17,6 +17,7 @@ use crate::storage::{self, SERVICE};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_args(|arg| SERVICE.explain(arg)))]
+#[command(mut_args(bench::in_summary(&["public-url", "trust-proxy"])))]
 pub(crate) struct Args {
     #[command(flatten)]
     service: ServiceArgs,

@@ -8,14 +8,15 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::{
     ArgMatches, Args, Command, Parser,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
 use clock::{ManualClock, PreciseClock};
 
 use crate::{
     Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
     Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
-    format::{describe_ambiguity, parse_count, parse_duration, seconds, without_credentials},
+    completed::is_other_unit,
+    format::{describe_ambiguity, parse_count, parse_duration, quantity, seconds, without_credentials},
     go_flags, help, interrupt,
     process::Machine,
     run,
@@ -48,8 +49,8 @@ pub struct RunArgs {
     /// Time every Nth operation only
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
-    /// Offer this many a second, in the unit of the throughput, whether or not earlier operations have ended
-    /// (an open loop); latency counts from when an operation was due
+    /// Start this many operations a second, whether or not earlier ones have ended (an open loop); a batch is
+    /// one operation, and latency counts from when it was due
     #[arg(long, value_name = "PER_SECOND", value_parser = parse_rate)]
     pub rate: Option<f64>,
     /// Spacing of operations at --rate: constant or poisson
@@ -238,10 +239,10 @@ impl RunArgs {
         let classes = workload.classes();
         // Measures the overhead of the runner itself, with a workload that does nothing.
         let harness = calibrate::calibrate(config)?;
-        let paced = self.with_rate_in_operations(config, workload.units_per_operation());
-        let run: Run = run(workload, &paced)?;
+        self.note_unit_of_rate(workload.units_per_operation());
+        let run: Run = run(workload, config)?;
 
-        let mut report = Report::new(benchmark, version, classes, &paced, &run, machine);
+        let mut report = Report::new(benchmark, version, classes, config, &run, machine);
         report.origin = Some(origin);
         report.harness = harness.with_run(config, &run);
         self.add_flags_to_report(config, &mut report);
@@ -254,16 +255,18 @@ impl RunArgs {
         Ok((report, run, status))
     }
 
-    /// Converts `--rate` from the unit of the throughput to the operations that the runner paces.
-    fn with_rate_in_operations(&self, config: &Config, units_per_operation: f64) -> Config {
-        let mut config = config.clone();
-        if let Pacing::Open { plan, .. } | Pacing::Virtual { plan, .. } = &mut config.pacing
-            && self.rate.is_some()
-            && units_per_operation > 0.0
+    /// Says before the run if `--rate` and the throughput have different units.
+    fn note_unit_of_rate(&self, units_per_operation: f64) {
+        if let Some(rate) = self.rate
+            && is_other_unit(units_per_operation)
+            && !self.quiet
         {
-            plan.rate /= units_per_operation;
+            let (offered, asked) = (quantity(rate * units_per_operation), quantity(rate));
+            let operations = quantity(rate / units_per_operation).replace(' ', "");
+            crate::print_error(&format!(
+                "note: --rate counts operations, so this run offers a throughput of {offered}/s; for {asked}/s, use --rate {operations}"
+            ));
         }
-        config
     }
 
     /// Adds the flags that affect the measurement to the report.
@@ -317,9 +320,13 @@ pub fn matches(
 ) -> Result<ArgMatches, ExitStatus> {
     backends::warning::set_fallback(crate::output::print_warning_once);
 
-    let command = backend_flag::extend_help(command);
-    let command = ignore_case_of_values(command);
-    let command = help::with_leading_example(command);
+    let arguments: Vec<_> = arguments.into_iter().collect();
+    let command = help::with_leading_example(ignore_case_of_values(command));
+    let command = if arguments.iter().any(|argument| argument == "-h") {
+        help::as_summary(command)
+    } else {
+        help::in_full(backend_flag::extend_help(command))
+    };
 
     // Before clap reads the arguments, they are rewritten twice: flags in the style of Go (`-requests=5`)
     // become long flags, and `--backend URL` becomes `--backend KIND --url URL`.
@@ -356,6 +363,12 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
         // A closed pipe is a clean end.
         let _ = error.print();
         return ExitStatus::Ok;
+    }
+
+    // A command that needs a subcommand lists them. It has done nothing, so it does not end with success.
+    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        let _ = error.print();
+        return ExitStatus::Usage;
     }
 
     crate::print_error(&format!("{}; see --help", reason_in_one_line(error)));

@@ -225,6 +225,11 @@ impl Completed {
     }
 }
 
+/// Whether an operation stands for clearly more or less than one unit of work.
+pub(crate) fn is_other_unit(units_per_operation: f64) -> bool {
+    units_per_operation > 0.0 && (units_per_operation - 1.0).abs() > 0.05
+}
+
 fn error_classes(report: &Report) -> impl Iterator<Item = &ClassReport> {
     report
         .classes

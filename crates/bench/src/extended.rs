@@ -12,8 +12,8 @@ use std::{
 };
 
 use crate::{
-    Completed, Durability, ExitStatus, Fact, Invariant, Label, Latency, Measurement, Report, Run, Threshold,
-    Unit, Work, label, threshold::Judged,
+    ClassKind, ClassReport, Completed, Durability, ExitStatus, Fact, Invariant, Label, Latency, Measurement,
+    Report, Run, Threshold, Unit, Work, label, threshold::Judged, unit::OUTCOME_PREFIX,
 };
 
 mod json;
@@ -260,6 +260,45 @@ impl ExtendedReport {
     pub(crate) fn batch_description(&self) -> Option<String> {
         let Work { unit, batch, .. } = &self.work;
         (*batch > 1).then(|| format!("a batch of {} {unit}", crate::format::grouped(*batch)))
+    }
+
+    /// The classes with their counts in the unit of the work; `None` unless the workload has
+    /// [counted](Measurement::outcome) them.
+    pub(crate) fn outcomes_of_work(&self) -> Option<Vec<ClassReport>> {
+        let counts = self.measures.iter();
+        let counts: Vec<_> = counts
+            .filter(|count| count.id.starts_with(OUTCOME_PREFIX))
+            .collect();
+
+        let outcomes = self.classes.iter().filter_map(|class| {
+            let count = match counts
+                .iter()
+                .find(|count| self.label(&count.name) == self.label(&class.name))
+            {
+                Some(count) => count.value as u64,
+                None if class.kind == ClassKind::Error => class.count.saturating_mul(self.work.batch),
+                None => return None,
+            };
+            Some(ClassReport {
+                count,
+                ..class.clone()
+            })
+        });
+        (!counts.is_empty()).then(|| outcomes.collect())
+    }
+
+    /// The outcomes to show, and their total: those of the work if they are known, or else of the operations.
+    pub(crate) fn shown_outcomes(&self) -> (Vec<ClassReport>, u64) {
+        match self.outcomes_of_work() {
+            Some(outcomes) => {
+                let total = outcomes
+                    .iter()
+                    .map(|class| class.count)
+                    .fold(0, u64::saturating_add);
+                (outcomes, total)
+            }
+            None => (self.classes.clone(), self.summary.operations),
+        }
     }
 
     /// A copy whose entries have their texts for people as their names.

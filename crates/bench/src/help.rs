@@ -1,6 +1,54 @@
-//! The beginning of `--help`: a sentence, and an example to copy.
+//! The help of a command. It begins with a sentence and an example to copy. `--help` then lists everything,
+//! while `-h` is a summary that fits one screen.
 
 use clap::{Arg, ArgAction, Command};
+
+/// The flags that every summary has, if its command has them.
+const COMMON_FLAGS: [&str; 8] = [
+    "backend",
+    "requests",
+    "duration",
+    "concurrency",
+    "report",
+    "listen",
+    "data",
+    "tokens",
+];
+
+/// Chooses the flags that `-h` shows besides the common ones, such as `--backend` and `--duration`. Pass the
+/// result to [`Command::mut_args`]. A command that makes no choice shows all its flags.
+///
+/// ```
+/// let command = clap::Command::new("cache").mut_args(bench::in_summary(&["policy", "ttl"]));
+/// ```
+pub fn in_summary(flags: &[&str]) -> impl Fn(Arg) -> Arg {
+    move |arg| {
+        let is_chosen = |long| flags.contains(&long) || COMMON_FLAGS.contains(&long);
+        let is_shown = arg.is_required_set() || arg.get_long().is_none_or(is_chosen);
+        arg.hide_short_help(!is_shown)
+    }
+}
+
+/// Reduces the help of `command` and of its subcommands to the chosen flags, in one list.
+pub(crate) fn as_summary(command: Command) -> Command {
+    let command = command.mut_subcommands(as_summary);
+    let has_more =
+        command.get_after_help().is_some() || command.get_arguments().any(Arg::is_hide_short_help_set);
+    if !has_more {
+        return command;
+    }
+
+    command
+        .mut_args(|arg| arg.help_heading(None))
+        .after_help("This is a summary. Use --help to see everything.")
+}
+
+/// Makes the help of `command` and of its subcommands show the flags that the summary leaves out.
+pub(crate) fn in_full(command: Command) -> Command {
+    command
+        .mut_subcommands(in_full)
+        .mut_args(|arg| arg.hide_short_help(false))
+}
 
 /// Moves the first example of each command's help behind its first sentence, also for subcommands.
 pub(crate) fn with_leading_example(command: Command) -> Command {
@@ -21,13 +69,14 @@ fn add_examples(command: Command, invocation: &str, parent_examples: &str) -> Co
         add_examples(command, &invocation, examples)
     });
 
-    // `--help` prints the short help, like `-h`. The long help of clap would use five lines for each flag as
+    // `--help` has the layout of clap's short help, too. The long help would use five lines for each flag as
     // soon as one value has an explanation.
     let help_flag = Arg::new("help")
         .short('h')
         .long("help")
         .action(ArgAction::HelpShort)
-        .help("Print help");
+        .help("Print help; -h prints a summary")
+        .display_order(usize::MAX);
 
     let command = command.disable_help_flag(true).arg(help_flag.help_heading(None));
     match first_example(examples, invocation) {

@@ -127,6 +127,7 @@ fn heading(report: &Report) -> String {
 
 fn header(report: &ExtendedReport) -> String {
     let (css_class, mark) = match report.verdict.exit_code {
+        0 if report.missed_rate().is_some() => ("warn", "!"),
         0 => ("good", "\u{2713}"),
         code if code == ExitStatus::Interrupted.code() => ("warn", "!"),
         _ => ("bad", "\u{2717}"),
@@ -175,8 +176,12 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
     }
 
     if let Some(batch) = report.batch_description() {
+        let of_batches = match report.outcomes_of_work() {
+            Some(_) => "Latencies",
+            None => "Latencies and outcomes",
+        };
         notes.push(format!(
-            "One operation is {}. Latencies and outcomes are those of whole batches.",
+            "One operation is {}. {of_batches} are those of whole batches.",
             escape(&batch)
         ));
     }

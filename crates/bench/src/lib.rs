@@ -46,6 +46,7 @@ pub use deprecated::complain;
 pub use durability::{Durability, Survives};
 pub use exit::{ExitStatus, Usage, ended, main};
 pub use extended::ExtendedReport;
+pub use help::in_summary;
 pub use interrupt::is_interrupted;
 pub use keys::{KeyDistribution, Keys, KeysError};
 pub use label::Label;

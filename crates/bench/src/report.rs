@@ -323,11 +323,37 @@ impl Report {
             return "the run was not correct, so its other figures do not count".to_owned();
         }
 
+        let (run, separator) = match self.missed_rate() {
+            Some(how) => (format!("the rate was not sustained: {how}"), ";"),
+            None => ("the run is complete".to_owned(), ", and"),
+        };
         match (self.verdict.exit_code, held) {
-            (0, 0) => "the run is complete".to_owned(),
-            (0, 1) => "the run is complete, and its invariant held".to_owned(),
-            (0, _) => format!("the run is complete, and all {held} invariants held"),
+            (0, 0) => run,
+            (0, 1) => format!("{run}{separator} its invariant held"),
+            (0, _) => format!("{run}{separator} all {held} invariants held"),
             _ => self.verdict.text.clone(),
+        }
+    }
+
+    /// Says how an open loop fell behind its plan; `None` if it did not.
+    pub(crate) fn missed_rate(&self) -> Option<String> {
+        /// A few operations are due so late that the time is up before they start.
+        const MAX_NEVER_STARTED: f64 = 0.01;
+        /// A stall makes some operations late. Most of them are late only if the rate is too high.
+        const MAX_LATE: f64 = 0.5;
+
+        let summary = &self.summary;
+        let late = 1.0 - summary.on_schedule?;
+        let planned = summary.planned.filter(|planned| *planned > 0)?;
+        let never_started = planned.saturating_sub(summary.operations) as f64 / planned as f64;
+
+        if never_started > MAX_NEVER_STARTED {
+            Some(format!(
+                "{:.0} % of the calls never started",
+                100.0 * never_started
+            ))
+        } else {
+            (late > MAX_LATE).then(|| format!("{:.0} % of the calls started late", 100.0 * late))
         }
     }
 

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Begins the id of a [`Measurement::outcome`].
+pub(crate) const OUTCOME_PREFIX: &str = "outcome_";
+
 /// What a workload's user counts, such as decisions or updates, and how many of them one operation has.
 ///
 /// The runner times operations. Where an operation is a batch, the headline, the progress, the thresholds and
@@ -135,6 +138,16 @@ impl Measurement {
     #[must_use]
     pub fn count(id: &str, name: &str, count: u64) -> Self {
         Self::new(id, name, count as f64, MeasurementUnit::Count)
+    }
+
+    /// Creates the count of the units of work that had the outcome `class`, with the id `outcome_CLASS`.
+    ///
+    /// A report that has such counts shows their shares in its headline, and lists them as its outcomes. Use
+    /// this if the units of one batch have different outcomes, or if the throughput would mislead without
+    /// them. Give one for each class of units that is no error.
+    #[must_use]
+    pub fn outcome(class: &str, count: u64) -> Self {
+        Self::count(&format!("{OUTCOME_PREFIX}{class}"), class, count)
     }
 
     /// Creates the measurement of `part` as a share of `whole`; zero if both are zero.

@@ -33,7 +33,7 @@ pub trait Workload: Send + Sync + 'static {
         Unit::OPERATIONS
     }
 
-    /// The completed units that one operation stands for, on average. `--rate` counts these units.
+    /// The completed units that one operation stands for, on average. A report multiplies `--rate` by this.
     fn units_per_operation(&self) -> f64 {
         self.unit().batch() as f64
     }

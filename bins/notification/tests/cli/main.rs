@@ -25,7 +25,7 @@ fn main() -> ExitCode {
         a_secret_is_read_without_what_editors_add,
         a_directory_may_have_a_name_that_begins_with_an_at_sign,
         each_recipient_gets_the_wanted_messages_and_no_others,
-        the_rate_counts_notifications,
+        the_rate_counts_calls_of_one_notification_unless_a_batch_is_given,
         a_notification_counts_when_it_is_sent,
         an_interrupted_run_gives_the_partial_report,
     ];
@@ -178,14 +178,14 @@ fn each_recipient_gets_the_wanted_messages_and_no_others() {
     }
 }
 
-fn the_rate_counts_notifications() {
-    for batch in ["", "--batch 10"] {
-        let (code, report, said) =
-            BINARY.report(&format!("bench --rate 200 --requests 50 --warmup 50ms {batch}"));
+fn the_rate_counts_calls_of_one_notification_unless_a_batch_is_given() {
+    for batch in ["--rate 200", "--rate 20 --batch 10"] {
+        let (code, report, said) = BINARY.report(&format!("bench --requests 50 --warmup 50ms {batch}"));
         assert_eq!(code, 0, "{said} {report:#}");
 
         let completed = &report["completed"];
         assert_eq!(completed["count"], 50, "{batch}");
+        assert_eq!(completed["offered_per_s"], 200.0, "{batch}");
         assert!(
             completed["elapsed_s"].as_f64() >= Some(0.19),
             "{batch}: {completed:#}"

@@ -36,6 +36,7 @@ Examples:
 ";
 
 #[derive(Debug, clap::Args)]
+#[command(mut_args(bench::in_summary(&["only", "slo", "trace"])))]
 pub(super) struct Args {
     /// Patterns to compare, or all
     #[arg(value_name = "PATTERN", required = true)]

@@ -76,8 +76,12 @@ pub(super) struct Case {
 pub(super) enum Load {
     /// As fast as it can, unless the user's flags set a rate.
     Full,
-    /// An open loop.
-    Rate { per_s: f64, duration: Duration },
+    /// An open loop that offers `per_s` units of work a second, with `per_operation` of them in one call.
+    Rate {
+        per_s: f64,
+        per_operation: f64,
+        duration: Duration,
+    },
 }
 
 /// Where the state of one run is.
@@ -224,7 +228,7 @@ impl Plan {
 
     /// A run at this rate. With `--requests`, it has half as many, and so takes as long as the slowest
     /// case at full load.
-    pub(super) fn load_at(&self, per_s: f64) -> Load {
+    pub(super) fn load_at(&self, per_s: f64, per_operation: f64) -> Load {
         let duration = match self.requests {
             Some(requests) => {
                 let millis = (1e3 * 0.5 * requests as f64 / per_s).ceil() as u64;
@@ -232,7 +236,11 @@ impl Plan {
             }
             None => self.duration,
         };
-        Load::Rate { per_s, duration }
+        Load::Rate {
+            per_s,
+            per_operation,
+            duration,
+        }
     }
 
     fn has_user_flag(&self, name: &str) -> bool {
@@ -263,8 +271,14 @@ impl Plan {
         flags.extend(self.workload());
         flags.extend(match load {
             Load::Full => self.length_flag(case.backend.kind),
-            Load::Rate { per_s, duration } => {
-                words(&format!("--rate {per_s} --duration {}", seconds(duration)))
+            Load::Rate {
+                per_s,
+                per_operation,
+                duration,
+            } => {
+                // `--rate` counts operations.
+                let rate = (per_s / per_operation).clamp(0.001, 1e9);
+                words(&format!("--rate {rate:.6} --duration {}", seconds(duration)))
             }
         });
         flags.extend(self.warmup_flag(case.backend.kind));
@@ -633,9 +647,15 @@ mod tests {
                         cache: (has_cache && kind.is_database()).then_some((Kind::Redis, Source::Script)),
                     };
 
-                    let at_a_rate = pattern.can_be_paced().then(|| plan.load_at(100.0));
+                    let at_a_rate = pattern.can_be_paced().then(|| plan.load_at(100.0, 3.0));
                     for load in [Load::Full].into_iter().chain(at_a_rate) {
                         let arguments = [words("patterns"), plan.arguments(&case, &addresses, load)].concat();
+                        let has_rate_of_calls = arguments.iter().any(|word| word == "33.333333");
+                        assert_eq!(
+                            has_rate_of_calls,
+                            matches!(load, Load::Rate { .. }),
+                            "{arguments:?}"
+                        );
                         if let Err(error) = command.try_get_matches_from_mut(&arguments) {
                             panic!("{arguments:?}: {error}");
                         }

@@ -79,7 +79,7 @@ fn run_at_equal_rate(states: &mut [CaseState<'_>], plan: &Plan, shared: &mut Sha
             continue;
         }
 
-        match state.running.run(plan.load_at(rate), shared) {
+        match state.running.run(state.load_at(rate, plan), shared) {
             Ok(report) => match failure_in(&report) {
                 None => state.at_equal_rate = Some(AtRate::from_reports(rate, &[report])),
                 Some(reason) => state.at_equal_rate = Some(AtRate::failed(rate, reason)),
@@ -133,10 +133,10 @@ impl<'a> CaseState<'a> {
                 shared.progress.add_run();
             }
 
-            match self.running.run(plan.load_at(rate), shared) {
+            match self.running.run(self.load_at(rate, plan), shared) {
                 Ok(report) => {
                     has_failed_step |= report.failure().is_some();
-                    let step = goal.judge(&report, rate, plan.duration);
+                    let step = goal.judge(&report, rate, plan.duration, &sweep);
                     search.record(rate, step.miss.is_none());
                     sweep.add(step);
                 }
@@ -156,7 +156,7 @@ impl<'a> CaseState<'a> {
             && sweep.is_complete
             && let Some(lowest) = sweep.steps.first()
         {
-            self.check_server_works(plan.load_at(lowest.offered_per_s), shared);
+            self.check_server_works(self.load_at(lowest.offered_per_s, plan), shared);
         }
         self.sweep = Some(sweep);
         self.running.stop();
@@ -182,6 +182,15 @@ impl<'a> CaseState<'a> {
         if !matches!(fault, Outcome::NotRun) {
             self.fault = Some(fault);
         }
+    }
+
+    /// The load that offers `per_s` units of work a second.
+    fn load_at(&self, per_s: f64, plan: &Plan) -> Load {
+        let per_operation = self
+            .reports
+            .first()
+            .map(|report| report.completed().per_operation);
+        plan.load_at(per_s, per_operation.filter(|units| *units > 0.0).unwrap_or(1.0))
     }
 
     /// The completed work a second at full load; `None` if the case has no figures.

@@ -27,7 +27,7 @@ const QUANTILES: [(&str, f64); 8] = [
 
 /// The share by which a step may fall behind its rate.
 const MAX_LAG: f64 = 0.03;
-/// The last calls of a step end after its time is up. That counts as lag only beyond this time.
+/// The time that a step may take to end, besides the ordinary latency of its last calls.
 const GRACE: Duration = Duration::from_millis(100);
 /// The share of the work that may fail or be dropped.
 const MAX_LOSS: f64 = 0.001;
@@ -64,6 +64,11 @@ pub(super) struct Step {
     pub(super) has_enough_samples: bool,
     /// Why the rate did not hold; `None` if it held.
     pub(super) miss: Option<String>,
+    /// The completed work a second, without the time that the last calls take at any rate.
+    #[serde(skip)]
+    sustained_per_s: f64,
+    #[serde(skip)]
+    p99: Duration,
 }
 
 /// The figures of a step that decide whether its rate held.
@@ -76,6 +81,8 @@ struct Observed {
     lost: f64,
     /// The time until the last work was completed.
     elapsed: Duration,
+    /// How long the last calls take even without a backlog.
+    ordinary_latency: Duration,
 }
 
 impl FromStr for Goal {
@@ -111,19 +118,27 @@ impl FromStr for Goal {
 }
 
 impl Goal {
-    /// Judges the report of a run that offered a rate for `duration`.
-    pub(super) fn judge(&self, report: &ExtendedReport, offered_per_s: f64, duration: Duration) -> Step {
+    /// Judges the report of a run that offered a rate for `duration`, after the `earlier` steps.
+    pub(super) fn judge(
+        &self,
+        report: &ExtendedReport,
+        offered_per_s: f64,
+        duration: Duration,
+        earlier: &Sweep,
+    ) -> Step {
         let summary = &report.summary;
         let completed = report.completed();
         let all_work = completed.count + completed.failed + completed.dropped;
         let undone = (completed.failed + completed.dropped) as f64 / all_work.max(1) as f64;
         let latency = report.headline_latency();
+        let p99 = Duration::from_nanos(latency.and_then(|latency| latency.at(0.99)).unwrap_or(0));
 
         let observed = Observed {
             latency_ns: latency.and_then(|latency| Some(latency.at(self.quantile)? as f64)),
             called: summary.operations as f64 / summary.planned.unwrap_or(summary.operations).max(1) as f64,
             lost: undone.max(completed.failure_rate),
             elapsed: Duration::try_from_secs_f64(completed.elapsed_s).unwrap_or(Duration::MAX),
+            ordinary_latency: earlier.ordinary_latency(p99),
         };
 
         Step {
@@ -132,6 +147,8 @@ impl Goal {
             latency_ns: observed.latency_ns,
             has_enough_samples: latency.is_some_and(|latency| self.is_resolved_by(latency.count)),
             miss: report.failure().or_else(|| self.miss(observed, duration)),
+            sustained_per_s: completed.count as f64 / (duration + observed.backlog(duration)).as_secs_f64(),
+            p99,
         }
     }
 
@@ -146,7 +163,7 @@ impl Goal {
         let Some(latency_ns) = observed.latency_ns else {
             return Some("no work was completed".to_owned());
         };
-        let overtime = observed.elapsed.saturating_sub(duration);
+        let overtime = observed.backlog(duration);
 
         if observed.lost > MAX_LOSS {
             Some(format!("{:.1} % of the work was lost", 100.0 * observed.lost))
@@ -166,6 +183,15 @@ impl Goal {
     }
 }
 
+impl Observed {
+    /// The time that a step of this `duration` took to drain its backlog.
+    fn backlog(&self, duration: Duration) -> Duration {
+        self.elapsed
+            .saturating_sub(duration)
+            .saturating_sub(self.ordinary_latency)
+    }
+}
+
 impl Sweep {
     pub(super) fn add(&mut self, step: Step) {
         self.steps.push(step);
@@ -174,7 +200,16 @@ impl Sweep {
 
         // A step may lag a little and still hold, which must not flatter the result.
         let best = self.best();
-        self.highest_per_s = best.map(|step| step.completed_per_s.min(step.offered_per_s));
+        self.highest_per_s = best.map(|step| step.sustained_per_s.min(step.offered_per_s));
+    }
+
+    /// The latency without a backlog: the median of the p99 of the steps that held and of the `current` one.
+    /// One run cannot tell slow calls from a growing backlog, but the search begins with low rates.
+    fn ordinary_latency(&self, current: Duration) -> Duration {
+        let held = self.steps.iter().filter(|step| step.miss.is_none());
+        let mut latencies: Vec<_> = held.map(|step| step.p99).chain([current]).collect();
+        latencies.sort_unstable();
+        latencies[latencies.len() / 2]
     }
 
     /// The step with the highest rate that held.
@@ -206,6 +241,50 @@ mod tests {
         }
     }
 
+    /// The result of a search on a backend whose calls take `latency`, and which queues what exceeds
+    /// `capacity` a second.
+    fn highest_rate(latency: Duration, capacity: f64) -> f64 {
+        let goal: Goal = "p99<2s".parse().unwrap();
+        let duration = Duration::from_secs(3);
+        let mut search = search::Search::new(capacity);
+        let mut sweep = Sweep::default();
+
+        while let Some(rate) = search.next_rate() {
+            let p99 = latency + duration.mul_f64((rate / capacity - 1.0).max(0.0));
+            let observed = Observed {
+                latency_ns: Some(p99.as_nanos() as f64),
+                called: 1.0,
+                lost: 0.0,
+                elapsed: duration + p99,
+                ordinary_latency: sweep.ordinary_latency(p99),
+            };
+
+            let step = Step {
+                offered_per_s: rate,
+                completed_per_s: 3.0 * rate / observed.elapsed.as_secs_f64(),
+                latency_ns: observed.latency_ns,
+                has_enough_samples: true,
+                miss: goal.miss(observed, duration),
+                sustained_per_s: 3.0 * rate / (duration + observed.backlog(duration)).as_secs_f64(),
+                p99,
+            };
+            search.record(rate, step.miss.is_none());
+            sweep.add(step);
+        }
+
+        // A backlog that would still meet the goal within one step does not hold.
+        assert!(sweep.best().unwrap().offered_per_s < 1.1 * capacity);
+        sweep.highest_per_s.unwrap()
+    }
+
+    #[test]
+    fn a_lenient_goal_finds_the_capacity_of_slow_and_of_fast_backends() {
+        for millis in [1, 400, 1_500] {
+            let highest = highest_rate(Duration::from_millis(millis), 160.0);
+            assert!((150.0..=160.1).contains(&highest), "{millis} ms: {highest}");
+        }
+    }
+
     #[test]
     fn a_rate_holds_only_if_its_work_was_completed_in_time() {
         let goal: Goal = "p99<2s".parse().unwrap();
@@ -215,6 +294,7 @@ mod tests {
                 called,
                 lost,
                 elapsed: Duration::from_millis(elapsed_ms),
+                ordinary_latency: Duration::ZERO,
             };
             goal.miss(observed, Duration::from_secs(5))
         };

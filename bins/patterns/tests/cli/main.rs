@@ -24,6 +24,8 @@ fn main() -> ExitCode {
         without_arguments_it_lists_what_there_is,
         every_binary_of_the_workspace_is_there,
         every_subcommand_has_the_help_of_its_binary_with_examples_to_paste,
+        the_summary_of_every_command_fits_one_screen_and_the_help_has_everything,
+        a_command_without_its_subcommand_prints_its_help,
         flags_exit_codes_and_reports_are_those_of_the_binaries,
         two_reports_cannot_go_to_one_file_by_any_path,
         json_on_standard_output_stands_alone_and_erases_nothing,
@@ -51,8 +53,11 @@ fn names() -> Vec<String> {
     let ended = PATTERNS.run("");
     assert_eq!((ended.code, ended.stderr.as_str()), (Some(0), ""));
 
-    let list = ended
-        .stdout
+    subcommands_in(&ended.stdout)
+}
+
+fn subcommands_in(help: &str) -> Vec<String> {
+    let list = help
         .split("\n\n")
         .find_map(|part| part.strip_prefix("Commands:\n"))
         .unwrap_or_default();
@@ -112,6 +117,49 @@ fn every_subcommand_has_the_help_of_its_binary_with_examples_to_paste() {
             .find(|line| line.starts_with(&format!("  {name} ")));
 
         assert_eq!(bare, None, "{name}");
+    }
+}
+
+fn the_summary_of_every_command_fits_one_screen_and_the_help_has_everything() {
+    const MAX_LINES: usize = 35;
+
+    let mut commands = vec![String::new()];
+    while let Some(command) = commands.pop() {
+        let [summary, help] = ["-h", "--help"].map(|flag| {
+            let mut call = PATTERNS.command(&format!("{command} {flag}"));
+            let output = call.env("COLUMNS", "100").output().unwrap();
+            assert!(output.status.success(), "{command}: {output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        });
+
+        assert!(summary.lines().count() <= MAX_LINES, "{summary}");
+        let mut flags = help.split_whitespace().filter(|word| word.starts_with("--"));
+        let has_all_flags = flags.all(|flag| summary.contains(flag));
+        assert!(has_all_flags || summary.contains("Use --help"), "{summary}");
+
+        // Every load test has a flag for its length, and one that few people need.
+        if help.contains("  --hgrm <") {
+            assert!(
+                summary.contains("  --requests <") && !summary.contains("  --hgrm <"),
+                "{summary}"
+            );
+        }
+        assert_eq!(
+            help.contains("  --hgrm <"),
+            command != " compare" && help.contains("  --requests <"),
+            "{help}"
+        );
+
+        let subcommands = subcommands_in(&summary).into_iter().filter(|name| name != "help");
+        commands.extend(subcommands.map(|name| format!("{command} {name}")));
+    }
+}
+
+fn a_command_without_its_subcommand_prints_its_help() {
+    for name in ["url-shortener", "notification", "bench", "streams"] {
+        let ended = PATTERNS.run(name);
+        assert_eq!(ended.code, Some(2), "{ended:?}");
+        assert_eq!(ended.stderr, PATTERNS.run(&format!("{name} --help")).stdout);
     }
 }
 

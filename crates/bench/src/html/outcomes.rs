@@ -6,35 +6,37 @@
 use super::{
     markup::{self, BAR_HEADER, bar, header_cells, table},
     plot::Style,
-    text::{MISSING, latency_ns, percent, share, shortened},
+    text::{MISSING, escape, latency_ns, percent, share, shortened},
 };
-use crate::{ClassKind, ClassReport, Report, format::grouped};
+use crate::{ClassKind, ClassReport, ExtendedReport, format::grouped};
 
 /// A row for each class, with its messages below.
-pub(super) fn section(report: &Report) -> String {
+pub(super) fn section(report: &ExtendedReport) -> String {
     if report.classes.is_empty() {
         return String::new();
     }
 
     let is_open_loop = report.response.is_some();
-    let styles = Style::of_classes(&report.classes);
-    let operations = report.summary.operations;
+    let (classes, total) = report.shown_outcomes();
+    let counted = match report.outcomes_of_work() {
+        Some(_) => escape(&report.work().unit),
+        None => "operations".to_owned(),
+    };
 
     // All messages share about 24,000 characters, which bounds the size of the page.
     let messages: usize = report.classes.iter().map(|class| class.messages.len()).sum();
     let max_message_chars = (24_000 / messages.max(1)).clamp(80, 400);
 
-    let rows: String = report
-        .classes
+    let rows: String = classes
         .iter()
-        .zip(&styles)
-        .map(|(class, style)| row(class, style, operations, is_open_loop, max_message_chars))
+        .zip(&Style::of_classes(&classes))
+        .map(|(class, style)| row(class, style, total, is_open_loop, max_message_chars))
         .collect();
 
     let kind = if is_open_loop { "response" } else { "service" };
     let p50 = format!("p50 {kind}");
     let p99 = format!("p99 {kind}");
-    let header_cells = header_cells(&["outcome", "counts as", "operations", "share"])
+    let header_cells = header_cells(&["outcome", "counts as", &counted, "share"])
         + BAR_HEADER
         + &header_cells(&[&p50, &p99]);
     let introduction = "A rejection is a correct &#8220;no&#8221;, not an error.";

@@ -9,6 +9,7 @@ use std::fmt::{self, Display, Formatter};
 use super::{ClassReport, Harness, Latency, Report};
 use crate::{
     ClassKind, ExitStatus, ExtendedReport, Survives,
+    completed::is_other_unit,
     format::{bytes, grouped, nanos, quantity, separated},
 };
 
@@ -81,11 +82,26 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Res
         completed.unit,
         completed.elapsed_s
     )?;
+    if report.work().batch > 1 && report.work().unit == completed.unit {
+        write!(f, ", in batches of {}", grouped(report.work().batch))?;
+    }
     // A shorter drain would be shown as zero.
     if completed.drain_s >= 0.001 {
         write!(f, ", the last {:.3} s for the backlog", completed.drain_s)?;
     }
     writeln!(f)?;
+
+    write_shares(f, report)?;
+    if let (Some(offered), Some(operations)) = (completed.offered_per_s, report.summary.offered_per_s)
+        && is_other_unit(completed.per_operation)
+    {
+        let (offered, unit) = (format!("{}/s", quantity(offered)), &completed.unit);
+        let operations = quantity(operations);
+        writeln!(
+            f,
+            "  offered      {offered:<12} {unit}; --rate counts operations, {operations}/s"
+        )?;
+    }
 
     if let Some(latency) = report.headline_latency() {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| percentile(latency, quantile));
@@ -126,6 +142,25 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Res
     Ok(())
 }
 
+/// Writes the shares of the outcomes in the completed work, if the workload has counted them.
+fn write_shares(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+    let Some(mut outcomes) = report.outcomes_of_work() else {
+        return Ok(());
+    };
+    outcomes.retain(|class| class.kind != ClassKind::Error);
+
+    let total = outcomes
+        .iter()
+        .map(|class| class.count as f64)
+        .sum::<f64>()
+        .max(1.0);
+    let shares: Vec<_> = outcomes
+        .iter()
+        .map(|class| format!("{:.1} % {}", 100.0 * class.count as f64 / total, class.name))
+        .collect();
+    writeln!(f, "  of these     {}", shares.join(", "))
+}
+
 /// Writes the work that failed or was dropped, if there is any.
 fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     let completed = report.completed();
@@ -141,6 +176,9 @@ fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
         )?;
         match report.injected_faults() {
             Some(faults) => writeln!(f, "; injected: {faults}")?,
+            None if report.failure().is_some() => {
+                writeln!(f, "; --fail-on 'error_rate<0.2' sets your own limit")?;
+            }
             None => writeln!(f)?,
         }
     }
@@ -167,18 +205,15 @@ fn percentile(latency: &Latency, quantile: f64) -> String {
 
 /// Writes a line for each class of outcomes, such as `allowed`, with its count and its share.
 fn write_outcomes(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
-    match report.batch_description() {
-        Some(batch) => write_heading(f, &format!("outcomes, each of {batch}"))?,
-        None => write_heading(f, "outcomes")?,
+    match (report.batch_description(), report.outcomes_of_work()) {
+        (Some(batch), None) => write_heading(f, &format!("outcomes, each of {batch}"))?,
+        _ => write_heading(f, "outcomes")?,
     }
 
-    let width = report
-        .classes
-        .iter()
-        .map(|class| class.name.len())
-        .fold(16, usize::max);
-    for class in &report.classes {
-        write_outcome(f, class, report.summary.operations, width)?;
+    let (classes, total) = report.shown_outcomes();
+    let width = classes.iter().map(|class| class.name.len()).fold(16, usize::max);
+    for class in &classes {
+        write_outcome(f, class, total, width)?;
     }
 
     Ok(())

@@ -223,12 +223,16 @@ fn work_that_fails_after_its_call_fails_the_run() {
 }
 
 #[test]
-fn the_rate_is_in_the_unit_of_the_throughput() {
-    let (report, _) = measure(Outbox::default(), "--rate 20k");
+fn the_rate_counts_operations_and_the_headline_converts_it() {
+    let (report, _) = measure(Outbox::default(), "--rate 2k");
 
     assert_eq!(report.completed().offered_per_s, Some(20_000.0));
     assert_eq!(report.summary.offered_per_s, Some(2_000.0));
     assert!(report.completed().per_s < 21_000.0, "{:?}", report.completed());
+
+    let text = report.to_string();
+    let offered = "  offered      20.0 k/s     letters; --rate counts operations, 2.00 k/s\n";
+    assert!(text.contains(offered), "{text}");
 }
 
 #[test]

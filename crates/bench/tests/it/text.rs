@@ -74,3 +74,32 @@ fn an_interrupted_run_and_a_crossed_threshold_are_not_ok() {
     assert!(beginning(&empty()).starts_with("INTERRUPTED  rate-limiter: interrupted"));
     assert!(beginning(&full()).starts_with("FAILED  rate-limiter: threshold crossed: p99<5ms"));
 }
+
+#[test]
+fn the_headline_says_if_the_rate_was_not_sustained() {
+    for (operations, on_schedule, conclusion) in [
+        (9_990, 0.9, "the run is complete, and"),
+        (
+            5_000,
+            0.01,
+            "the rate was not sustained: 50 % of the calls never started;",
+        ),
+        (
+            10_000,
+            0.03,
+            "the rate was not sustained: 97 % of the calls started late;",
+        ),
+    ] {
+        let mut report = closed();
+        report.summary.planned = Some(10_000);
+        report.summary.operations = operations;
+        report.summary.on_schedule = Some(on_schedule);
+
+        let text = beginning(&report);
+        let headline = format!("OK  rate-limiter: {conclusion} its invariant held\n");
+        assert!(text.starts_with(&headline), "{text}");
+
+        let has_warning = bench::html::render(&report).contains("class=\"verdict warn\"");
+        assert_eq!(has_warning, conclusion.contains("not sustained"));
+    }
+}

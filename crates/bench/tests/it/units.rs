@@ -1,6 +1,6 @@
 //! Reports count what the user counts, also where an operation is a batch.
 
-use bench::{ExitStatus, ExtendedReport, Unit, html};
+use bench::{ExitStatus, ExtendedReport, Measurement, Unit, html};
 
 use crate::samples::{extended, full};
 
@@ -8,7 +8,7 @@ use crate::samples::{extended, full};
 fn the_terminal_counts_decisions_and_says_that_latencies_are_those_of_batches() {
     let text = extended().to_string();
     for expected in [
-        "throughput   425 k/s      4,250,000 decisions in 10.000 s",
+        "throughput   425 k/s      4,250,000 decisions in 10.000 s, in batches of 500\n",
         "; each for a batch of 500 decisions",
         "failed       5.56 %       250,000 decisions",
         "durability   writes survive the end of the process (appendonly no)",
@@ -17,6 +17,28 @@ fn the_terminal_counts_decisions_and_says_that_latencies_are_those_of_batches() 
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
+}
+
+#[test]
+fn outcomes_that_the_workload_has_counted_replace_those_of_batches() {
+    let mut report = extended();
+    assert!(!report.to_string().contains("of these"));
+
+    let [allowed, denied] = [0, 1].map(|class| report.classes[class].name.clone());
+    report.add_measure(Measurement::outcome(&allowed, 1_062_500));
+    report.add_measure(Measurement::outcome(&denied, 3_187_500));
+
+    let text = report.to_string();
+    let shares = format!("  of these     25.0 % {allowed}, 75.0 % {denied}\n");
+    for expected in [
+        &shares,
+        "\noutcomes\n",
+        "1,062,500   23.61 %",
+        "250,000    5.56 %",
+    ] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+    assert!(html::render_extended(&report).contains("<td>3,187,500</td>"));
 }
 
 #[test]
