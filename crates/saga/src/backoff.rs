@@ -58,10 +58,13 @@ impl Backoff {
         Self { max_delay, ..self }
     }
 
+    pub(crate) const fn is_unlimited(&self) -> bool {
+        self.times == u32::MAX
+    }
+
     /// The pause after this many attempts, or `None` after the last one.
     pub(crate) fn pause(&self, attempts: u32) -> Option<Duration> {
-        let is_unlimited = self.times == u32::MAX;
-        if attempts >= self.times && !is_unlimited {
+        if attempts >= self.times && !self.is_unlimited() {
             return None;
         }
 

@@ -180,7 +180,8 @@ impl<R> StepResults<R> {
 pub(crate) fn encode_response<R: serde::Serialize + serde::de::DeserializeOwned>(
     response: &R,
 ) -> Result<String, StepError> {
-    let json = backends::json::to_vec_checked(response)
+    let mut json = Vec::new();
+    backends::json::write_readable(&mut json, response)
         .map_err(|error| StepError::Unknown(format!("the response cannot be stored: {error}")))?;
     Ok(String::from_utf8(json)?)
 }

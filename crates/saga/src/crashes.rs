@@ -3,16 +3,17 @@
 //! A process that ends writes nothing, so each claim counts in advance. The count is a *note* after the name
 //! of the owner: `NAME#COUNT@LENGTH.CHANGED`. A record would cost a write, and releases without this rule
 //! could not read it. The note holds while the head has that length and time of its last change. An owner
-//! keeps both until a call has returned.
+//! keeps both until a call has returned or its engine is closed, so an orderly stop never counts.
+//!
+//! The note `NAME#0@waiting` marks a saga that waits for another release; see `recovery.rs`.
 
 use std::sync::Arc;
 
 use crate::Head;
 
-/// The owner of a saga while an operator writes a decision.
-pub(crate) const OPERATOR: &str = "operator";
+const WAITING: &str = "#0@waiting";
 
-/// How many owners in a row have ended without a call that returned.
+/// How many owners in a row have recovered a saga, and crashed before one of its calls returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Crashes(u32);
 
@@ -21,17 +22,13 @@ impl Crashes {
     const LOOP: u32 = 4;
 
     /// The permits that the calls of all suspects of an engine share.
-    pub(crate) const PERMITS: u32 = 16;
+    pub(crate) const PERMITS: u32 = 128;
 
     /// The count of a saga whose owner is gone.
     pub(crate) fn of(head: &Head) -> Self {
-        if &*head.lease.owner == OPERATOR {
-            return Self(0);
-        }
-
         match split_note(&head.lease.owner) {
             Some((_, count, progress)) if progress == progress_of(head) => Self(count.saturating_add(1)),
-            _ => Self(1),
+            _ => Self(0),
         }
     }
 
@@ -51,18 +48,34 @@ impl Crashes {
     }
 
     /// The owner that the engine `name` writes when it claims `head`.
-    pub(crate) fn owner(self, name: &Arc<str>, head: &Head) -> Arc<str> {
-        // Most sagas are recovered only once, and need no note.
-        if head.epoch == 1 {
-            return Arc::clone(name);
-        }
+    pub(crate) fn owner(self, name: &str, head: &Head) -> Arc<str> {
         format!("{name}#{}@{}", self.0, progress_of(head)).into()
     }
 }
 
 /// Whether `owner` is the engine `name`, with or without a note.
 pub(crate) fn is_owner(owner: &str, name: &str) -> bool {
-    owner == name || split_note(owner).is_some_and(|(noted, ..)| noted == name)
+    owner == name || name_of(owner) == name
+}
+
+/// The owner of `head`, with the note that the saga waits for another release.
+pub(crate) fn waiting_owner(head: &Head) -> Arc<str> {
+    format!("{}{WAITING}", name_of(&head.lease.owner)).into()
+}
+
+pub(crate) fn is_waiting(head: &Head) -> bool {
+    head.lease.owner.ends_with(WAITING)
+}
+
+/// A head as users see it.
+pub(crate) fn without_note(mut head: Head) -> Head {
+    head.lease.owner = name_of(&head.lease.owner).into();
+    head
+}
+
+/// The name of an owner, without its note.
+fn name_of(owner: &str) -> &str {
+    split_note(owner).map_or(owner, |(name, ..)| name)
 }
 
 fn progress_of(head: &Head) -> String {

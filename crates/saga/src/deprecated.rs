@@ -22,7 +22,7 @@ use crate::{
 #[doc(hidden)]
 pub use crate::{EntryKind as What, ListFilter as Which, SagaOutcome as Ended, StepError as Fail};
 
-/// A step and its compensation. [`Step::new`] replaces it.
+/// A step and its compensation, which are never postponed. [`Step::new`] replaces it.
 #[doc(hidden)]
 pub fn step<T, S, A, U>(name: &str, action: A, undo: U) -> Step<T, S>
 where
@@ -112,10 +112,6 @@ impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for StepError {
         let error: Box<dyn Error + 'a> = error.into();
         let why = message_with_causes(&*error);
 
-        if let Some(delay) = find_delay(&*error) {
-            return Self::postponed(&why, delay);
-        }
-
         // Only in a wrapper are the sources searched for a refusal. Any other error may report an effect,
         // even if its source is the refusal of a later request.
         let is_refusal = if is_wrapper::<E>() {
@@ -126,6 +122,8 @@ impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for StepError {
 
         if is_refusal {
             Self::Refused(why)
+        } else if let Some(delay) = find_delay(&*error) {
+            Self::postponed(&why, delay)
         } else {
             Self::Unknown(why)
         }

@@ -2,8 +2,8 @@
 //!
 //! An engine *owns* each saga that it runs, by a lease in the log which it renews. The submodules do the
 //! work: `drive` runs a saga, `step_call` retries one step, `journal` records the progress, `owned_saga`
-//! appends to the log, `recover` claims sagas whose lease has expired, and `outcome` waits for sagas that run
-//! elsewhere.
+//! appends to the log, `recover` claims sagas whose lease has expired, `parked` resumes those that another
+//! release could not run, and `outcome` waits for sagas that run elsewhere. `rule.rs` draws the states.
 //!
 //! The *pivot* of a saga is its first step that cannot be undone. A saga is *parked* if a call that cannot be
 //! given up has run out of attempts; it then waits for an operator.
@@ -28,8 +28,9 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     runtime::Handle,
-    sync::{Notify, Semaphore},
+    sync::{Notify, Semaphore, watch},
     task::coop::consume_budget,
+    time::timeout,
 };
 
 use crate::{BoxFuture, History, Memory, Saga, SagaId, SagaLog, SagaOutcome, call::SagaContext, telemetry};
@@ -40,6 +41,7 @@ mod journal;
 mod listing;
 mod outcome;
 mod owned_saga;
+mod parked;
 mod recover;
 mod restore;
 mod running_sagas;
@@ -52,6 +54,9 @@ use outcome::Waiters;
 pub use recover::Recovered;
 use running_sagas::RunningSagas;
 use suspects::Suspects;
+
+/// How long `close` waits for the log to record the stop, if that takes longer than the drain.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The value that is passed from step to step: any type that can be stored as JSON and read back.
 pub trait Value: Serialize + DeserializeOwned + Send + 'static {}
@@ -104,8 +109,12 @@ struct Inner<T, S, L> {
     started: u64,
     /// Whether anybody can see the log, and settle a parked saga.
     has_operator: bool,
+    /// Whether sagas depend on reading their value from its JSON, for recovery or for parallel steps.
+    reads_values_back: bool,
     vitals: Vitals,
     suspects: Suspects,
+    /// Each saga on probation holds a receiver, so that `close` can wait until none is left.
+    probations: watch::Sender<()>,
     /// The sagas in progress in this process.
     running: RunningSagas,
     /// Sagas that pause between two attempts. A cancel wakes them.
@@ -173,8 +182,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// - [`Invalid`](crate::ErrorKind::Invalid) if the id cannot be stored, or if the value cannot be read
-    ///   back from JSON as it is, as with a NaN.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the id cannot be stored, or if the value could not be
+    ///   read back from JSON, as with a NaN. A log in memory accepts such a value unless steps run in
+    ///   parallel.
     /// - [`Conflict`](crate::ErrorKind::Conflict) if a saga of this id is in progress.
     ///   [`execute_or_join`](Self::execute_or_join) waits for its end instead.
     /// - [`Overloaded`](crate::ErrorKind::Overloaded) if too many sagas are in progress.
@@ -192,7 +202,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             // such calls does not starve the other tasks of its thread.
             consume_budget().await;
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
-            let backend = self.0.log.capability().backend;
+            let run = telemetry::in_span(self.0.log.capability().backend, &self.0.name, run);
 
             // The saga runs in the caller's task, which saves a spawn. It gets a task of its own only if the
             // caller drops it.
@@ -200,7 +210,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 future: Some(Box::pin(run)),
                 was_polled: false,
             };
-            telemetry::execute(backend, &self.0.name, run).await
+            run.await
         }
     }
 
@@ -266,6 +276,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Rejects new sagas with [`Closed`](crate::ErrorKind::Closed), and waits for those in progress, at most
     /// for the time set by [`drain`](EngineBuilder::drain). The log stays open.
     ///
+    /// It also records in the log that this process stops in an orderly way, so that the calls which the end
+    /// of the process interrupts do not count as crashes. If the log is slow, that can take up to 5 s more.
+    ///
     /// Cancel safe.
     ///
     /// # Errors
@@ -277,6 +290,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         if self.0.running.close(self.0.drain_timeout).await {
             return Ok(());
         }
+
+        // Each saga records the stop by itself, in `OwnedSaga::keep_lease`.
+        let _ = timeout(STOP_TIMEOUT, self.0.probations.closed()).await;
 
         let message = format!(
             "{} sagas were still running after {:?}",
@@ -303,7 +319,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets the clock. All engines and operators of a log need clocks with the same origin.
+    /// Sets the clock for leases and deadlines, for example a [`TokioClock`](crate::TokioClock) in a test.
+    /// All engines and operators of a log need clocks with the same origin.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -360,9 +377,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     }
 
     /// Sets how long this engine leaves a saga to other releases if it lacks a step or compensation that the
-    /// saga may need, or cannot read its value. The time counts from the end of the saga's lease, or from
-    /// the start of this engine if that is later. After it, the engine runs the saga as far as it can, and
-    /// parks it there. The default is 10 minutes.
+    /// saga may need, or cannot read its value. After that, the engine runs the saga as far as it can, and
+    /// parks it until a release with the missing code runs again. The default is 10 minutes.
+    ///
+    /// The time counts from the end of the saga's lease, or from the start of the first such engine if that
+    /// is later. It is stored with the saga, so restarts do not extend it.
     #[must_use]
     pub fn park_after(self, park_after: Duration) -> Self {
         Self { park_after, ..self }
@@ -382,7 +401,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     ///
     /// [`Config`](crate::ErrorKind::Config) if the steps or the settings are not valid.
     pub fn build(self) -> Result<Engine<T, S, L>> {
-        let backend = self.log.capability().backend;
+        let capability = self.log.capability();
+        let backend = capability.backend;
         if self.lease < Duration::from_secs(1) {
             let message = format!(
                 "a lease of {:?} ends before it is renewed: use at least 1 s",
@@ -392,8 +412,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
 
         let plan = self.saga.plan(backend)?;
+        let has_branches = self.saga.steps.all.iter().any(|step| step.merger.is_some());
 
-        telemetry::register_counters(backend, &self.name);
+        telemetry::register_metrics(backend, &self.name, self.has_operator);
 
         Ok(Engine(Arc::new(Inner {
             name: self.name,
@@ -414,8 +435,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
             drain_timeout: self.drain_timeout,
             park_after: self.park_after,
             has_operator: self.has_operator,
+            reads_values_back: capability.durable || capability.shared || has_branches,
             vitals: Vitals::default(),
             suspects: Suspects::new(),
+            probations: watch::Sender::new(()),
             running: RunningSagas::default(),
             cancel_signals: Mutex::default(),
             waiters: Waiters::default(),

@@ -114,6 +114,7 @@ fn nest_step<T: 'static, P: 'static, S: 'static>(
         undo: step.undo.map(nest_action),
         is_forward: step.is_forward,
         timeout: step.timeout,
+        max_postponement: step.max_postponement,
         backoff: step.backoff,
         undo_backoff: step.undo_backoff,
         merger: step.merger.map(nest_merger),

@@ -2,7 +2,9 @@
 
 use backends::Result;
 
-use crate::{Cause, Head, Phase, Stored, plan::Plan, record::Event, replay::Replay, rule::State};
+use crate::{
+    Cause, Head, Phase, Stored, crashes::without_note, plan::Plan, record::Event, replay::Replay, rule::State,
+};
 
 /// The history of a saga. It is read from the log alone, and needs neither the steps nor the type of the
 /// value.
@@ -109,7 +111,7 @@ impl History {
         }
 
         Ok(Self {
-            head: stored.head.clone(),
+            head: without_note(stored.head.clone()),
             steps,
             entries,
             value: String::from_utf8_lossy(&value).into_owned(),

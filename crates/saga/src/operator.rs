@@ -19,13 +19,15 @@ use clock::{Clock, WallClock};
 
 use crate::{
     Append, Head, History, Lease, ListFilter, Phase, SagaId, SagaLog,
-    crashes::OPERATOR,
+    crashes::without_note,
     record::Event,
     replay::Replay,
     rule::{Change, Next, State},
     step_set::StepSet,
 };
 
+/// The owner of a saga while a decision is written.
+const OPERATOR: &str = "operator";
 /// How long a decision may take to write, in microseconds, before engines may claim the saga.
 const LEASE_MICROS: u64 = 10_000_000;
 /// The number of sagas per listing.
@@ -79,7 +81,10 @@ impl<L: SagaLog> Operator<L> {
         after: Option<&SagaId>,
         limit: usize,
     ) -> impl Future<Output = Result<Vec<Head>>> + Send {
-        async move { self.log.list(filter, after, limit).await }
+        async move {
+            let heads = self.log.list(filter, after, limit).await?;
+            Ok(heads.into_iter().map(without_note).collect())
+        }
     }
 
     /// Returns the history of a saga. Cancel safe.
@@ -198,7 +203,7 @@ impl<L: SagaLog> Operator<L> {
             }
 
             let events = parking_events(&replay, head.is_cancelled, why);
-            self.write("park", &head, &replay, &events).await
+            write_decision(&self.log, self.now(), "park", &head, &replay, &events).await
         }
     }
 
@@ -250,7 +255,7 @@ impl<L: SagaLog> Operator<L> {
         }
 
         let events = decision(&replay).map_err(|why| self.invalid(op, why))?;
-        self.write(op, &head, &replay, &events).await
+        write_decision(&self.log, self.now(), op, &head, &replay, &events).await
     }
 
     async fn read(&self, op: &'static str, saga: &SagaId) -> Result<(Head, Replay)> {
@@ -262,63 +267,6 @@ impl<L: SagaLog> Operator<L> {
         Ok((stored.head, replay))
     }
 
-    /// Claims the saga of `head`, and appends `events`.
-    async fn write(
-        &self,
-        op: &'static str,
-        head: &Head,
-        replay: &Replay,
-        events: &[Event<'_>],
-    ) -> Result<()> {
-        let saga = &head.saga;
-        let conflict = || {
-            let why = format!("saga {saga} was changed meanwhile by another operator or owner");
-            Error::new(ErrorKind::Conflict, self.log.capability().backend, op, why)
-        };
-
-        // All events are checked and encoded before the claim.
-        let now = self.now();
-        let mut state = replay.progress.state;
-        let records = encode_events(&mut state, replay, events, now).ok_or_else(conflict)?;
-
-        // The claim starts a new epoch, so only one of several operators can append. It fails if the lease has
-        // changed since the saga was loaded.
-        let lease = Lease {
-            owner: OPERATOR.into(),
-            until: now + LEASE_MICROS,
-        };
-        let claimed = self.log.claim(head, &lease).await?;
-        let claimed = claimed.filter(|claimed| claimed.head.length == head.length);
-        let claimed = claimed.ok_or_else(conflict)?.head;
-
-        // After a cancel request, a record cannot end a saga, and there may be no engine left to do that.
-        let has_ended = state.next(&replay.plan, StepSet::EMPTY).phase() == Phase::Ended;
-        let needs_end =
-            claimed.is_cancelled && has_ended && !state.can_turn_back(&replay.plan, state.started);
-
-        let mut appends: Vec<_> = records
-            .iter()
-            .map(|(record, phase)| (Some(&record[..]), *phase))
-            .collect();
-        appends.extend(needs_end.then_some((None, Phase::Ended)));
-
-        for (index, &(record, phase)) in appends.iter().enumerate() {
-            let is_last = index + 1 == appends.len();
-            let append = Append {
-                epoch: claimed.epoch,
-                place: claimed.length + index as u64,
-                record,
-                phase,
-                // The last append ends the lease, which makes the saga due at once.
-                until: is_last.then_some(now),
-                at: now,
-            };
-            self.log.append(saga, append).await?;
-        }
-
-        Ok(())
-    }
-
     fn now(&self) -> u64 {
         self.clock.now().as_micros()
     }
@@ -326,6 +274,62 @@ impl<L: SagaLog> Operator<L> {
     fn invalid(&self, op: &'static str, why: String) -> Error {
         Error::new(ErrorKind::Invalid, self.log.capability().backend, op, why)
     }
+}
+
+/// Claims the saga of `head`, and appends `events`.
+pub(crate) async fn write_decision<L: SagaLog>(
+    log: &L,
+    now: u64,
+    op: &'static str,
+    head: &Head,
+    replay: &Replay,
+    events: &[Event<'_>],
+) -> Result<()> {
+    let saga = &head.saga;
+    let conflict = || {
+        let why = format!("saga {saga} was changed meanwhile by another operator or owner");
+        Error::new(ErrorKind::Conflict, log.capability().backend, op, why)
+    };
+
+    // All events are checked and encoded before the claim.
+    let mut state = replay.progress.state;
+    let records = encode_events(&mut state, replay, events, now).ok_or_else(conflict)?;
+
+    // The claim starts a new epoch, so only one of several operators can append. It fails if the lease has
+    // changed since the saga was loaded.
+    let lease = Lease {
+        owner: OPERATOR.into(),
+        until: now + LEASE_MICROS,
+    };
+    let claimed = log.claim(head, &lease).await?;
+    let claimed = claimed.filter(|claimed| claimed.head.length == head.length);
+    let claimed = claimed.ok_or_else(conflict)?.head;
+
+    // After a cancel request, a record cannot end a saga, and there may be no engine left to do that.
+    let has_ended = state.next(&replay.plan, StepSet::EMPTY).phase() == Phase::Ended;
+    let needs_end = claimed.is_cancelled && has_ended && !state.can_turn_back(&replay.plan, state.started);
+
+    let mut appends: Vec<_> = records
+        .iter()
+        .map(|(record, phase)| (Some(&record[..]), *phase))
+        .collect();
+    appends.extend(needs_end.then_some((None, Phase::Ended)));
+
+    for (index, &(record, phase)) in appends.iter().enumerate() {
+        let is_last = index + 1 == appends.len();
+        let append = Append {
+            epoch: claimed.epoch,
+            place: claimed.length + index as u64,
+            record,
+            phase,
+            // The last append ends the lease, which makes the saga due at once.
+            until: is_last.then_some(now),
+            at: now,
+        };
+        log.append(saga, append).await?;
+    }
+
+    Ok(())
 }
 
 /// The events that park a running saga at all calls that come next.

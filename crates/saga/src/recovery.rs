@@ -3,15 +3,20 @@
 //!
 //! A saga follows the plan that it began with. An *obstacle* keeps this release from making one of its calls.
 //! A saga that may meet an obstacle is left to other releases for a grace period. After that, it runs as far
-//! as it can, and is parked at the obstacle.
+//! as it can, and is parked at the obstacle, where a release without obstacles resumes it.
 
 use crate::{
     Head,
-    crashes::Crashes,
+    crashes::{Crashes, is_waiting},
     plan::Plan,
+    replay::StuckStep,
     rule::{Next, State},
     step_set::StepSet,
 };
+
+// The reasons for obstacles begin with these words. They are stored, and must not change.
+const LACKS: &str = "this release lacks";
+const CANNOT_READ: &str = "this release cannot read the stored value";
 
 /// The steps of the running program.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +36,7 @@ pub(crate) struct Rename {
     pub(crate) new: String,
 }
 
-/// A running saga whose owner is gone.
+/// An unfinished saga whose owner is gone.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Orphan<'a> {
     pub(crate) head: &'a Head,
@@ -61,9 +66,7 @@ pub(crate) struct Takeover {
 pub(crate) fn decide(saga: &Orphan<'_>, release: &Release<'_>, now: u64) -> Result<Takeover, String> {
     let mut takeover = Takeover::new(saga, release);
 
-    // After an outage, all leases have ended long ago, and the right release may start a moment after this one.
-    let grace_start = saga.head.lease.until.max(release.started);
-    let is_grace_over = now >= grace_start.saturating_add(release.grace);
+    let is_grace_over = now >= grace_start(saga.head, release.started).saturating_add(release.grace);
     if !is_grace_over && let Some(obstacle) = takeover.first_obstacle(saga) {
         return Err(obstacle);
     }
@@ -75,6 +78,24 @@ pub(crate) fn decide(saga: &Orphan<'_>, release: &Release<'_>, now: u64) -> Resu
         takeover.crashing = steps.first().map(|step| (step, saga.state.is_undoing));
     }
     Ok(takeover)
+}
+
+/// The start of a saga's grace period, for an engine that was built at the time `started`. After an outage,
+/// all leases have ended long ago, and the right release may start a moment after this one. The first engine
+/// stores the result as the end of the lease, and marks the saga as waiting.
+pub(crate) fn grace_start(head: &Head, started: u64) -> u64 {
+    if is_waiting(head) {
+        head.lease.until
+    } else {
+        head.lease.until.max(started)
+    }
+}
+
+/// Whether a saga is parked only because another release met obstacles, and `release` meets none.
+pub(crate) fn can_resume(mut saga: Orphan<'_>, stuck: &[StuckStep], release: &Release<'_>) -> bool {
+    let is_obstacle = |stuck: &StuckStep| stuck.why.starts_with(LACKS) || stuck.why.starts_with(CANNOT_READ);
+    saga.state.stuck = StepSet::EMPTY;
+    stuck.iter().all(is_obstacle) && Takeover::new(&saga, release).first_obstacle(&saga).is_none()
 }
 
 impl Takeover {
@@ -113,11 +134,11 @@ impl Takeover {
         let name = plan.name(step);
 
         if self.definition(step).is_none() {
-            Some(format!("this release lacks a step named {name}"))
+            Some(format!("{LACKS} a step named {name}"))
         } else if is_undo && !self.undoable.contains(step) {
-            Some(format!("this release lacks the compensation of {name}"))
+            Some(format!("{LACKS} the compensation of {name}"))
         } else if let Some(error) = &self.value_error {
-            Some(format!("this release cannot read the stored value: {error}"))
+            Some(format!("{CANNOT_READ}: {error}"))
         } else if self.crashing == Some((step, is_undo)) {
             Some(Crashes::LOOP_REASON.to_owned())
         } else {

@@ -15,4 +15,4 @@ pub use backends::Redis;
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Config, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};
-pub use clock::{Clock, ManualClock, Time, WallClock};
+pub use clock::{Clock, ManualClock, Time, TokioClock, WallClock};

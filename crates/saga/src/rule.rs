@@ -9,6 +9,23 @@
 //! steps. A step is *stuck* if it has failed for good and cannot be given up; the saga is then *parked*
 //! for an operator.
 //!
+//! ```text
+//!                      all steps are done
+//! begin ──► forward ───────────────────────────────────────────► completed
+//!            │ ▲ │
+//!            │ │ └─ before the pivot: a step refuses or is
+//!            │ │    given up, a cancel, the deadline ──► undoing ──► undone
+//!      stuck │ │ retry, resolve                           ▲ │ ▲
+//!            ▼ │                                          │ │ │
+//!           parked ──────────── refuse, undo ─────────────┘ │ │ retry, resolve
+//!                                                     stuck ▼ │
+//!                                                          parked
+//! ```
+//!
+//! Retry, resolve, refuse and undo are decisions of an operator. An engine also retries a saga that is stuck
+//! for lack of code that it has. Forward and undoing are `Phase::Running`: the saga has an owner, or is due
+//! for recovery because the lease has ended.
+//!
 //! A step is identified by its index in the `Plan`, which has the order of the steps.
 
 use crate::{Phase, plan::Plan, step_set::StepSet};

@@ -7,7 +7,7 @@ use std::{fmt, time::Duration};
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Engine, Forward, Memory, SagaOutcome, Step, Value,
+    Engine, Forward, Memory, SagaOutcome, Step, TokioClock, Value,
     plan::Plan,
     recovery::{Rename, check_renames},
     step::{StepDefinition, Steps},
@@ -102,7 +102,8 @@ impl<T, S> Saga<T, S> {
 impl<T: Value> Saga<T> {
     /// Runs the saga once, in the memory of this process. Use an [`Engine`] for a log, an id and services.
     ///
-    /// If the returned future is dropped, the saga continues in the background.
+    /// Its deadline follows Tokio's clock. If the returned future is dropped, the saga continues in the
+    /// background.
     ///
     /// # Errors
     ///
@@ -111,6 +112,7 @@ impl<T: Value> Saga<T> {
     pub async fn execute(&self, value: T) -> Result<SagaOutcome<T>> {
         // The engine has no services and a log of its own, so the fixed id cannot collide.
         Engine::builder(self.clone(), (), Memory::new())
+            .clock(TokioClock::new())
             .without_operator()
             .build()?
             .execute("once", value)

@@ -40,6 +40,7 @@ pub(crate) struct StepDefinition<T, S> {
     pub(crate) undo: Option<Arc<dyn DynAction<T, S>>>,
     pub(crate) is_forward: bool,
     pub(crate) timeout: Option<Duration>,
+    pub(crate) max_postponement: Option<Duration>,
     /// The number of attempts at the action, and the pauses between them.
     pub(crate) backoff: Backoff,
     /// The number of attempts at the compensation, and the pauses between them.
@@ -97,6 +98,17 @@ impl<T, S> Step<T, S> {
     #[must_use]
     pub fn retry(self, backoff: Backoff) -> Self {
         self.configure_each(|step| step.backoff = backoff)
+    }
+
+    /// Limits how long the step can be [postponed](crate::Error::with_retry_after). If its next call would
+    /// come later than `limit` after the saga's latest record, the saga is undone. Because the time of that
+    /// record is stored, a restart does not extend the limit. Compensations wait without a limit.
+    ///
+    /// The default is 5 minutes. There is no default limit if the saga has a
+    /// [deadline](crate::Saga::deadline), or if the step is retried [for ever](Backoff::forever).
+    #[must_use]
+    pub fn max_postponement(self, limit: Duration) -> Self {
+        self.configure_each(|step| step.max_postponement = Some(limit))
     }
 
     /// Sets how often the compensation is tried before the saga is parked. The default is
@@ -157,6 +169,7 @@ impl<T, S> StepDefinition<T, S> {
             undo: None,
             is_forward: false,
             timeout: None,
+            max_postponement: None,
             backoff: Backoff::ONCE,
             undo_backoff: Backoff::STANDARD,
             merger: None,

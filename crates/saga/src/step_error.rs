@@ -52,15 +52,17 @@ impl StepError {
 
 impl From<StepError> for HandlerError {
     fn from(error: StepError) -> Self {
-        let Failure { class, why } = error.into();
-        match class {
-            Class::Refused => Self::permanent(why),
-            Class::Postponed(delay) => Self::from(why).with_retry_after(delay),
-            Class::Permanent | Class::Transient => why.into(),
+        match error {
+            StepError::Refused(why) => Self::permanent(why),
+            StepError::Unknown(why) => match split_delay(&why) {
+                Some((_, delay)) => Self::from(why).with_retry_after(delay),
+                None => why.into(),
+            },
         }
     }
 }
 
+/// A step that returns a [`StepResult`] is never postponed: each of its failures uses an attempt.
 impl From<StepError> for Failure {
     fn from(error: StepError) -> Self {
         match error {
@@ -68,17 +70,17 @@ impl From<StepError> for Failure {
                 class: Class::Refused,
                 why,
             },
-            StepError::Unknown(why) => Self {
-                class: delay_of(&why).map_or(Class::Transient, Class::Postponed),
-                why,
+            StepError::Unknown(why) => match split_delay(&why) {
+                Some((reason, _)) => Self::transient(reason.to_owned()),
+                None => Self::transient(why),
             },
         }
     }
 }
 
-fn delay_of(why: &str) -> Option<Duration> {
-    let (_, millis) = why.strip_suffix(DELAY_SUFFIX)?.rsplit_once(DELAY_PREFIX)?;
-    millis.parse().ok().map(Duration::from_millis)
+fn split_delay(why: &str) -> Option<(&str, Duration)> {
+    let (reason, millis) = why.strip_suffix(DELAY_SUFFIX)?.rsplit_once(DELAY_PREFIX)?;
+    Some((reason, Duration::from_millis(millis.parse().ok()?)))
 }
 
 /// The text of an error, with those of its causes.

@@ -3,9 +3,8 @@
 //!
 //! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, `taken`
 //! (another engine recovered it first), or the kind of the error that left them to recovery. The span
-//! `patterns.saga.execute` covers a call of that name. All carry the labels of [`backends::telemetry`].
-//!
-//! `patterns.saga.troubles` counts clean-ups that failed, and sagas whose records the log has lost.
+//! `patterns.saga.execute` covers a saga, also after its caller has left. All carry the labels of
+//! [`backends::telemetry`].
 //!
 //! Failures are events: `warn` for each failed attempt, `error` for a step that is given up or parked. They
 //! contain the saga, the step and the reason that the step gave, and nothing of the value.
@@ -18,35 +17,73 @@ use crate::{Call, SagaId, SagaOutcome};
 const CLEANUP_FAILED: &str = "cleanup_failed";
 const LOST: &str = "lost";
 
-/// Makes the counters of an engine visible before the first saga ends.
-pub(crate) fn register_counters(backend: &'static str, name: &str) {
+/// Describes the metrics of an engine, and makes its counters visible before the first saga ends. An engine
+/// that runs a single saga is built often, so it skips the errors that its log cannot have.
+pub(crate) fn register_metrics(backend: &'static str, name: &str, is_long_lived: bool) {
     #[cfg(feature = "metrics")]
-    for op in ["execute", "recover"] {
-        for outcome in ["completed", "undone", "parked"] {
-            add_to_counter(backend, name, op, outcome, 0);
+    {
+        use ErrorKind::{Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported};
+        use backends::telemetry::kit::{describe_counter, describe_gauge};
+
+        describe_counter(
+            "patterns.saga.ended",
+            "Sagas that ended, were parked, or could not be run, by outcome",
+        );
+        describe_counter(
+            "patterns.saga.troubles",
+            "Failed clean-ups, and sagas whose records the log has lost",
+        );
+        describe_gauge("patterns.saga.parked_now", "Sagas that are parked in the log now");
+
+        let errors = [Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported];
+        let errors = errors.iter().filter(|_| is_long_lived).map(|kind| kind.as_str());
+        for outcome in ["completed", "undone", "parked"].into_iter().chain(errors) {
+            add_to_counter(backend, name, "execute", outcome, 0);
+            add_to_counter(backend, name, "recover", outcome, 0);
         }
     }
 
     for outcome in [CLEANUP_FAILED, LOST] {
         count_trouble(backend, name, outcome, 0);
     }
+    let _ = is_long_lived;
 }
 
-/// Observes a call of `execute`. `name` is that of the engine, and may be empty.
-pub(crate) async fn execute<T>(
+/// Runs a saga in its span, or in that of its caller if the level of the span is disabled. `name` is that of
+/// the engine, and may be empty.
+pub(crate) fn in_span<F: Future>(
     backend: &'static str,
     name: &str,
-    call: impl Future<Output = Result<SagaOutcome<T>>>,
-) -> Result<SagaOutcome<T>> {
+    saga: F,
+) -> impl Future<Output = F::Output> + use<F> {
     #[cfg(feature = "tracing")]
-    let call = {
+    let saga = {
         use tracing::Instrument as _;
-        call.instrument(tracing::debug_span!("patterns.saga.execute", backend, name))
+        saga.instrument(tracing::debug_span!("patterns.saga.execute", backend, name).or_current())
     };
 
-    let result = call.await;
+    let _ = (backend, name);
+    saga
+}
+
+/// Counts a saga that `execute` has begun, or could not begin.
+pub(crate) fn executed<T>(backend: &'static str, name: &str, result: &Result<SagaOutcome<T>>) {
     count_outcome(backend, name, "execute", result.as_ref().map(Some));
-    result
+}
+
+/// Reports how many sagas are parked in the log.
+pub(crate) fn parked_now(backend: &'static str, name: &str, sagas: usize) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{BACKEND, NAME, kit::gauge};
+        gauge(
+            "patterns.saga.parked_now",
+            &[(BACKEND, backend), (NAME, name)],
+            sagas as f64,
+        );
+    }
+
+    let _ = (backend, name, sagas);
 }
 
 /// Counts a recovered saga. `Ok(None)` means that another engine had claimed it.

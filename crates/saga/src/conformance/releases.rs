@@ -22,12 +22,15 @@ pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         the_old_release_gets_a_saga_that_the_new_one_cannot_undo,
         after_an_outage_the_first_release_to_start_waits_for_others,
+        restarts_do_not_extend_the_time_for_other_releases,
+        a_release_that_has_the_missing_code_resumes_the_parked_saga,
         a_missing_compensation_parks_the_saga,
         a_renamed_step_keeps_its_key,
         a_removed_step_parks_the_saga_until_a_release_has_it_again,
         an_operator_settles_a_saga_whose_value_cannot_be_read,
         an_operator_settles_a_saga_that_no_release_has,
         a_step_that_keeps_ending_its_process_is_parked,
+        an_orderly_stop_does_not_count_as_a_crash,
     ]
 }
 
@@ -40,11 +43,7 @@ async fn the_old_release_gets_a_saga_that_the_new_one_cannot_undo(fixture: Fixtu
 
     shop.clock.advance(GRACE - Duration::from_secs(1));
     assert_eq!(new.recover().await.unwrap().foreign, 1);
-    let error = new.health().await.unwrap_err();
-    assert!(
-        error.to_string().contains("lacks the compensation of charge"),
-        "{error}"
-    );
+    new.health().await.unwrap();
 
     assert_eq!(shop.recover(order(refuse)).await.undone, 1);
     assert_eq!(shop.calls(), ["a/charge/undo"]);
@@ -58,6 +57,34 @@ async fn after_an_outage_the_first_release_to_start_waits_for_others(fixture: Fi
     shop.clock.advance(10 * GRACE);
     assert_eq!(shop.recover(new).await.foreign, 1);
     assert_eq!(shop.recover(order(act)).await.completed, 1);
+}
+
+async fn restarts_do_not_extend_the_time_for_other_releases(fixture: Fixture) {
+    let shop = Shop::with_orphan(fixture).await;
+    let new = Saga::<u32, _>::new([Step::new("charge", act).undo(act)]);
+    let second = Duration::from_secs(1);
+
+    for time in [10 * GRACE, GRACE / 2, GRACE / 2 - second] {
+        shop.clock.advance(time);
+        assert_eq!(shop.recover(new.clone()).await.foreign, 1);
+    }
+
+    shop.clock.advance(second);
+    assert_eq!(shop.recover(new).await.parked, 1);
+}
+
+async fn a_release_that_has_the_missing_code_resumes_the_parked_saga(fixture: Fixture) {
+    let shop = Shop::with_orphan(fixture).await;
+    let other_value = Saga::<String, _>::new([Step::new("charge", act).undo(act), Step::new("confirm", act)]);
+    let without_refund = Saga::<u32, _>::new([Step::new("charge", act), Step::new("confirm", act)]);
+    assert_eq!(shop.recover_after_grace(other_value.clone()).await.parked, 1);
+
+    // A release that would meet an obstacle itself leaves the saga parked.
+    assert_eq!(shop.recover(other_value).await, Recovered::default());
+    assert_eq!(shop.recover(without_refund).await, Recovered::default());
+
+    assert_eq!(shop.recover(order(act)).await.completed, 1);
+    assert_eq!(shop.calls(), ["a/confirm/do"]);
 }
 
 async fn a_missing_compensation_parks_the_saga(fixture: Fixture) {
@@ -133,6 +160,7 @@ async fn an_operator_settles_a_saga_that_no_release_has(fixture: Fixture) {
 
     shop.clock.advance(GRACE);
     assert_eq!(shop.operator.park_abandoned(GRACE, "removed").await.unwrap(), 1);
+    assert_eq!(shop.recover(order(act)).await, Recovered::default());
     shop.assert_parked("charge", "removed").await;
 
     shop.operator
@@ -154,11 +182,31 @@ async fn a_step_that_keeps_ending_its_process_is_parked(fixture: Fixture) {
     }
 
     assert_eq!(shop.recover(order(act)).await.parked, 1);
+    assert_eq!(shop.recover(order(act)).await, Recovered::default());
     shop.assert_parked("confirm", "ended during this call").await;
 
     shop.operator.undo(&shop.id, "too large").await.unwrap();
     assert_eq!(shop.recover(order(act)).await.undone, 1);
     assert_eq!(shop.calls(), ["a/charge/undo"]);
+}
+
+async fn an_orderly_stop_does_not_count_as_a_crash(fixture: Fixture) {
+    let shop = Shop::with_orphan(fixture).await;
+
+    // One more crash would park the saga.
+    for is_orderly in [true, true, false, false, false] {
+        let engine = shop.engine(order(end_process));
+        let process = engine.clone();
+        shop.run_until_it_ends(async move { _ = process.recover().await })
+            .await;
+
+        if is_orderly {
+            assert_eq!(engine.close().await.unwrap_err().kind(), ErrorKind::Timeout);
+            shop.clock.advance(LEASE);
+        }
+    }
+
+    assert_eq!(shop.recover(order(act)).await.completed, 1);
 }
 
 struct Shop {
@@ -203,6 +251,7 @@ impl Shop {
             .clock(self.clock.clone())
             .lease(LEASE)
             .park_after(GRACE)
+            .drain(Duration::ZERO)
             .build()
             .unwrap()
     }

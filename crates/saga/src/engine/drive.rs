@@ -10,7 +10,7 @@
 //! when it begins to undo its steps, which is possible until the *pivot*, the first step that cannot be
 //! undone.
 
-use std::{future::poll_fn, io, mem, pin::pin, sync::Arc, task::Poll};
+use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
 
 use backends::{Error, ErrorKind, Result, json};
 
@@ -18,7 +18,7 @@ use super::{
     Inner, Value,
     journal::Journal,
     micros,
-    outcome::{decode_value, stored_outcome},
+    outcome::{NON_FINITE_MARK, decode_value, stored_outcome},
     owned_saga::{OwnedSaga, with_retries},
     step_call::{StepCall, StepOutcome},
 };
@@ -77,12 +77,26 @@ enum Unstorable {
     Altered(String),
 }
 
-/// Begins a saga and runs it to its end.
+/// Runs a new saga to its end and counts it, or returns the outcome of the saga that already has this id.
 pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: Arc<Inner<T, S, L>>,
     saga: SagaId,
-    mut value: T,
+    value: T,
 ) -> Result<SagaOutcome<T>> {
+    let Some(result) = run_new(&engine, &saga, value).await.transpose() else {
+        return existing_outcome(&engine, &saga).await;
+    };
+
+    telemetry::executed(engine.log.capability().backend, &engine.name, &result);
+    result
+}
+
+/// Begins a saga and runs it to its end. Returns `None` if the id is in use.
+async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
+    engine: &Inner<T, S, L>,
+    saga: &SagaId,
+    mut value: T,
+) -> Result<Option<SagaOutcome<T>>> {
     let backend = engine.log.capability().backend;
     let error = |kind, why: String| Error::new(kind, backend, "execute", why);
     saga.check(backend)?;
@@ -93,12 +107,12 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         return Err(error(ErrorKind::Closed, "the engine was closed".to_owned()));
     };
 
-    check_can_begin(&engine, &mut value)?;
+    check_can_begin(engine, &mut value)?;
 
     let mut stored_json = Vec::with_capacity(128);
     let mut record = Vec::with_capacity(256);
     if let Err(Unstorable::Unwritable(why) | Unstorable::Altered(why)) =
-        encode_value(&value, &mut stored_json)
+        encode_value(&value, &mut stored_json, engine.reads_values_back)
     {
         return Err(error(ErrorKind::Invalid, why));
     }
@@ -126,21 +140,21 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 
     // Safe to repeat: for the same first record, `begin` returns `true` again.
     let has_begun = with_retries(|| async {
-        let result = engine.log.begin(&saga, &lease, &record, at).await;
+        let result = engine.log.begin(saga, &lease, &record, at).await;
         engine.vitals.begins.note(&result, || engine.now());
         result
     })
     .await?;
     if !has_begun {
-        return existing_outcome(&engine, &saga).await;
+        return Ok(None);
     }
 
-    let owned = OwnedSaga::begun(saga, &record, lease.until);
+    let owned = OwnedSaga::begun(saga.clone(), &record, lease.until);
     let plan = &engine.context.plan;
-    let progress = Progress::new(plan, deadline);
+    let progress = Progress::new(plan, deadline, at);
 
     let run = SagaRun {
-        journal: Journal::new(&engine, &owned, plan, progress, StepSet::EMPTY, record),
+        journal: Journal::new(engine, &owned, plan, progress, StepSet::EMPTY, record),
         call: Call::new(&owned.saga, &engine.context),
         takeover: None,
         inherited: StepSet::EMPTY,
@@ -150,7 +164,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     };
 
     let result = run.drive().await;
-    conclude(&engine, &owned, result)
+    conclude(engine, &owned, result).map(Some)
 }
 
 /// Continues a saga that an earlier owner left unfinished. `value` is `None` if this release cannot read it.
@@ -200,11 +214,6 @@ pub(super) async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 fn conclude<R, T, S, L>(engine: &Inner<T, S, L>, owned: &OwnedSaga, result: Result<R>) -> Result<R> {
     if let Err(error) = &result {
         telemetry::left_to_recovery(&owned.saga, error);
-    }
-
-    // The count still includes this saga. An engine without sagas is not stalled.
-    if result.is_ok() || engine.running.count() <= 1 {
-        engine.vitals.stall.end();
     }
 
     owned.remove_cancel_signal(engine);
@@ -357,6 +366,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             action,
             kind,
             deadline: self.journal.progress.deadline,
+            due_since: self.journal.progress.recorded_at,
         })
     }
 
@@ -429,8 +439,11 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
                 self.merge_copy(step, copy);
             }
 
-            if let Err(unstorable) = encode_value(&self.value, &mut self.next_json) {
-                self.value = self.stored_value()?;
+            let is_read_back = self.journal.engine.reads_values_back;
+            if let Err(unstorable) = encode_value(&self.value, &mut self.next_json, is_read_back) {
+                if let Ok(stored_value) = self.stored_value() {
+                    self.value = stored_value;
+                }
                 outcome = self.outcome_without_value(kind, unstorable);
             }
         }
@@ -545,17 +558,23 @@ fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Optio
     None
 }
 
-/// Replaces the content of `out` by the value as JSON, and checks that it can be read back.
-fn encode_value<T: Value>(value: &T, out: &mut Vec<u8>) -> Result<(), Unstorable> {
+/// Replaces the content of `out` by the value as JSON. If the value `is_read_back`, checks that this works
+/// and changes no number.
+fn encode_value<T: Value>(value: &T, out: &mut Vec<u8>, is_read_back: bool) -> Result<(), Unstorable> {
     out.clear();
-    if let Err(error) = json::write_checked(out, value) {
+    let written = if is_read_back {
+        json::write_readable(out, value)
+    } else {
+        json::write(out, value)
+    };
+
+    if let Err(error) = written {
         let why = format!("the value cannot be stored: {error}");
-        let has_json_form = serde_json::to_writer(io::sink(), value).is_ok();
-        return Err(if has_json_form {
-            Unstorable::Altered(why)
-        } else {
-            Unstorable::Unwritable(why)
-        });
+        match json::to_vec_lenient(value) {
+            Err(_) => return Err(Unstorable::Unwritable(why)),
+            Ok(_) if is_read_back => return Err(Unstorable::Altered(why)),
+            Ok(json) => *out = [&json[..], NON_FINITE_MARK].concat(),
+        }
     }
 
     if out.len() > MAX_VALUE_BYTES {

@@ -1,25 +1,21 @@
-//! Tells whether an engine makes progress, and why not.
-//!
-//! A log may answer reads and refuse writes, as a full server does. So the engine remembers its last failed
-//! writes, and its last failed call. A saga that nobody runs shows in the log: its lease ended long ago.
+//! Tells whether an engine makes progress, and why not, by the rule in `backends::health`.
 #![expect(
     clippy::manual_async_fn,
     reason = "an `async fn` is not provably `Send` with a `dyn` log"
 )]
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
 
-use backends::{Error, ErrorKind, Result};
-use parking_lot::Mutex;
+use backends::{
+    Error, ErrorKind, Result,
+    health::{PERIOD, Progress, Refusal},
+};
 
-use super::{Engine, Inner, Value, recover::assess};
-use crate::{ListFilter, SagaLog};
-
-/// How long a failed write counts if no other is tried, in microseconds. It has to expire: a service that
-/// fails its check gets no requests, and so tries no write.
-const FAILURE_LIFETIME: u64 = 30_000_000;
-/// How long calls may fail while no saga ends, in microseconds. The standard retries take half as long.
-const MAX_STALL: u64 = 60_000_000;
+use super::{Engine, Inner, Value, micros, recover::assess};
+use crate::{Key, ListFilter, SagaLog};
 
 /// What an engine has noticed of its own work.
 #[derive(Debug, Default)]
@@ -28,33 +24,28 @@ pub(super) struct Vitals {
     pub(super) begins: Writes,
     pub(super) appends: Writes,
     pub(super) claims: Writes,
-    pub(super) stall: Stall,
-    /// The interval of `watch` in microseconds; zero if it was never called.
-    pub(super) watch_interval: AtomicU64,
+    /// The results of attempts, by the id of their saga.
+    pub(super) progress: Progress,
+    failing_calls: AtomicU64,
+    pub(super) is_watching: AtomicBool,
     pub(super) failed_cleanups: AtomicU64,
 }
 
 /// The writes of one kind.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// Whether the last one failed. It spares successful writes the lock.
-    is_failing: AtomicBool,
-    /// The time and the error of the last one that failed.
-    last_failure: Mutex<Option<(u64, Error)>>,
+    refusal: Refusal,
+    /// When the last one failed, in microseconds since the Unix epoch; zero if none has.
+    failed_at: AtomicU64,
 }
 
-/// The calls that have failed since a saga last ended.
-#[derive(Debug, Default)]
-pub(super) struct Stall {
-    /// Whether there are any. It spares sagas that end the lock.
-    has_begun: AtomicBool,
-    /// The time of the first, and the step and the error of the last.
-    failures: Mutex<Option<(u64, String)>>,
-}
+/// A call with a failed attempt, until it is done or given up. Failures only count while there is such a
+/// call.
+pub(super) struct FailingCall<'a>(&'a Vitals);
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// Checks that sagas make progress. Parked sagas do not fail the check, nor do steps that are retried
-    /// while other sagas end.
+    /// Checks that the log accepts writes and that steps succeed. Steps that are slow or postponed do not
+    /// fail the check, nor do sagas that are parked or wait for another release.
     ///
     /// Cancel safe.
     ///
@@ -62,36 +53,29 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// - The errors of [`SagaLog::health`], and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
     /// - The error of a write that the log refused within the last 30 s, until such a write succeeds again.
-    /// - [`Overloaded`](ErrorKind::Overloaded) while the maximum number of sagas is running.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if steps fail and no saga has ended for 60 s. The text has the
-    ///   last error.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been due for longer than a lease and two
-    ///   intervals of [`watch`](Self::watch). The text names the saga, and what keeps this engine from it.
+    /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
+    ///   none has succeeded. The failures of a single saga do not count if others have succeeded before.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been due for 30 s because its records are
+    ///   damaged, or while this engine is idle and does not [`watch`](Self::watch). The text names the saga.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             let engine = &*self.0;
+            let backend = engine.log.capability().backend;
             if engine.running.is_closed() {
-                return Err(unhealthy(
-                    engine,
+                return Err(Error::new(
                     ErrorKind::Closed,
-                    "the engine was closed".to_owned(),
+                    backend,
+                    "health",
+                    "the engine was closed",
                 ));
             }
 
             engine.log.health().await?;
             for writes in engine.vitals.writes() {
-                writes.check(engine.now())?;
+                writes.refusal.check(Duration::from_micros(engine.now()))?;
             }
 
-            if let Some(why) = engine.vitals.stall.cause(engine.now()) {
-                return Err(unhealthy(engine, ErrorKind::Unavailable, why));
-            }
-
-            if engine.running.count() >= engine.max_running {
-                let why = format!("{} sagas are running, which is the maximum", engine.max_running);
-                return Err(unhealthy(engine, ErrorKind::Overloaded, why));
-            }
-
+            engine.vitals.progress.check(backend, "a step")?;
             check_due_sagas(engine).await
         }
     }
@@ -104,12 +88,17 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 }
 
 impl Vitals {
+    pub(super) fn failing_call(&self) -> FailingCall<'_> {
+        self.failing_calls.fetch_add(1, Ordering::Relaxed);
+        FailingCall(self)
+    }
+
     /// Whether a write has failed at `time` or later.
     pub(super) fn has_write_failed_since(&self, time: u64) -> bool {
-        self.writes().into_iter().any(|writes| {
-            let last_failure = writes.last_failure.lock();
-            last_failure.as_ref().is_some_and(|(at, _)| *at >= time)
-        })
+        let failed_at = self
+            .writes()
+            .map(|writes| writes.failed_at.load(Ordering::Relaxed));
+        failed_at.into_iter().any(|at| at > 0 && at >= time)
     }
 
     const fn writes(&self) -> [&Writes; 3] {
@@ -121,70 +110,40 @@ impl Writes {
     /// Notes the result of a write. `now` is called only for a failure.
     pub(super) fn note<R>(&self, result: &Result<R>, now: impl FnOnce() -> u64) {
         match result {
+            Ok(_) => self.refusal.accepted(),
             // These are about one saga, not about the log.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
             Err(error) => {
-                *self.last_failure.lock() = Some((now(), error.clone_without_source()));
-                self.is_failing.store(true, Ordering::Relaxed);
+                let now = now();
+                self.refusal.refused(Duration::from_micros(now), error);
+                self.failed_at.store(now, Ordering::Relaxed);
             }
-            // A store at each write would move the cache line between the threads.
-            Ok(_) if self.is_failing.load(Ordering::Relaxed) => {
-                self.is_failing.store(false, Ordering::Relaxed);
-            }
-            Ok(_) => {}
         }
-    }
-
-    fn check(&self, now: u64) -> Result<()> {
-        if self.is_failing.load(Ordering::Relaxed)
-            && let Some((at, error)) = &*self.last_failure.lock()
-            && now.abs_diff(*at) < FAILURE_LIFETIME
-        {
-            return Err(error.clone_without_source());
-        }
-        Ok(())
     }
 }
 
-impl Stall {
-    pub(super) fn note_failure(&self, now: u64, step: &str, why: &str) {
-        let mut failures = self.failures.lock();
-        let since = failures.as_ref().map_or(now, |(since, _)| *since);
-
-        *failures = Some((since, format!("{step} fails: {why}")));
-        self.has_begun.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn end(&self) {
-        if self.has_begun.load(Ordering::Relaxed) {
-            let mut failures = self.failures.lock();
-            *failures = None;
-            self.has_begun.store(false, Ordering::Relaxed);
-        }
-    }
-
-    fn cause(&self, now: u64) -> Option<String> {
-        let failures = self.failures.lock();
-        let (since, last_failure) = failures.as_ref()?;
-
-        let stalled = now.saturating_sub(*since);
-        (stalled >= MAX_STALL).then(|| {
-            format!(
-                "no saga has ended for {} s, and {last_failure}",
-                stalled / 1_000_000
-            )
-        })
+impl FailingCall<'_> {
+    /// Notes a failed attempt.
+    pub(super) fn note(&self, now: u64, key: Key<'_>, why: &str) {
+        let reason = format!("{} fails: {why}", key.step);
+        self.0
+            .progress
+            .failed(Duration::from_micros(now), key.saga, reason);
     }
 }
 
-/// Fails if a saga is due for so long that some engine should have claimed it.
+impl Drop for FailingCall<'_> {
+    fn drop(&mut self) {
+        if self.0.failing_calls.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.0.progress.settled();
+        }
+    }
+}
+
+/// Fails if a saga has been due for long, and no recovery is going to finish or park it.
 async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Result<()> {
-    let interval = engine.vitals.watch_interval.load(Ordering::Relaxed);
-    let Some(long_ago) = engine.now().checked_sub(engine.lease_micros + 2 * interval) else {
-        return Ok(());
-    };
-
-    let Some(head) = engine.log.list(ListFilter::Due(long_ago), None, 1).await?.pop() else {
+    let long_ago = ListFilter::Due(engine.now().saturating_sub(micros(PERIOD)));
+    let Some(head) = engine.log.list(long_ago, None, 1).await?.pop() else {
         return Ok(());
     };
     let stored = engine.log.load(&head.saga).await?;
@@ -192,17 +151,19 @@ async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Re
         return Ok(());
     };
 
+    let is_at_work = engine.vitals.is_watching.load(Ordering::Relaxed) || engine.running.count() > 0;
     let cause = match assess(engine, &stored) {
-        Err(error) => error.to_string(),
-        Ok(_) if interval == 0 => "no process calls `watch`".to_owned(),
-        Ok(_) => "recovery has not reached it".to_owned(),
+        Err(error) if error.kind() == ErrorKind::Corrupt => error.to_string(),
+        Ok(_) if !is_at_work => "no process calls `watch`".to_owned(),
+        _ => return Ok(()),
     };
 
     let seconds = engine.now().saturating_sub(head.lease.until) / 1_000_000;
     let why = format!("nobody has run saga {} for {seconds} s: {cause}", head.saga);
-    Err(unhealthy(engine, ErrorKind::Unavailable, why))
-}
-
-fn unhealthy<T, S, L: SagaLog>(engine: &Inner<T, S, L>, kind: ErrorKind, why: String) -> Error {
-    Error::new(kind, engine.log.capability().backend, "health", why)
+    Err(Error::new(
+        ErrorKind::Unavailable,
+        engine.log.capability().backend,
+        "health",
+        why,
+    ))
 }

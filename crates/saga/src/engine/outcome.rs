@@ -30,6 +30,10 @@ use crate::{
 /// The pauses between two reads of a saga that another process runs.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
+/// In a log in memory, this follows the JSON of a value with numbers that JSON lacks. It makes the text
+/// unreadable, because `Some(f64::NAN)` would otherwise be read back as `None`.
+pub(super) const NON_FINITE_MARK: &[u8] = b" (NaN and infinities are shown as null)";
+
 /// Callers that wait for a saga, by its id. The engine notifies them if it runs the saga itself.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
@@ -242,7 +246,11 @@ pub(super) fn outcome_of<T>(value: T, progress: Progress, plan: &Plan) -> SagaOu
 
 pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Result<T> {
     json::from_slice(json).map_err(|error| {
-        let why = format!("the stored value cannot be read by this release: {error}");
+        let why = if json.ends_with(NON_FINITE_MARK) {
+            "the stored value cannot be read, because it has NaN or an infinity".to_owned()
+        } else {
+            format!("the stored value cannot be read by this release: {error}")
+        };
         Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)
     })
 }

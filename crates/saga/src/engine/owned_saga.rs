@@ -4,8 +4,8 @@
 //! services: one limits the sagas that are recovered at a time, and one the attempts at their steps. A
 //! saga that is slow returns both permits, so that it does not block the others.
 //!
-//! A recovered saga is *on probation* until one of its calls has returned: if the process ends before that,
-//! the call may be the cause. See `crashes.rs`.
+//! A recovered saga is *on probation* until the log shows that one of its calls has returned, or that the
+//! engine was closed. If the process ends before that, the call may be the cause. See `crashes.rs`.
 
 use std::{
     pin::pin,
@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{Error, ErrorKind, Result, Retry, lease::usable_until};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit},
+    sync::{Notify, OwnedSemaphorePermit, watch},
     time::{sleep, timeout},
 };
 
@@ -62,10 +62,14 @@ pub(super) struct OwnedSaga {
 
 #[derive(Debug)]
 struct Probation {
-    /// The time of the last change in the head. Renewals of the lease keep it.
+    /// The time of the last change in the head. A renewal with another time ends the probation.
     changed: u64,
+    /// Whether a call has returned, which the next renewal records.
+    has_returned: bool,
     /// Keeps other suspects from running beside this one.
     turn: Option<OwnedSemaphorePermit>,
+    /// Keeps `close` waiting until the stop is recorded.
+    _close_guard: watch::Receiver<()>,
 }
 
 impl OwnedSaga {
@@ -95,16 +99,22 @@ impl OwnedSaga {
         stored: Stored,
         recovery_permit: Option<OwnedSemaphorePermit>,
         turn: Option<OwnedSemaphorePermit>,
+        close_guard: watch::Receiver<()>,
     ) -> Self {
         let Stored { head, records } = stored;
-        let changed = head.changed;
+        let probation = Probation {
+            changed: head.changed,
+            has_returned: false,
+            turn,
+            _close_guard: close_guard,
+        };
 
         Self {
             epoch: AtomicU64::new(head.epoch),
             recovered_as: Some(head.lease.owner),
             is_cancelled: AtomicBool::new(head.is_cancelled),
             recovery_permit: Mutex::new(recovery_permit),
-            probation: Mutex::new(Some(Probation { changed, turn })),
+            probation: Mutex::new(Some(probation)),
             ..Self::new(head.saga, &records, head.lease.until)
         }
     }
@@ -170,7 +180,7 @@ impl OwnedSaga {
                 at: if record.is_some() {
                     at
                 } else {
-                    self.time_of_renewal(at)
+                    self.time_of_renewal(at, engine.running.is_closed())
                 },
             };
 
@@ -197,9 +207,12 @@ impl OwnedSaga {
     }
 
     /// The time that an append without a record stores as that of the last change.
-    fn time_of_renewal(&self, now: u64) -> u64 {
-        let probation = self.probation.lock();
-        probation.as_ref().map_or(now, |probation| probation.changed)
+    fn time_of_renewal(&self, now: u64, is_closed: bool) -> u64 {
+        match &*self.probation.lock() {
+            Some(probation) if probation.has_returned || is_closed => now.max(probation.changed + 1),
+            Some(probation) => probation.changed,
+            None => now,
+        }
     }
 
     /// Called after the log has rejected an append. Returns whether this engine owns the saga after all.
@@ -232,9 +245,12 @@ impl OwnedSaga {
     /// Returns once the lease holds by the clock of this engine. An owner that was suspended or cut off must
     /// not call a step beside its successor.
     pub(super) async fn check_lease<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Result<()> {
+        let lease = Duration::from_micros(engine.lease_micros);
+
         // The response to a renewal may itself come too late.
         for _ in 0..MAX_ATTEMPTS {
-            if engine.now() < self.lease_end.load(Ordering::Relaxed) {
+            let lease_end = Duration::from_micros(self.lease_end.load(Ordering::Relaxed));
+            if Duration::from_micros(engine.now()) < usable_until(lease_end.saturating_sub(lease), lease) {
                 return Ok(());
             }
             self.renew(engine).await?;
@@ -280,6 +296,10 @@ impl OwnedSaga {
             self.records.lock().push(record);
         }
 
+        let mut probation = self.probation.lock();
+        probation.take_if(|probation| append.record.is_some() || append.at != probation.changed);
+        drop(probation);
+
         // The log ignores the lease in a record that it has already.
         let may_be_ignored = append.record.is_some() && attempt > 1;
         if let Some(until) = append.until
@@ -300,9 +320,19 @@ impl OwnedSaga {
 
     /// Renews the lease while a step runs. Returns only when another owner has claimed the saga.
     pub(super) async fn keep_lease<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Error {
+        // Renews three times per lease, so that one failure does not lose it.
+        let interval = Duration::from_micros(engine.lease_micros / 3);
+        let mut has_seen_close = false;
+
         loop {
-            // Renews three times per lease, so that one failure does not lose it.
-            sleep(Duration::from_micros(engine.lease_micros / 3)).await;
+            // On probation, a close is recorded at once, because the process may end soon after it.
+            let awaits_close = !has_seen_close && self.probation.lock().is_some();
+            if awaits_close {
+                has_seen_close = Box::pin(engine.running.closed_within(interval)).await;
+            } else {
+                sleep(interval).await;
+            }
+
             match self.renew(engine).await {
                 Err(error) if error.kind() == ErrorKind::Conflict => return error,
                 // If the log is still failing, the next append reports it.
@@ -324,7 +354,10 @@ impl OwnedSaga {
 
         // Boxed, so that the future of a saga that is not recovered holds the attempt only once.
         let result = Box::pin(self.run_with_permits(engine, attempt)).await;
-        *self.probation.lock() = None;
+        if let Some(probation) = &mut *self.probation.lock() {
+            probation.has_returned = true;
+            probation.turn = None;
+        }
         result
     }
 

@@ -29,12 +29,13 @@ use super::{
     listing::{FAR_FUTURE, PAGE_SIZE},
     micros,
     owned_saga::{OwnedSaga, with_retries},
+    parked::ParkedSagas,
     skewed_leases::SkewedLeases,
 };
 use crate::{
     BoxFuture, Head, Lease, ListFilter, Phase, SagaId, SagaLog, SagaOutcome, Stored,
-    crashes::{Crashes, is_owner},
-    recovery::{Orphan, Release, Takeover, decide},
+    crashes::{Crashes, is_owner, is_waiting, waiting_owner},
+    recovery::{Orphan, Release, Takeover, decide, grace_start},
     replay::Replay,
     telemetry,
 };
@@ -44,6 +45,8 @@ use crate::{
 const MAX_RECOVERIES: usize = 4_096;
 /// The number of sagas that are forgotten at a time: other writes wait meanwhile.
 const FORGET_BATCH: usize = 1_000;
+/// The number of parked sagas that `watch` lists per interval.
+const PARKED_PER_INTERVAL: usize = 1_000;
 
 /// Counts the sagas of a recovery by their outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +78,7 @@ pub(super) struct UnfinishedSaga<T> {
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Claims the sagas whose lease has ended, and runs each to its end. The sagas do not wait for each
-    /// other.
+    /// other. This includes sagas that another release has parked because it lacked code that this one has.
     ///
     /// If the returned future is dropped, the claimed sagas continue in the background.
     ///
@@ -101,15 +104,16 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Recovers sagas and forgets old ones at every interval, until the engine is closed. Spawn it once in
     /// each process.
     ///
+    /// It also looks at up to 1,000 parked sagas per interval, to resume those that need this release, and to
+    /// update the gauge `patterns.saga.parked_now`.
+    ///
     /// Cancel safe.
     pub fn watch(&self, interval: Duration) -> impl Future<Output = ()> + Send {
         async move {
             let engine = &self.0;
             let mut skewed_leases = SkewedLeases::default();
-            engine
-                .vitals
-                .watch_interval
-                .store(micros(interval).max(1), Ordering::Relaxed);
+            let mut parked_sagas = ParkedSagas::default();
+            engine.vitals.is_watching.store(true, Ordering::Relaxed);
 
             loop {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
@@ -124,6 +128,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                     Err(error) => telemetry::listing_failed(&engine.name, &error),
                 }
 
+                parked_sagas.visit(engine, PARKED_PER_INTERVAL).await;
                 forget_old_sagas(engine).await;
 
                 if engine.running.closed_within(interval).await {
@@ -140,6 +145,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         let permits = Arc::new(Semaphore::new(MAX_RECOVERIES));
         let mut tasks = RecoveryTasks::default();
         let mut total = Recovered::default();
+
+        if mode != Sweep::InBackground {
+            ParkedSagas::default().visit(engine, usize::MAX).await;
+        }
 
         let mut after: Option<SagaId> = None;
         loop {
@@ -267,20 +276,23 @@ async fn recover_one<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 async fn claim_and_finish<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     head: Head,
-    permit: Option<OwnedSemaphorePermit>,
+    mut permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Option<SagaOutcome<()>>> {
     let backend = engine.log.capability().backend;
 
     let mut turn = None;
     let suspect_permits = crashes_of(engine, &head).permits();
     if suspect_permits > 0 {
+        // Suspects have a queue of their own. With this permit, they would hold up the other sagas.
+        permit = None;
         turn = engine.suspects.wait_for_turn(&head.saga, suspect_permits).await;
         if turn.is_none() {
             return Ok(None);
         }
     }
 
-    // While the guard lives, the saga counts as running, and `close` waits for it.
+    // While the guards live, the saga counts as running, and `close` waits for it.
+    let close_guard = engine.probations.subscribe();
     let Some(_running_guard) = engine.running.enter() else {
         return Err(Error::new(
             ErrorKind::Closed,
@@ -301,7 +313,7 @@ async fn claim_and_finish<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         value,
         takeover,
     } = unfinished;
-    let owned = OwnedSaga::recovered(stored, permit, turn);
+    let owned = OwnedSaga::recovered(stored, permit, turn, close_guard);
     resume(engine, &owned, replay, value, &takeover).await.map(Some)
 }
 
@@ -314,7 +326,11 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     let Some(before_claim) = with_retries(|| engine.log.load(&head.saga)).await? else {
         return Ok(None);
     };
-    let mut unfinished = assess(engine, &before_claim)?;
+    let assessed = assess(engine, &before_claim);
+    if matches!(&assessed, Err(error) if error.kind() == ErrorKind::Unsupported) {
+        store_grace_start(engine, &before_claim.head).await;
+    }
+    let mut unfinished = assessed?;
 
     let lease = Lease {
         owner: crashes_of(engine, &before_claim.head).owner(&engine.owner, &before_claim.head),
@@ -338,6 +354,20 @@ async fn claim<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     Ok(Some((stored, unfinished)))
 }
 
+/// Stores since when a saga is left to other releases. It stays due for all of them.
+async fn store_grace_start<T, S, L: SagaLog>(engine: &Inner<T, S, L>, head: &Head) {
+    // The claim would stop an owner that is only late with its renewal.
+    let is_owner_gone = head.lease.until + engine.lease_micros <= engine.now();
+    if is_owner_gone && !is_waiting(head) {
+        let lease = Lease {
+            owner: waiting_owner(head),
+            until: grace_start(head, engine.started),
+        };
+        // After a failure, the next sweep tries again.
+        let _ = engine.log.claim(head, &lease).await;
+    }
+}
+
 /// Reads a saga, and decides how to continue it. Returns `Unsupported` if it is left to another release.
 pub(super) fn assess<T: Value, S, L: SagaLog>(
     engine: &Inner<T, S, L>,
@@ -354,14 +384,8 @@ pub(super) fn assess<T: Value, S, L: SagaLog>(
         value_error: value.as_ref().err().map(String::as_str),
         crashes: crashes_of(engine, &stored.head),
     };
-    let release = Release {
-        plan: &engine.context.plan,
-        renames: &engine.saga.steps.renames,
-        grace: micros(engine.park_after),
-        started: engine.started,
-    };
 
-    let takeover = decide(&saga, &release, engine.now())
+    let takeover = decide(&saga, &release_of(engine), engine.now())
         .map_err(|why| Error::new(ErrorKind::Unsupported, backend, "recover", why))?;
 
     Ok(UnfinishedSaga {
@@ -369,6 +393,15 @@ pub(super) fn assess<T: Value, S, L: SagaLog>(
         value: value.ok(),
         takeover,
     })
+}
+
+pub(super) fn release_of<T, S, L>(engine: &Inner<T, S, L>) -> Release<'_> {
+    Release {
+        plan: &engine.context.plan,
+        renames: &engine.saga.steps.renames,
+        grace: micros(engine.park_after),
+        started: engine.started,
+    }
 }
 
 /// How many owners of a saga have ended in its current call.

@@ -29,6 +29,8 @@ use crate::{
 
 /// The shortest delay of a postponed call. Without one, a step that always postpones would keep a CPU busy.
 const MIN_DELAY: Duration = Duration::from_millis(1);
+/// The default of `Step::max_postponement`.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(300);
 
 /// The result of a step or compensation after all attempts.
 #[derive(Debug)]
@@ -53,6 +55,8 @@ pub(super) struct StepCall<'e, T, S, L> {
     pub(super) kind: Kind,
     /// The deadline of the saga, in microseconds since the Unix epoch. It limits only ordinary steps.
     pub(super) deadline: Option<u64>,
+    /// The time of the saga's latest record, from which postponements count.
+    pub(super) due_since: u64,
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
@@ -64,6 +68,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         value: &mut T,
         stored_json: &[u8],
     ) -> Result<StepOutcome> {
+        let vitals = &self.engine.vitals;
+        let mut failing_call = None;
+        let mut postponed = Duration::ZERO;
+
         loop {
             // In a recovered saga, an attempt first waits for a permit. The lease and the deadline run on
             // meanwhile, so they are read inside the `async` block, which runs only after that wait.
@@ -73,6 +81,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             };
             let Err(Failure { class, why }) = self.owned.with_attempt_permit(self.engine, attempt).await?
             else {
+                vitals.progress.succeeded(call.saga().as_str());
                 return Ok(StepOutcome::Done);
             };
 
@@ -80,7 +89,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             // of the call, and on whether the step may have been called before.
             if let Class::Refused = class {
                 match self.kind.refusal(!call.is_first()) {
-                    Refusal::Refused => return Ok(StepOutcome::Refused(why)),
+                    Refusal::Refused => {
+                        // A refusal is a regular answer, so the service works.
+                        vitals.progress.succeeded(call.saga().as_str());
+                        return Ok(StepOutcome::Refused(why));
+                    }
                     Refusal::Unknown => {
                         let why = format!("refused, but an earlier call may have had an effect: {why}");
                         telemetry::attempt_failed(call, &why);
@@ -92,12 +105,24 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             telemetry::attempt_failed(call, &why);
-            let stall = &self.engine.vitals.stall;
-            stall.note_failure(self.engine.now(), call.key().step, &why);
 
-            // Discards what the failed attempt has changed in `value`. The JSON was read before.
+            // Discards what the failed attempt has changed. Only a log in memory can have an unreadable
+            // value.
             if let Ok(stored_value) = json::from_slice(stored_json) {
                 *value = stored_value;
+            }
+
+            if let Class::Postponed(delay) = class {
+                // The sum of the delays matters in tests, where the engine's clock may not follow Tokio's.
+                let elapsed = Duration::from_micros(self.engine.now().saturating_sub(self.due_since));
+                postponed = postponed.max(elapsed).saturating_add(delay.max(MIN_DELAY));
+                if let Some(limit) = self.max_postponement().filter(|limit| postponed > *limit) {
+                    let why = format!("postponed for more than {limit:?}: {why}");
+                    return Ok(StepOutcome::Unknown(why));
+                }
+            } else {
+                let failing_call = failing_call.get_or_insert_with(|| vitals.failing_call());
+                failing_call.note(self.engine.now(), call.key(), &why);
             }
 
             let is_retried = match self.pause_after(class, call.attempt) {
@@ -134,6 +159,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             Class::Permanent => None,
             Class::Refused | Class::Transient => backoff.pause(attempt),
         }
+    }
+
+    /// How long the call can be postponed. Only an ordinary step can be given up.
+    fn max_postponement(&self) -> Option<Duration> {
+        let has_default = self.deadline.is_none() && !self.step.backoff.is_unlimited();
+        let default = has_default.then_some(MAX_POSTPONEMENT);
+        let limit = self.step.max_postponement.or(default);
+        limit.filter(|_| self.kind == Kind::Step)
     }
 
     /// The time limit of the next attempt.

@@ -53,7 +53,7 @@ impl<L> Leaves<L> {
         self
     }
 
-    /// Lets the first list that succeeds return `heads`, as if the sagas had changed right after it.
+    /// Lets the first list of due sagas return `heads`, as if the sagas had changed right after it.
     #[allow(dead_code, reason = "the tests on servers include this file too")]
     pub(crate) fn list_first(self, heads: Vec<Head>) -> Self {
         *self.outdated_list.lock().unwrap() = Some(heads);
@@ -111,7 +111,9 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
             return Err(timed_out("list"));
         }
 
-        if let Some(heads) = self.outdated_list.lock().unwrap().take() {
+        if let ListFilter::Due(_) = which
+            && let Some(heads) = self.outdated_list.lock().unwrap().take()
+        {
             return Ok(heads);
         }
 

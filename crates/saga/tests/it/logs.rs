@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{Backoff, Call, Engine, Memory, Saga, SagaLog as _, StepError, StepResult, no_undo, step};
+use tokio::time::timeout;
 use tracing::{
     Event, Metadata, Subscriber,
     field::{Field, Visit},
@@ -123,7 +124,7 @@ async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine(
 
     log.close().await.unwrap();
     let (lines, _guard, _second) = collect();
-    tokio::time::timeout(Duration::from_secs(1), engine.watch(Duration::from_secs(60)))
+    timeout(Duration::from_secs(1), engine.watch(Duration::from_secs(60)))
         .await
         .unwrap_err();
 
@@ -182,4 +183,98 @@ fn sagas_are_counted_by_outcome_and_name() {
         ("patterns.saga.ended", "memory execute undone orders")
     );
     assert_eq!((ended.2, counted.len()), (DebugValue::Counter(2), 0));
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test(start_paused = true)]
+async fn a_saga_is_counted_once_whatever_its_callers_do() {
+    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+    use saga::{Operator, metrics::set_default_local_recorder};
+
+    let recorder = DebuggingRecorder::new();
+    let _guard = set_default_local_recorder(&recorder);
+    let metrics = || {
+        let snapshot = recorder.snapshotter().snapshot().into_vec();
+        let lines = snapshot.into_iter().map(|(key, _, help, value)| {
+            assert!(help.is_some(), "{key:?} has no help text");
+            let labels: Vec<_> = key.key().labels().map(|label| label.value().to_owned()).collect();
+            let value = match value {
+                DebugValue::Counter(count) => count.to_string(),
+                DebugValue::Gauge(value) => value.to_string(),
+                DebugValue::Histogram(_) => unreachable!("sagas have none"),
+            };
+            format!("{} {} {value}", key.key().name(), labels.join(" "))
+        });
+        lines.collect::<Vec<_>>()
+    };
+    let assert_has = |metrics: &[String], line: &str| {
+        let line = format!("patterns.saga.{line}");
+        assert!(metrics.contains(&line), "{line} is not in {metrics:#?}");
+    };
+
+    let saga = Saga::new([step("seat", reserve, fails), step("pay", fails, no_undo)]);
+    let engine = Engine::builder(saga, (), Memory::new())
+        .name("orders")
+        .build()
+        .unwrap();
+    let at_start = metrics();
+    assert_has(&at_start, "ended memory execute parked orders 0");
+    assert_has(&at_start, "ended memory recover unavailable orders 0");
+    assert_has(&at_start, "troubles memory lost orders 0");
+
+    // The first caller leaves, and the second gets the stored outcome.
+    let second = Duration::from_secs(1);
+    for id in ["a", "b"] {
+        timeout(second, engine.execute(id, String::new()))
+            .await
+            .unwrap_err();
+        engine.outcome(id, 60 * second).await.unwrap();
+        assert!(!engine.execute(id, String::new()).await.unwrap().is_completed());
+    }
+
+    timeout(second, engine.watch(second)).await.unwrap_err();
+    let parked = metrics();
+    assert_has(&parked, "ended memory execute parked orders 2");
+    assert_has(&parked, "parked_now memory orders 2");
+
+    let operator = Operator::new(engine.log().clone());
+    operator.resolve(&"a".into(), "seat", "by hand").await.unwrap();
+    timeout(second, engine.watch(second)).await.unwrap_err();
+    assert_has(&metrics(), "parked_now memory orders 1");
+
+    // More sagas are parked than one interval lists.
+    for id in 0..1_200_u64 {
+        let engine = engine.clone();
+        tokio::spawn(async move { engine.execute(id, String::new()).await });
+    }
+    tokio::time::sleep(60 * second).await;
+    timeout(3 * second, engine.watch(2 * second)).await.unwrap_err();
+    assert_has(&metrics(), "parked_now memory orders 1201");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saga_keeps_its_span_after_its_caller_has_left() {
+    use tracing::{Instrument as _, Level, Span};
+
+    async fn note_span(spans: &mut Vec<String>, _: &Call) -> StepResult {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        spans.extend(Span::current().metadata().map(|span| span.name().to_owned()));
+        Ok(())
+    }
+
+    let _others = collect();
+    for (level, span) in [(Level::DEBUG, "patterns.saga.execute"), (Level::INFO, "request")] {
+        let _guard =
+            tracing::subscriber::set_default(tracing_subscriber::fmt().with_max_level(level).finish());
+        let engine = Engine::new(Saga::new([step("a", note_span, no_undo)]), (), Memory::new()).unwrap();
+
+        let request = timeout(Duration::from_secs(1), engine.execute("x", Vec::new()));
+        request
+            .instrument(tracing::info_span!("request"))
+            .await
+            .unwrap_err();
+
+        let outcome = engine.outcome("x", Duration::from_secs(60)).await.unwrap();
+        assert_eq!(outcome.unwrap().value(), &[span]);
+    }
 }

@@ -1,12 +1,13 @@
 //! Seeded histories of engines whose steps fail, whose processes stop and crash, and whose log has outages.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
+use backends::health::PERIOD;
 use clock::Clock;
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Engine, HandlerError, HandlerResult, History as SagaHistory, ListFilter, Saga, SagaLog,
-    Step,
+    Backoff, Call, Engine, HandlerError, HandlerResult, History as SagaHistory, ListFilter, ManualClock,
+    Saga, SagaLog, Step, TokioClock,
 };
 use testkit::{
     Failed,
@@ -15,10 +16,7 @@ use testkit::{
         Outcome, Process, Profile, Receipt, Service, Steady, Time, Trouble,
     },
 };
-use tokio::{
-    runtime::Handle,
-    time::{Instant, timeout},
-};
+use tokio::{runtime::Handle, time::timeout};
 
 mod remote;
 
@@ -65,7 +63,8 @@ struct Shop {
     trouble: Option<Trouble>,
     /// Whether the new release says so. If not, it parks the sagas that it cannot undo.
     declares_rename: bool,
-    clock: PausedClock,
+    clock: TokioClock,
+    running_processes: usize,
     guarantees: Guarantees,
     stock: Arc<Mutex<Stock>>,
     /// Sagas that were not seen to end.
@@ -102,7 +101,8 @@ impl Shop {
             lease,
             trouble: history.trouble(),
             declares_rename: history.seed().is_multiple_of(2),
-            clock: PausedClock(Instant::now()),
+            clock: TokioClock::starting_at(saga::Time::ZERO),
+            running_processes: 0,
             guarantees: Guarantees {
                 max_attempts,
                 first_pause,
@@ -114,6 +114,29 @@ impl Shop {
             undone: BTreeSet::new(),
             parked: 0,
         }
+    }
+
+    /// A deployment in which each of six engines takes over the unfinished sagas, and is closed before their
+    /// calls return. The model does not see these calls, but it would find a saga that they have parked.
+    async fn roll_out(&self) -> Result<(), Failed> {
+        async fn slow(_: &mut usize, _: &Call) -> HandlerResult {
+            pending().await
+        }
+
+        for _ in 0..6 {
+            let saga = Saga::new([Step::new("reserve", slow).undo(slow), Step::new("charge", slow)]);
+            // Its clock stands still, so its leases end although its tasks go on.
+            let engine = Engine::builder(saga, (), self.log.current())
+                .clock(ManualClock::at(self.clock.now()))
+                .lease(self.lease)
+                .drain(Duration::ZERO)
+                .build()?;
+
+            let _ = timeout(Duration::from_millis(10), engine.take_over()).await;
+            let _ = engine.close().await;
+        }
+
+        Ok(())
     }
 
     /// `None` if the saga has not begun.
@@ -131,6 +154,11 @@ impl Service for Shop {
     }
 
     async fn start(&mut self, process: Process) -> Result<Self::Instance, Failed> {
+        if self.running_processes == 0 && self.trouble.is_none() {
+            self.roll_out().await?;
+        }
+        self.running_processes += 1;
+
         let Guarantees {
             max_attempts,
             first_pause,
@@ -184,7 +212,12 @@ impl Service for Shop {
     }
 
     async fn stop(&mut self, engine: Self::Instance) -> Result<(), Failed> {
+        self.running_processes -= 1;
         Ok(engine.close().await?)
+    }
+
+    async fn kill(&mut self, _: Self::Instance) {
+        self.running_processes -= 1;
     }
 
     async fn append(&mut self, engine: Option<&Self::Instance>, items: &[Item]) -> Vec<Receipt> {
@@ -213,7 +246,8 @@ impl Service for Shop {
         Limits {
             // A lease, the time that is left to other releases, an interval of `watch`, and the retries.
             progress: self.lease * 4 + Duration::from_secs(30),
-            alarm: self.lease * 3 + Duration::from_secs(30),
+            // The attempt that completes the period may come a pause after its end.
+            alarm: PERIOD + self.guarantees.max_pause,
             clean_up: self.lease * 6,
             // The tasks of the engines themselves.
             spare: self.parked + 8,
@@ -306,15 +340,5 @@ async fn charge(id: &mut usize, call: &Call<Services>) -> HandlerResult {
     match call.process.handle(*id, Some(call.attempt())).await {
         Outcome::Done => Ok(()),
         _ => Err(HandlerError::transient(HANDLER_FAILURE)),
-    }
-}
-
-/// The clock of the runtime.
-#[derive(Clone, Copy, Debug)]
-struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn now(&self) -> clock::Time {
-        clock::Time::ZERO + self.0.elapsed()
     }
 }

@@ -1,11 +1,10 @@
-//! What the result of a step means: its error, its delay, and the value that it leaves.
+//! What the result of a step means: its error and its delay.
 
 use std::{error, fmt, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Engine, Error, ErrorKind, HandlerError, HandlerResult, Memory, Operator, Saga,
-    SagaOutcome, Step, StepError, StepResult, no_undo, step,
+    Backoff, Call, Engine, Error, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step, StepError,
 };
 use tokio::time::{Instant, timeout};
 
@@ -57,6 +56,7 @@ fn engine(mut errors: Vec<HandlerError>) -> Engine<bool, Script> {
 
     let charge = Step::new("charge", scripted)
         .undo(refund)
+        .max_postponement(Duration::MAX)
         .retry(Backoff::times(2));
     Engine::new(Saga::new([charge]), script, Memory::new()).unwrap()
 }
@@ -106,23 +106,6 @@ async fn a_postponed_step_waits_and_uses_no_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_that_returns_a_step_error_is_postponed_too() {
-    async fn call(_: &mut (), call: &Call) -> StepResult {
-        if call.is_first() {
-            Err(Bank(busy()))?;
-        }
-        Ok(())
-    }
-
-    let start = Instant::now();
-    let outcome = Saga::new([step("call", call, no_undo)]).execute(()).await;
-    assert_eq!(
-        (outcome.unwrap(), start.elapsed()),
-        (SagaOutcome::Completed(()), MINUTE)
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_cancel_from_another_process_ends_a_long_delay() {
     let engine = engine(vec![busy().with_retry_after(Duration::MAX).into()]);
     timeout(MINUTE, engine.execute("x", false)).await.unwrap_err();
@@ -133,68 +116,4 @@ async fn a_cancel_from_another_process_ends_a_long_delay() {
         matches!(outcome, Some(SagaOutcome::Undone { value: true, .. })),
         "{outcome:?}"
     );
-}
-
-async fn add_one(price: &mut f64, _: &Call) -> HandlerResult {
-    *price += 1.0;
-    Ok(())
-}
-
-async fn divide_by_zero(price: &mut f64, _: &Call) -> HandlerResult {
-    *price /= 0.0;
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_step_that_leaves_an_infinity_is_parked_and_can_be_compensated() {
-    let saga = Saga::new([Step::new("charge", divide_by_zero).undo(add_one)]);
-    let engine = Engine::new(saga.clone(), (), Memory::new()).unwrap();
-
-    let error = engine.execute("nan", f64::NAN).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
-
-    let outcome = engine.execute("x", 1.0).await.unwrap();
-    assert!(
-        matches!(&outcome, SagaOutcome::Parked { value: 1.0, why, .. } if why.contains("cannot be stored")),
-        "{outcome:?}"
-    );
-    assert_eq!(engine.execute("x", 1.0).await.unwrap(), outcome);
-
-    Operator::new(engine.log().clone())
-        .undo(&"x".into(), "no price")
-        .await
-        .unwrap();
-    assert_eq!(engine.recover().await.unwrap().undone, 1);
-    assert_eq!(engine.status("x").await.unwrap().unwrap().value, "2.0");
-
-    // No operator can reach a saga without an engine.
-    let outcome = saga.execute(1.0).await.unwrap();
-    assert!(
-        matches!(
-            outcome,
-            SagaOutcome::Undone {
-                value: 2.0,
-                cause: Cause::Unknown { .. }
-            }
-        ),
-        "{outcome:?}"
-    );
-}
-
-#[cfg(feature = "rusqlite-0_39")]
-#[tokio::test]
-async fn a_barrier_keeps_no_response_that_it_cannot_read_back() {
-    let scratch = testkit::Scratch::new().unwrap();
-    let disk = saga::Disk::open(scratch.path()).await.unwrap();
-    let barrier = saga::rusqlite_0_39::DiskBarrier::open(disk, "bank")
-        .await
-        .unwrap();
-    let key = saga::Key::parse("x/charge/do").unwrap();
-
-    let error = barrier.act(key, |_| Ok(Ok(Some(f64::NAN)))).await.unwrap_err();
-    assert!(
-        matches!(&error, StepError::Unknown(why) if why.contains("cannot be stored")),
-        "{error:?}"
-    );
-    assert_eq!(barrier.act(key, |_| Ok(Ok(Some(0.5)))).await, Ok(Some(0.5)));
 }

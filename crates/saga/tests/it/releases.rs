@@ -4,14 +4,14 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use saga::{
     Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, ListFilter, ManualClock, Memory, Saga,
-    SagaLog, Step, Time, branch, parallel, sub,
+    SagaLog, SagaOutcome, Step, StepResult, Time, TokioClock, branch, no_undo, parallel, step, sub,
 };
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
 };
 
-use crate::left::Leaves;
+use crate::left::{Leaves, act};
 
 type Pair = (u32, u32);
 
@@ -69,6 +69,94 @@ fn a_rename_that_is_not_clear_is_refused() {
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains(reason), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_finishes_the_sagas_that_a_release_without_their_step_has_parked() {
+    let log = Memory::new();
+    let clock = TokioClock::new();
+    let known = Saga::new([step("fax", act, no_undo)]);
+    let dying = Engine::builder(known.clone(), (), Leaves::new(log.clone(), 1));
+    dying
+        .clock(clock)
+        .build()
+        .unwrap()
+        .execute("x", 1)
+        .await
+        .unwrap_err();
+
+    let watch = async |saga, seconds| {
+        let engine = Engine::builder(saga, (), log.clone())
+            .clock(clock)
+            .build()
+            .unwrap();
+        let watching = engine.watch(Duration::from_secs(5));
+        timeout(Duration::from_secs(seconds), watching).await.unwrap_err();
+        engine.health().await.unwrap();
+        engine.status("x").await.unwrap().unwrap().outcome()
+    };
+
+    // The lease of 10 s and the 10 minutes for other releases span these restarts.
+    let other = Saga::new([step("mail", act, no_undo)]);
+    for _ in 0..3 {
+        assert_eq!(watch(other.clone(), 200).await, "running");
+    }
+    assert_eq!(watch(other, 20).await, "parked");
+    assert_eq!(watch(known, 20).await, "completed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspects_that_wait_for_their_turn_delay_no_other_saga() {
+    /// More than are recovered at a time.
+    const SUSPECTS: u64 = 4_500;
+
+    async fn hang_unless_last(n: &mut u64, _: &Call) -> StepResult {
+        if *n < SUSPECTS {
+            pending::<()>().await;
+        }
+        Ok(())
+    }
+
+    let log = Memory::new();
+    let quick = Saga::new([step("call", act, no_undo)]);
+    let dying = || Engine::new(quick.clone(), (), Leaves::new(log.clone(), 1)).unwrap();
+    let first = dying();
+    for n in 0..SUSPECTS {
+        first.execute(n, n).await.unwrap_err();
+    }
+
+    // These engines end before they have recorded anything. Their clocks are behind the sagas' last changes,
+    // so they do not blame the log for that.
+    for _ in 0..2 {
+        let builder = Engine::builder(quick.clone(), (), Leaves::new(log.clone(), 1));
+        let engine = builder.clock(ManualClock::new()).build().unwrap();
+        assert_eq!(engine.take_over().await.unwrap().failed, SUSPECTS);
+    }
+    dying().execute("last", SUSPECTS).await.unwrap_err();
+
+    let engine = Engine::new(Saga::new([step("call", hang_unless_last, no_undo)]), (), log).unwrap();
+    timeout(Duration::from_secs(1), engine.take_over())
+        .await
+        .unwrap_err();
+    assert!(engine.running() < SUSPECTS / 10, "suspects take turns");
+
+    let outcome = engine.outcome("last", Duration::ZERO).await.unwrap();
+    assert_eq!(outcome, Some(SagaOutcome::Completed(SUSPECTS)));
+}
+
+#[tokio::test]
+async fn a_recovered_saga_shows_the_name_of_its_owner() {
+    let log = Memory::new();
+    let saga = Saga::new([step("a", act, no_undo)]);
+    let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1)).unwrap();
+    dying.execute("x", 1).await.unwrap_err();
+
+    let engine = Engine::builder(saga, (), log).owner("pod-2").build().unwrap();
+    assert_eq!(engine.take_over().await.unwrap().completed, 1);
+    assert_eq!(
+        &*engine.status("x").await.unwrap().unwrap().head.lease.owner,
+        "pod-2"
+    );
 }
 
 /// Runs one process for at most a minute, or until a step notifies it. Its runtime ends with it.

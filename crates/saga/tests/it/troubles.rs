@@ -11,12 +11,12 @@ use std::{
 use parking_lot::Mutex;
 use saga::{
     Append, Backoff, Call, Capability, Engine, Error, ErrorKind, HandlerError, HandlerResult, Head, Lease,
-    ListFilter, ManualClock, Memory, Result, Saga, SagaId, SagaLog, SagaOutcome, Step, Stored, Time, branch,
-    parallel,
+    ListFilter, ManualClock, Memory, Result, Saga, SagaId, SagaLog, SagaOutcome, Step, Stored, Time,
+    TokioClock, branch, parallel,
 };
 use tokio::{
     sync::{Notify, Semaphore},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 const LEASE: Duration = Duration::from_secs(10);
@@ -99,6 +99,25 @@ async fn an_owner_that_is_cut_off_calls_no_step_after_its_lease() {
 
     engine.execute("x", 0).await.unwrap_err();
     assert_eq!(world.calls(), "cut_off");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_step_begins_in_the_last_tenth_of_a_lease() {
+    async fn cut_off(elapsed_ms: &mut u32, world: &Call<Arc<World>>) -> HandlerResult {
+        if world.attempt() > 1 {
+            world.log.is_down.store(false, Ordering::SeqCst);
+            return Ok(());
+        }
+
+        world.log.is_down.store(true, Ordering::SeqCst);
+        world.clock.advance(Duration::from_millis((*elapsed_ms).into()));
+        Err(HandlerError::transient("no answer"))
+    }
+
+    for (elapsed_ms, is_called_again) in [(8_999, true), (9_000, false)] {
+        let engine = World::new().engine_of(Saga::new([Step::new("a", cut_off).retry(Backoff::times(2))]));
+        assert_eq!(engine.execute("x", elapsed_ms).await.is_ok(), is_called_again);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -197,6 +216,71 @@ async fn health_names_the_step_that_fails_while_no_saga_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn health_passes_while_steps_are_slow_postponed_or_fail_alone() {
+    async fn call(_: &mut (), call: &Call) -> HandlerResult {
+        let down = || HandlerError::transient("down");
+        match (call.saga().as_str(), call.key().step, call.attempt()) {
+            ("blip", "first", 1) | ("failing" | "failing too", ..) => return Err(down()),
+            ("blip", "second", _) => sleep(Duration::from_secs(180)).await,
+            ("postponed" | "postponed too", ..) => return Err(down().with_retry_after(LEASE)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    for (ids, is_healthy) in [
+        (&["blip"][..], true),
+        (&["postponed", "postponed too"], true),
+        (&["fine", "failing"], true),
+        (&["fine", "failing", "failing too"], false),
+    ] {
+        let saga = Saga::new(["first", "second"].map(|name| Step::new(name, call).retry(Backoff::forever())));
+        let builder = Engine::builder(saga, (), Memory::new()).clock(TokioClock::new());
+        // A full engine is not unhealthy either.
+        let engine = builder.max_running(2).build().unwrap();
+        for id in ids {
+            let _ = timeout(Duration::from_secs(1), engine.execute(*id, ())).await;
+        }
+
+        for _ in 0..4 {
+            sleep(Duration::from_secs(40)).await;
+            assert_eq!(engine.health().await.is_ok(), is_healthy, "{ids:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_passes_again_once_the_failing_saga_is_parked() {
+    async fn ship(_: &mut (), _: &Call) -> HandlerResult {
+        Err(HandlerError::transient("down"))
+    }
+
+    let saga = Saga::new([]).pivot([saga::Forward::new("ship", ship).retry(Backoff::times(20))]);
+    let builder = Engine::builder(saga, (), Memory::new());
+    let engine = builder.clock(TokioClock::new()).build().unwrap();
+
+    timeout(6 * LEASE, engine.execute("x", ())).await.unwrap_err();
+    engine.health().await.unwrap_err();
+
+    let outcome = engine.outcome("x", 60 * LEASE).await.unwrap();
+    assert!(matches!(outcome, Some(SagaOutcome::Parked { .. })), "{outcome:?}");
+    engine.health().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_names_a_damaged_saga() {
+    let world = World::new();
+    let lease = Lease {
+        owner: "gone".into(),
+        until: 1,
+    };
+    world.log.begin(&"x".into(), &lease, &[1], 1).await.unwrap();
+
+    let error = world.engine(["a"]).health().await.unwrap_err();
+    assert!(error.to_string().contains("of saga x is damaged"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_cleanups_are_counted() {
     let world = World::new();
     let engine = world.engine(["a"]);
@@ -221,7 +305,7 @@ struct World {
 impl World {
     fn new() -> Arc<Self> {
         Arc::new(Self {
-            log: Server(Arc::default()),
+            log: Server::default(),
             clock: ManualClock::at(Time::from_nanos(1_000_000_000_000)),
             calls: Mutex::default(),
             arrived: Notify::new(),
@@ -263,11 +347,11 @@ async fn act(calls: &mut u32, world: &Call<Arc<World>>) -> HandlerResult {
 }
 
 /// A log on a server that has faults. Its responses to renewals come late.
-#[derive(Clone, Debug)]
-struct Server(Arc<ServerState>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Server(Arc<ServerState>);
 
 #[derive(Debug, Default)]
-struct ServerState {
+pub(crate) struct ServerState {
     data: Mutex<Memory>,
     refuses_records: AtomicBool,
     /// Whether appends and clean-ups fail.

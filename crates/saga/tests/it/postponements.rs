@@ -1,0 +1,155 @@
+//! How long a saga waits for a service that is busy, and for its deadline.
+
+use std::time::Duration;
+
+use saga::{
+    Backoff, Call, Cause, Engine, Error, Forward, HandlerResult, Memory, Saga, SagaOutcome, Step, StepResult,
+    TokioClock, no_undo, step, sub,
+};
+use tokio::time::{Instant, sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn busy() -> Error {
+    Error::transient("429").with_retry_after(MINUTE)
+}
+
+async fn postpone(_: &mut u32, _: &Call) -> HandlerResult {
+    Err(busy().into())
+}
+
+async fn add_one(number: &mut u32, _: &Call) -> HandlerResult {
+    *number += 1;
+    Ok(())
+}
+
+async fn refuse(_: &mut u32, _: &Call) -> HandlerResult {
+    Err(Error::permanent("no").into())
+}
+
+/// After how many minutes the saga is undone; `None` if it still waits after an hour.
+async fn minutes_until_undone(saga: Saga<u32>) -> Option<u64> {
+    let start = Instant::now();
+    let engine = Engine::builder(saga, (), Memory::new()).clock(TokioClock::new());
+    let outcome = timeout(HOUR, engine.build().unwrap().execute("x", 0))
+        .await
+        .ok()?;
+
+    assert!(matches!(outcome, Ok(SagaOutcome::Undone { .. })), "{outcome:?}");
+    Some(start.elapsed().as_secs() / 60)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_with_a_step_result_uses_an_attempt_and_ignores_the_delay() {
+    async fn charge(_: &mut u32, _: &Call) -> StepResult {
+        Err(busy())?
+    }
+
+    let start = Instant::now();
+    let saga = Saga::new([step("charge", charge, no_undo).retry(Backoff::times(3))]);
+    let cause = Cause::Unknown {
+        step: "charge".to_owned(),
+        why: busy().to_string(),
+    };
+
+    assert_eq!(
+        saga.execute(0).await.unwrap(),
+        SagaOutcome::Undone { value: 0, cause }
+    );
+    assert_eq!(start.elapsed(), Duration::from_millis(300));
+}
+
+#[test]
+fn a_refusal_with_a_delay_converts_to_a_refusal() {
+    let error = saga::StepError::from(Error::permanent("no").with_retry_after(MINUTE));
+    assert!(matches!(error, saga::StepError::Refused(_)), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_before_the_pivot_is_given_up_after_its_limit() {
+    let charge = || Step::new("charge", postpone);
+    let limited = || charge().max_postponement(MINUTE * 5 / 2);
+
+    for (saga, minutes) in [
+        (Saga::new([charge()]), Some(5)),
+        (Saga::new([charge().retry(Backoff::times(3))]), Some(5)),
+        (Saga::new([charge().max_postponement(Duration::ZERO)]), Some(0)),
+        (Saga::new([sub("inner", |n| n, Saga::new([limited()]))]), Some(2)),
+        // A deadline, or retries without an end, replace only the default.
+        (Saga::new([charge()]).deadline(MINUTE * 41 / 2), Some(20)),
+        (Saga::new([charge().retry(Backoff::forever())]), None),
+        (Saga::new([limited()]).deadline(HOUR), Some(2)),
+        (Saga::new([limited().retry(Backoff::forever())]), Some(2)),
+    ] {
+        assert_eq!(minutes_until_undone(saga).await, minutes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_is_given_up_is_compensated_also_on_the_wall_clock() {
+    let saga = Saga::new([Step::new("charge", postpone).undo(add_one)]);
+    let engine = Engine::new(saga, (), Memory::new()).unwrap();
+
+    let outcome = timeout(HOUR, engine.execute("x", 0)).await.unwrap().unwrap();
+    let SagaOutcome::Undone { value: 1, cause } = outcome else {
+        panic!("{outcome:?}");
+    };
+    assert!(
+        cause.to_string().contains("postponed for more than 300s: 429"),
+        "{cause}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn compensations_and_steps_from_the_pivot_on_wait_without_a_limit() {
+    let refund = Step::new("charge", add_one)
+        .undo(postpone)
+        .max_postponement(MINUTE);
+
+    for saga in [
+        Saga::new([refund, Step::new("ship", refuse)]),
+        Saga::new([]).pivot([Forward::new("ship", postpone)]),
+        Saga::new([]).pivot([Forward::new("ship", add_one), Forward::new("mail", postpone)]),
+    ] {
+        assert_eq!(minutes_until_undone(saga).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limit_counts_from_the_previous_step_also_after_a_restart() {
+    async fn slow(_: &mut u32, _: &Call) -> HandlerResult {
+        sleep(10 * MINUTE).await;
+        Ok(())
+    }
+
+    let saga = Saga::new([Step::new("export", slow), Step::new("charge", postpone)]);
+    let log = Memory::new();
+    let clock = TokioClock::new();
+    let engine = || {
+        Engine::builder(saga.clone(), (), log.clone())
+            .clock(clock)
+            .build()
+            .unwrap()
+    };
+
+    let start = Instant::now();
+    timeout(MINUTE * 27 / 2, engine().execute("x", 0))
+        .await
+        .unwrap_err();
+    assert_eq!(engine().take_over().await.unwrap().undone, 1);
+    assert_eq!(start.elapsed(), MINUTE * 29 / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_follows_the_paused_clock_of_tokio() {
+    async fn fail(_: &mut u32, _: &Call) -> HandlerResult {
+        Err("down".into())
+    }
+
+    let saga = Saga::new([Step::new("charge", fail).retry(Backoff::forever())]).deadline(MINUTE * 21 / 2);
+    assert_eq!(minutes_until_undone(saga.clone()).await, Some(10));
+
+    let outcome = timeout(11 * MINUTE, saga.execute(0)).await.unwrap();
+    assert!(matches!(outcome, Ok(SagaOutcome::Undone { .. })), "{outcome:?}");
+}
