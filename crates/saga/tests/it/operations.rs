@@ -65,6 +65,8 @@ struct Shop {
     declares_rename: bool,
     clock: TokioClock,
     running_processes: usize,
+    /// The sagas of killed processes. Their tasks hang in the runtime that all processes share.
+    killed_tasks: u64,
     guarantees: Guarantees,
     stock: Arc<Mutex<Stock>>,
     /// Sagas that were not seen to end.
@@ -103,6 +105,7 @@ impl Shop {
             declares_rename: history.seed().is_multiple_of(2),
             clock: TokioClock::starting_at(saga::Time::ZERO),
             running_processes: 0,
+            killed_tasks: 0,
             guarantees: Guarantees {
                 max_attempts,
                 first_pause,
@@ -216,8 +219,9 @@ impl Service for Shop {
         Ok(engine.close().await?)
     }
 
-    async fn kill(&mut self, _: Self::Instance) {
+    async fn kill(&mut self, engine: Self::Instance) {
         self.running_processes -= 1;
+        self.killed_tasks += engine.running();
     }
 
     async fn append(&mut self, engine: Option<&Self::Instance>, items: &[Item]) -> Vec<Receipt> {
@@ -256,6 +260,7 @@ impl Service for Shop {
 
     async fn observe(&mut self, engine: &Self::Instance) -> Result<Observation, Failed> {
         let tasks = Handle::current().metrics().num_alive_tasks() as u64;
+        let tasks = tasks.saturating_sub(self.killed_tasks);
 
         Ok(Observation {
             stored: self
