@@ -11,6 +11,7 @@
 //! - No retry comes before its time.
 //! - An item becomes a dead letter after the configured number of real failures, and no sooner.
 //! - After clean stops alone, nothing is handled twice.
+//! - A call that an orderly stop interrupts is neither a failure nor a crash.
 //!
 //! A history of [`Steady`] traffic meets a lasting [`Trouble`]. The model also checks it against the
 //! [`Limits`] of the service:
@@ -18,7 +19,9 @@
 //! - **Progress**: an accepted item has an outcome within a stated time, once no trouble blocks it. A failing
 //!   key blocks no other.
 //! - **Bounds**: the server and the process keep at most twice the items that wait, or have just ended.
-//! - **Honest health**: if progress stops, the health check fails and names the cause. Afterwards it passes.
+//! - **Honest health**: if progress stops, the health check fails and names the cause. It passes while work
+//!   moves, while nothing that has failed is left, and while a single key fails among others, unless the server
+//!   is in trouble or the alarm [states a fact](Service::states_fact).
 //!
 //! A *dead letter* is an item that the service has given up. A *trial* is the test that runs a series of
 //! histories.
@@ -124,6 +127,12 @@ pub trait Service {
     /// If that is not possible, which fails the history.
     async fn observe(&mut self, _instance: &Self::Instance) -> Result<Observation, Failed> {
         Err("this service cannot be observed".into())
+    }
+
+    /// Whether the text of a failed health check states a fact that needs an operator. Such an alarm may go on
+    /// while work moves.
+    fn states_fact(&self, alarm: &str) -> bool {
+        alarm.contains("parked") || alarm.contains("lost")
     }
 
     /// Makes a backup of the storage, for [`Trouble::Restore`].

@@ -15,6 +15,8 @@ const OPERATIONS: u64 = 24;
 const KEYS: u64 = 5;
 /// The number of items in a backlog whose handlers only compute.
 const BACKLOG: usize = 100;
+/// The duration of [`Work::Long`].
+pub(super) const LONG_CALL: Duration = Duration::from_secs(60);
 
 /// The clock on which histories run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,9 @@ pub struct Profile {
     pub refusals: bool,
     /// Whether calls may hang until they are dropped.
     pub hangs: bool,
+    /// Whether calls may take a minute. The service has to allow them that time, except in an orderly stop,
+    /// which may drop them.
+    pub long_calls: bool,
     /// How long a computing call blocks its thread; zero for none.
     pub compute_time: Duration,
     /// The faults of the server. On the paused clock, every third history has them. In real time all have,
@@ -127,6 +132,8 @@ pub(super) enum Work {
     Sleep(Duration),
     /// Takes this long without yielding to the runtime.
     Compute(Duration),
+    /// Takes longer than an orderly stop waits.
+    Long,
     Hang,
 }
 
@@ -142,6 +149,7 @@ impl Profile {
             failures: true,
             refusals: false,
             hangs: false,
+            long_calls: false,
             compute_time: Duration::ZERO,
             faults: Vec::new(),
             steady: None,
@@ -237,6 +245,12 @@ impl History {
             Operation::Begin(trouble) => Some(*trouble),
             _ => None,
         })
+    }
+
+    /// Whether it has [long calls](Profile::long_calls).
+    #[must_use]
+    pub fn has_long_calls(&self) -> bool {
+        self.scripts.iter().flatten().any(|call| call.work == Work::Long)
     }
 
     /// Whether the server has faults.
@@ -381,6 +395,15 @@ impl Generator<'_> {
         };
 
         let mut script: Vec<_> = (0..failures).map(|_| self.random_failure()).collect();
+
+        if self.profile.long_calls && self.random.below(4) == 0 {
+            // The work starts anew after each stop.
+            let call = Call {
+                work: Work::Long,
+                ..Call::DONE
+            };
+            script.extend([call; OPERATIONS as usize]);
+        }
 
         script.push(Call {
             work: self.random_work(),

@@ -5,7 +5,7 @@
 //! observation of the service. All times count from the start of the history.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -14,6 +14,9 @@ use super::{
     steady::Trouble,
     trace::{Event, Receipt},
 };
+
+/// After a success, the health check has to pass for this long.
+const SUCCESS_TIME: Duration = Duration::from_secs(30);
 
 /// The times and the sizes that a service states for its settings.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +60,13 @@ pub(super) struct Liveness {
     past_trouble: Option<(Trouble, Duration)>,
     /// The number of items at the time of the backup.
     backed_up: usize,
+    last_success_at: Option<Duration>,
+    /// The items that the running process has handled.
+    handled: Vec<usize>,
+    /// The items whose calls have failed since the last success.
+    failed: BTreeSet<usize>,
+    /// The items whose calls have ever failed, until they have an outcome.
+    retrying: BTreeSet<usize>,
 }
 
 impl Liveness {
@@ -76,9 +86,25 @@ impl Liveness {
                 id,
                 outcome: Some(Outcome::Done),
                 ..
-            } => self.finish(at, id),
+            } => {
+                self.last_success_at = Some(at);
+                self.handled.push(id);
+                self.failed.clear();
+                self.finish(at, id);
+            }
+            Event::Returned {
+                id,
+                outcome: None | Some(Outcome::Failed | Outcome::Refused),
+                ..
+            } => {
+                self.failed.insert(id);
+                self.retrying.insert(id);
+            }
             Event::DeadLetterFound(letter) => self.finish(at, letter.id),
-            Event::Started { .. } => self.started_at = at,
+            Event::Started { .. } => {
+                self.started_at = at;
+                self.handled.clear();
+            }
             Event::BackedUp => self.backed_up = self.keys.len(),
             Event::Began(trouble) => {
                 self.trouble = Some(trouble);
@@ -125,6 +151,34 @@ impl Liveness {
         }
     }
 
+    /// Checks that a failed health check, which states no fact, has a reason. If the service keeps no order,
+    /// each item counts as a key of its own.
+    pub(super) fn check_alarm(&self, now: Duration, alarm: &str, is_ordered: bool) -> Result<(), String> {
+        // `check_health` bounds how long an alarm may outlast a trouble of the server.
+        let trouble = self.trouble.or(self.past_trouble.map(|(trouble, _)| trouble));
+        if trouble.is_some_and(Trouble::is_of_server) {
+            return Ok(());
+        }
+
+        let key_of = |id: &usize| {
+            let key = self.keys.get(*id).copied().flatten();
+            key.filter(|_| is_ordered).ok_or(*id)
+        };
+        let failing_keys: BTreeSet<_> = self.failed.iter().map(key_of).collect();
+        let has_other_key = self.handled.iter().any(|id| !failing_keys.contains(&key_of(id)));
+
+        let state = if self.last_success_at.is_some_and(|at| now < at + SUCCESS_TIME) {
+            "work moves"
+        } else if self.failed.is_empty() || self.retrying.is_empty() {
+            "nothing fails"
+        } else if failing_keys.len() == 1 && has_other_key {
+            "one key fails among others"
+        } else {
+            return Ok(());
+        };
+        Err(format!("false alarm while {state}: {alarm}"))
+    }
+
     fn finish(&mut self, at: Duration, id: usize) {
         // The model of the guarantees reports an item that was never submitted.
         let Some(has_outcome) = self.has_outcome.get_mut(id) else {
@@ -133,6 +187,7 @@ impl Liveness {
 
         *has_outcome = true;
         self.waiting.remove(&id);
+        self.retrying.remove(&id);
         self.recent_outcomes.push_back(at);
         self.last_outcome_at = at;
     }
@@ -215,7 +270,7 @@ impl Liveness {
             return Ok(());
         };
         let stalled_for = now.saturating_sub(oldest.max(self.last_outcome_at).max(self.started_at));
-        if trouble.is_of_keys() || stalled_for <= limits.alarm {
+        if trouble.is_of_keys() || trouble == Trouble::Postponement || stalled_for <= limits.alarm {
             return Ok(());
         }
 
@@ -243,10 +298,10 @@ mod tests {
         spare: 0,
     };
 
-    /// The verdict on an observation after these events. `a` accepts an item of the failing key and `b` one of
-    /// another; `a+` and `b+` handle them; `key`, `all`, `down` and `restore` begin troubles, and `end`
-    /// ends them; `.` is ten seconds.
-    fn verdict(text: &str, stored: u64, health: Result<(), &str>, max_age: Option<Duration>) -> String {
+    /// The state and the time after these events. `a` accepts an item of the failing key and `b` one of
+    /// another; `a+` and `b+` handle them, `a-` and `b-` fail, and `a>` is postponed; `key`, `all`, `down` and
+    /// `restore` begin troubles, and `end` ends them; `.` is ten seconds.
+    fn replay(text: &str) -> (Liveness, Duration) {
         let mut liveness = Liveness::default();
         let mut now = Duration::ZERO;
         for (id, key) in [Some(0), Some(1)].into_iter().enumerate() {
@@ -265,6 +320,16 @@ mod tests {
                     process: 0,
                     outcome: Some(Outcome::Done),
                 },
+                "a-" | "b-" => Event::Returned {
+                    id,
+                    process: 0,
+                    outcome: Some(Outcome::Failed),
+                },
+                "a>" => Event::Returned {
+                    id,
+                    process: 0,
+                    outcome: Some(Outcome::Deferred(Duration::ZERO)),
+                },
                 "key" => Event::Began(Trouble::FailingKey),
                 "all" => Event::Began(Trouble::FailingHandler),
                 "down" => Event::Began(Trouble::Outage),
@@ -278,6 +343,12 @@ mod tests {
             liveness.apply(now, &event);
         }
 
+        (liveness, now)
+    }
+
+    /// The verdict on an observation after the events of `replay`.
+    fn verdict(text: &str, stored: u64, health: Result<(), &str>, max_age: Option<Duration>) -> String {
+        let (mut liveness, now) = replay(text);
         let observation = Observation {
             stored,
             in_memory: 0,
@@ -317,6 +388,32 @@ mod tests {
 
         for (text, stored, health, expected) in cases {
             assert_eq!(verdict(text, stored, health, None), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_alarm_needs_a_reason() {
+        let cases = [
+            ("all a b a- . . . b-", "ok"),
+            ("key a a- . . . a-", "ok"),
+            ("down a . . .", "ok"),
+            ("all a b b+ a- . . b-", "false alarm while work moves"),
+            ("all . . .", "false alarm while nothing fails"),
+            ("all a a> . . . a>", "false alarm while nothing fails"),
+            (
+                "key b b+ a a- . . . a-",
+                "false alarm while one key fails among others",
+            ),
+        ];
+
+        for (text, expected) in cases {
+            let (liveness, now) = replay(text);
+            let verdict = liveness.check_alarm(now, HANDLER_FAILURE, true).err();
+            assert_eq!(
+                verdict.as_deref().unwrap_or("ok").split(':').next(),
+                Some(expected),
+                "{text}"
+            );
         }
     }
 

@@ -56,6 +56,7 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
             )
         }),
         has_crashed: false,
+        interrupting: BTreeSet::new(),
         accepted: accepted_ids(events),
         items: BTreeMap::new(),
         ids_by_key: BTreeMap::new(),
@@ -120,6 +121,8 @@ struct Model<'a> {
     has_faults: bool,
     /// Whether a process has crashed so far.
     has_crashed: bool,
+    /// The processes whose stop has interrupted a call.
+    interrupting: BTreeSet<usize>,
     /// The ids of the items whose submission was confirmed at any time of the history.
     accepted: BTreeSet<usize>,
     items: BTreeMap<usize, ItemState>,
@@ -143,6 +146,9 @@ struct ItemState {
     /// Whether a process crashed before the submission. Its successor may suspect that it had fetched the
     /// item, and skip one number.
     follows_crash: bool,
+    /// Whether a stop has interrupted a call. To tell the handler so, the service may skip one number, however
+    /// many stops there were.
+    was_interrupted: bool,
     /// The processes with a call in progress.
     callers: Vec<usize>,
     /// The pause that the next call has to respect.
@@ -179,7 +185,19 @@ impl Model<'_> {
                 self.begin_call(at, id, process, attempt)?;
             }
             Event::Returned { id, process, outcome } => self.end_call(at, id, process, outcome)?,
+            Event::Interrupted { id, process } => {
+                self.interrupting.insert(process);
+                let item = self.item(id)?;
+                item.callers.retain(|caller| *caller != process);
+                item.attempts -= 1;
+                item.was_interrupted = true;
+            }
             Event::DeadLetterFound(letter) => self.record_dead_letter(at, letter)?,
+            // A stop may report the calls that it has interrupted.
+            Event::Stopped {
+                process,
+                error: Some(_),
+            } if self.interrupting.contains(&process) && !self.has_faults => {}
             // Only a fault of the server excuses a stop that fails. Such a stop then counts as a crash.
             Event::Stopped { error: Some(_), .. } if !self.has_faults => {
                 return Err("unclean stop: nothing was wrong with the server".to_owned());
@@ -386,7 +404,8 @@ impl Model<'_> {
 impl ItemState {
     /// Whether a number of attempts that the service states fits the calls so far.
     fn is_plausible_attempt(&self, stated: u32) -> bool {
-        let max = self.attempts + self.slack + u32::from(self.follows_crash);
+        let max =
+            self.attempts + self.slack + u32::from(self.follows_crash) + u32::from(self.was_interrupted);
         (self.attempts.saturating_sub(self.slack)..=max).contains(&stated)
     }
 
@@ -447,7 +466,7 @@ mod tests {
     };
 
     /// The verdict on two items of one key. `a1` calls the first with attempt 1; `a+` and `a-` end the call;
-    /// `a!` is its dead letter; `kill` and `stop` end the process; `.` is five seconds.
+    /// `a~` interrupts it; `a!` is its dead letter; `kill` and `stop` end the process; `.` is five seconds.
     fn verdict(text: &str) -> String {
         let mut events = Vec::new();
         let mut at = Duration::ZERO;
@@ -484,6 +503,7 @@ mod tests {
                     process,
                     outcome: Some(Outcome::Failed),
                 },
+                (_, "~") => Event::Interrupted { id, process },
                 (_, "!") => Event::DeadLetterFound(DeadLetter { id, attempts: None }),
                 (_, attempt) => Event::Called {
                     id,
@@ -526,6 +546,9 @@ mod tests {
             ("a1 a- . . a2 a- . . a3", "too many attempts"),
             ("a1 a+ stop a2", "handled twice"),
             ("a1 stop", "unclean stop"),
+            ("a1 a~ stop a2 a~ stop a2 a+ b1 b+", "ok"),
+            ("a1 a~ stop a2 a~ stop a3", "wrong attempt"),
+            ("a1 a~ stop a2 a~ stop a!", "early dead letter"),
         ];
 
         for (history, expected) in cases {

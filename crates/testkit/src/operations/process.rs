@@ -15,7 +15,7 @@ use std::{
 use tokio::time::{advance, sleep};
 
 use super::{
-    history::{Call, Fault, Outcome, Time, Work},
+    history::{Call, Fault, LONG_CALL, Outcome, Time, Work},
     steady::Trouble,
     trace::{Event, Trace},
 };
@@ -71,7 +71,7 @@ impl Process {
     /// The handler: does what the history says for this call of item `id`. `attempt` is the number that the
     /// pattern states, from 1.
     ///
-    /// A dropped call is recorded as a failure.
+    /// A dropped call is recorded as a failure, unless it is a [long one](super::Profile::long_calls).
     pub async fn handle(&self, id: usize, attempt: Option<u32>) -> Outcome {
         let Some(call) = self.begin_call(id, attempt) else {
             return pending().await;
@@ -81,12 +81,14 @@ impl Process {
             process: self,
             id,
             outcome: None,
+            is_long: call.work == Work::Long,
         };
 
         match call.work {
             Work::None => {}
             Work::Sleep(time) => sleep(time).await,
             Work::Compute(time) => self.compute(time),
+            Work::Long => sleep(LONG_CALL).await,
             Work::Hang => pending().await,
         }
 
@@ -105,6 +107,7 @@ impl Process {
             process: self,
             id,
             outcome,
+            is_long: false,
         });
 
         outcome
@@ -196,18 +199,21 @@ struct CallGuard<'a> {
     process: &'a Process,
     id: usize,
     outcome: Option<Outcome>,
+    is_long: bool,
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let process = self.process.number;
         let mut state = self.process.trace.lock();
-        if !state.ended_processes.contains(&process) {
-            state.record(Event::Returned {
-                id: self.id,
-                process,
-                outcome: self.outcome,
-            });
+        if state.ended_processes.contains(&process) {
+            return;
         }
+
+        let id = self.id;
+        state.record(match self.outcome {
+            None if self.is_long => Event::Interrupted { id, process },
+            outcome => Event::Returned { id, process, outcome },
+        });
     }
 }

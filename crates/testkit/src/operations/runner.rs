@@ -124,9 +124,16 @@ impl<'a, S: Service> Runner<'a, S> {
 
         let mut state = self.trace.lock();
         let now = state.now();
-        let checked = state
+        let guarantees = self.service.guarantees();
+        let mut checked = state
             .liveness
-            .check(now, &observation, limits, self.service.guarantees().max_age);
+            .check(now, &observation, limits, guarantees.max_age);
+
+        if let Err(alarm) = &observation.health
+            && !self.service.states_fact(alarm)
+        {
+            checked = checked.and(state.liveness.check_alarm(now, alarm, guarantees.is_ordered));
+        }
         state.record(Event::Observed(observation));
         Ok(checked?)
     }

@@ -21,6 +21,8 @@ const FAILING_KEY: u64 = 0;
 const FAILING_KEYS: std::ops::Range<u64> = 1_000..2_200;
 /// For how many ticks an old release meets items that only the new one knows.
 const RELEASE_TICKS: u64 = 2;
+/// The keys of [`Trouble::Backlog`].
+const BACKLOG_KEYS: std::ops::Range<u64> = 3_000..3_800;
 
 /// Something that lasts until an operator steps in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +43,10 @@ pub enum Trouble {
     /// Calls fail until a [new release](super::Process::is_new_release) takes over, with another definition of
     /// the work. The old one is killed in the middle of its work.
     Release,
+    /// Every call asks to be repeated 10 s later. That is no failure.
+    Postponement,
+    /// 800 items arrive at once, and each of their calls takes a quarter of a tick. None fails.
+    Backlog,
 }
 
 /// The shape of a history of steady traffic.
@@ -56,7 +62,8 @@ pub struct Steady {
     pub items_per_tick: u64,
 }
 
-/// Declares a test for each [`Trouble`], which calls `$run`: a `fn(Trouble) -> Result<(), Failed>`.
+/// Declares a test for each [`Trouble`] that every service can meet, or for those listed after a colon. Each
+/// calls `$run`: a `fn(Trouble) -> Result<(), Failed>`.
 #[macro_export]
 macro_rules! steady_tests {
     ($run:ident) => {
@@ -89,23 +96,28 @@ impl Trouble {
         matches!(self, Self::FailingKey | Self::FailingKeys)
     }
 
+    /// Whether it is a trouble of the server, which a health check may report while work moves.
+    pub(super) fn is_of_server(self) -> bool {
+        matches!(self, Self::Outage | Self::FullServer | Self::Restore)
+    }
+
     /// Whether it makes the calls of an item with this key fail.
     pub(super) fn fails(self, key: Option<u64>) -> bool {
         match self {
             Self::FailingKey => key == Some(FAILING_KEY),
             Self::FailingKeys => key.is_some_and(|key| FAILING_KEYS.contains(&key)),
             Self::FailingHandler | Self::Release => true,
-            Self::Outage | Self::FullServer | Self::Restore => false,
+            Self::Outage | Self::FullServer | Self::Restore | Self::Postponement | Self::Backlog => false,
         }
     }
 
     /// The words by which a failed health check names it.
     pub(super) fn cause(self) -> &'static str {
         match self {
-            Self::FailingKey | Self::FailingKeys | Self::FailingHandler | Self::Release => HANDLER_FAILURE,
             Self::Outage => super::RequestError::Unavailable.as_str(),
             Self::FullServer => super::RequestError::Full.as_str(),
             Self::Restore => "lost",
+            _ => HANDLER_FAILURE,
         }
     }
 }
@@ -198,6 +210,13 @@ impl Generator<'_> {
         match trouble {
             Trouble::Outage => self.push(Operation::Inject(Fault::Restart)),
             Trouble::FailingKeys => self.add_append(FAILING_KEYS.map(|key| (key, Vec::new())).collect()),
+            Trouble::Backlog => {
+                let call = Call {
+                    work: Work::Sleep(self.steady.tick / 4),
+                    ..Call::DONE
+                };
+                self.add_append(BACKLOG_KEYS.map(|key| (key, vec![call; 2])).collect());
+            }
             _ => {}
         }
     }

@@ -83,6 +83,11 @@ pub(super) enum Event {
         process: usize,
         outcome: Option<Outcome>,
     },
+    /// A long call was dropped because its process stops.
+    Interrupted {
+        id: usize,
+        process: usize,
+    },
     /// A dead letter was found, some time after it was written.
     DeadLetterFound(DeadLetter),
 }
@@ -175,6 +180,13 @@ impl State {
         if self.trouble.is_some_and(|trouble| trouble.fails(key)) {
             return Call {
                 outcome: Outcome::Failed,
+                ..Call::DONE
+            };
+        }
+
+        if self.trouble == Some(Trouble::Postponement) {
+            return Call {
+                outcome: Outcome::Deferred(Duration::from_secs(10)),
                 ..Call::DONE
             };
         }
