@@ -10,7 +10,7 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result, Retry};
-
+use hashbrown::HashSet;
 use tokio::{
     task::AbortHandle,
     time::{Instant, timeout_at},
@@ -25,7 +25,6 @@ use crate::{
     consumer_state::{ConsumerState, Lifecycle},
     dead::shorten,
     driver::Driver,
-    health,
     telemetry::EntryOutcome,
 };
 
@@ -37,7 +36,8 @@ use crate::{
 ///
 /// One entry of each key is delivered at a time, in order. To handle many at once, set [`Options::parallel`],
 /// call `take` from several tasks, or handle the entries that it returns concurrently. Dropping the consumer
-/// leaves the group at once; other members receive the entries that are not acknowledged.
+/// leaves the group at once; other members receive the entries that are not acknowledged. Unlike
+/// [`close`](Self::close), that counts as a crash for the entries that you have taken.
 ///
 /// Each entry may be handled for as long as [`Options::ack_timeout`] says. The entries that one call returns
 /// share one timer, which restarts whenever one of them is acknowledged or fails.
@@ -117,7 +117,7 @@ impl Consumer {
             watchlist.add(&shared);
         }
 
-        let driver = Driver::new(Arc::clone(&shared), member, stream.name(), options);
+        let driver = Driver::new(Arc::clone(&shared), member, options);
         let driver = tokio::spawn(driver.run()).abort_handle();
         Ok(Self { shared, driver })
     }
@@ -306,7 +306,8 @@ impl Consumer {
     }
 
     /// Delivers an entry again after `delay`, also across restarts, without using one of its attempts. Others
-    /// of its key wait. This suits `Retry-After` and open circuits.
+    /// of its key wait. This suits `Retry-After` and open circuits. To give up at some point, look at
+    /// [`Delivery::postponements`].
     ///
     /// Returns `false` if this consumer no longer holds the entry.
     pub fn retry_after(&self, delivery: &Delivery, delay: Duration) -> bool {
@@ -361,6 +362,18 @@ impl Consumer {
             .start_timeouts(&tickets, self.shared.now());
     }
 
+    /// Notes that the caller keeps this entry for a retry of its own, so that the backlog of its key does not
+    /// fill the buffer.
+    pub(crate) fn block_key(&self, delivery: &Delivery) {
+        self.shared.queue.lock().block_lane(delivery.key_hash());
+    }
+
+    /// The number of entries that the consumer has fetched and not finished, and the hashes of their keys.
+    pub(crate) fn held_keys(&self) -> (u64, HashSet<u64>) {
+        let queue = self.shared.queue.lock();
+        (queue.len() as u64, queue.keys().collect())
+    }
+
     /// Waits until all earlier acknowledgements and failures are stored. While the backend fails, it keeps
     /// waiting. It does not wait for entries of partitions that the consumer has lost, which their new owner
     /// handles again.
@@ -411,14 +424,14 @@ impl Consumer {
         }
     }
 
-    /// The bytes that count towards [`Options::max_buffered_bytes`] now.
+    /// The size of the records that the consumer holds now. See [`Options::max_buffered_bytes`].
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.shared.queue.lock().buffered_bytes()
     }
 
-    /// Checks whether the consumer makes progress, without calling the backend. A key that waits for a retry
-    /// while others go on is no error.
+    /// Checks whether the consumer makes progress, without calling the backend. Entries that are postponed, queued
+    /// or still being handled are no error, and neither are keys that fail while others succeed.
     ///
     /// # Errors
     ///
@@ -426,21 +439,24 @@ impl Consumer {
     ///
     /// | when | kind |
     /// |---|---|
-    /// | the backend, the renewal of the lease, a partition, the stream of dead letters or the permits of its shaper have been failing for 3 s | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | the latest request to the backend, the dead letters or the permits of its shaper has failed | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | the lease ended 30 s ago, and the backend does not respond | `Unavailable` |
     /// | blocked keys fill the buffer | [`Overloaded`](ErrorKind::Overloaded) |
-    /// | entries are ready, and no handler has taken one for 5 minutes, or for a longer ack timeout | `Unavailable` |
-    /// | attempts fail, and no entry was finished for 5 minutes | `Unavailable` |
+    /// | attempts have kept failing for 30 s, without a success | `Unavailable` |
     /// | the consumer closes | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
         if self.shared.is_closing_or_closed() {
             return Err(self.closed_error("health"));
         }
-        health::check_progress(&self.shared)?;
-        health::check_handlers(&self.shared)
+
+        let shared = &self.shared;
+        shared.check_backend()?;
+        shared.queue.lock().check_progress(shared.backend, &shared.group)
     }
 
     /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves
-    /// the group. Entries that were only fetched go back to it without using an attempt.
+    /// the group. Entries that were only fetched go back to it without using an attempt. For entries that are still
+    /// being handled then, the stop counts neither as a failure nor as a crash.
     ///
     /// # Errors
     ///

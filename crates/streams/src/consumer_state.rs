@@ -17,7 +17,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::{
     Delivery, Options, Stream,
     algorithm::delivery_queue::{DeliveryQueue, Ownership},
-    health::Stalls,
+    health::Refusals,
     telemetry::Telemetry,
 };
 
@@ -27,6 +27,7 @@ pub(crate) struct ConsumerState {
     /// Whether members get their partitions by renewing a lease. If not, the servers assign them, at any
     /// time.
     pub(crate) has_leases: bool,
+    pub(crate) stream: Box<str>,
     pub(crate) group: Box<str>,
     pub(crate) ack_timeout: Duration,
     /// How long a revoked partition waits for its handlers.
@@ -48,7 +49,7 @@ pub(crate) struct ConsumerState {
     pub(crate) flushes_done: AtomicU64,
     pub(crate) lifecycle: Mutex<Lifecycle>,
     pub(crate) counts: Counts,
-    pub(crate) stalls: Stalls,
+    pub(crate) refusals: Refusals,
     pub(crate) telemetry: Telemetry,
     /// Time zero of the queue.
     origin: Instant,
@@ -61,6 +62,8 @@ pub(crate) enum Lifecycle {
     /// It was asked to end. A consumer that is dropped does not wait for its handlers.
     Closing {
         is_dropped: bool,
+        /// Whether this began with a call of `close`. A drop alone may be the unwinding of a handler's panic.
+        is_orderly: bool,
     },
     /// It has ended, with this result for [`Consumer::close`].
     Closed(Result<()>),
@@ -89,6 +92,7 @@ impl ConsumerState {
         Self {
             backend,
             has_leases: capability.leases,
+            stream: stream.name().into(),
             group: group.into(),
             ack_timeout: rules.ack_timeout,
             handover_timeout: options.handover_timeout(&capability),
@@ -102,7 +106,7 @@ impl ConsumerState {
             flushes_done: AtomicU64::new(0),
             lifecycle: Mutex::new(Lifecycle::Running),
             counts: Counts::default(),
-            stalls: Stalls::default(),
+            refusals: Refusals::default(),
             telemetry: Telemetry::new(backend, stream.name(), group),
             origin: Instant::now(),
         }
@@ -111,6 +115,10 @@ impl ConsumerState {
     /// The current time, as the queue counts it.
     pub(crate) fn now(&self) -> Time {
         self.time(Instant::now())
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.origin.elapsed()
     }
 
     /// Converts an instant to the time of the queue.
@@ -142,9 +150,15 @@ impl ConsumerState {
     fn stop(&self, is_dropped: bool) {
         let mut lifecycle = self.lifecycle.lock();
         match &mut *lifecycle {
-            Lifecycle::Running => *lifecycle = Lifecycle::Closing { is_dropped },
+            Lifecycle::Running => {
+                *lifecycle = Lifecycle::Closing {
+                    is_dropped,
+                    is_orderly: !is_dropped,
+                }
+            }
             Lifecycle::Closing {
                 is_dropped: was_dropped,
+                ..
             } => *was_dropped |= is_dropped,
             Lifecycle::Closed(_) => return,
         }

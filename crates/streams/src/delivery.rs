@@ -12,6 +12,7 @@ pub struct Delivery {
     pub(crate) record: Record,
     pub(crate) id: EntryId,
     pub(crate) attempt: u32,
+    pub(crate) postponements: u32,
     pub(crate) ticket: Ticket,
     /// Shared by the deliveries of a batch. When all of them are dropped, no outcome can come any more.
     pub(crate) _liveness: Arc<()>,
@@ -40,10 +41,19 @@ impl Delivery {
 
     /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had
     /// fetched the entry counts as an attempt, and a [postponed](crate::Consumer::retry_after) attempt does
-    /// not.
+    /// not. After an [orderly stop](crate::Consumer::close) has interrupted its handler, it is at least 2, but
+    /// further stops do not raise it.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt
+    }
+
+    /// How often this consumer has [postponed](crate::Consumer::retry_after) the entry, so that a handler can
+    /// give up. The count is kept in memory, and restarts at 0 in another consumer. For a limit that survives
+    /// restarts, use [`Record::with_max_age`].
+    #[must_use]
+    pub fn postponements(&self) -> u32 {
+        self.postponements
     }
 }
 

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, ErrorKind, Result};
+use backends::{Backoff, ErrorKind, Result, lease::usable_until};
 use tokio::{
     select,
     task::yield_now,
@@ -53,8 +53,6 @@ const MAX_UNSTORED_ACKS: usize = 4_096;
 pub(crate) struct Driver {
     shared: Arc<ConsumerState>,
     member: Box<dyn Member>,
-    /// The name of the stream.
-    stream: Box<str>,
     options: Options,
     dead_letters: Option<DeadLetterWriter>,
     /// The value of `flushes_requested` when the latest write of dead letters began.
@@ -99,17 +97,11 @@ enum Turn {
 }
 
 impl Driver {
-    pub(crate) fn new(
-        shared: Arc<ConsumerState>,
-        member: Box<dyn Member>,
-        stream: &str,
-        options: Options,
-    ) -> Self {
+    pub(crate) fn new(shared: Arc<ConsumerState>, member: Box<dyn Member>, options: Options) -> Self {
         let now = Instant::now();
         Self {
             shared,
             member,
-            stream: stream.into(),
             dead_letters: options.dead_letters.clone().map(DeadLetterWriter::new),
             flushes_at_letter_write: 0,
             flushes_with_letters_written: 0,
@@ -138,8 +130,8 @@ impl Driver {
                 Err(error) if error.kind() == ErrorKind::Closed => closed_error = Some(error),
                 Err(error) => {
                     self.shared.report_error(&error);
-                    let cause = format!("its backend fails: {error}");
-                    self.shared.stalls.failed(Activity::Exchange, cause);
+                    self.shared
+                        .refused(Activity::Exchange, format!("its backend fails: {error}"));
                     sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
                 }
             }
@@ -165,7 +157,7 @@ impl Driver {
         self.write_dead_letters().await;
 
         let has_more = self.exchange().await?;
-        self.shared.stalls.succeeded(Activity::Exchange);
+        self.shared.accepted(Activity::Exchange);
 
         let has_reread = self.reread().await;
         let has_released = self.release_partitions();
@@ -180,7 +172,7 @@ impl Driver {
 
     /// Whether the consumer was asked to close, and has nothing more to wait for.
     fn is_time_to_leave(&mut self) -> bool {
-        let Lifecycle::Closing { is_dropped } = *self.shared.lifecycle.lock() else {
+        let Lifecycle::Closing { is_dropped, .. } = *self.shared.lifecycle.lock() else {
             return false;
         };
 
@@ -210,11 +202,20 @@ impl Driver {
     /// Stores what is known about each entry that reached a handler, and leaves the group. Returns whether
     /// all of them were finished, and all is stored.
     async fn leave(&mut self) -> bool {
+        // If the consumer was not asked to end, someone has closed its stream, which is orderly too.
+        let is_orderly = !matches!(
+            *self.shared.lifecycle.lock(),
+            Lifecycle::Closing {
+                is_orderly: false,
+                ..
+            }
+        );
+
         let (was_interrupted, changes) = {
             let mut queue = self.shared.queue.lock();
             queue.set_assigned(&[]);
-            // Take all unfinished entries away from their handlers. Their attempts count.
-            let was_interrupted = queue.interrupt(|_| true);
+            // Take all unfinished entries away from their handlers.
+            let was_interrupted = queue.interrupt(|_| true, is_orderly);
             let changes = queue.take_changed_attempts();
             self.request.done.append(&mut queue.take_acks());
 
@@ -318,7 +319,8 @@ impl Driver {
 
         // `true` means that handlers had entries of these partitions, and have to stop.
         let was_interrupted = queue.drop_lost_partitions(&assignment.partitions);
-        let was_paused = queue.renew_lease(self.shared.time(now + usable_lease(self.options.lease)));
+        let was_paused = queue.renew_lease(self.shared.time(usable_until(now, self.options.lease)));
+        queue.settle_failures();
 
         if was_interrupted || was_paused {
             self.shared.interrupted.notify_waiters();
@@ -365,20 +367,18 @@ impl Driver {
         let flushes = self.shared.flushes_requested.load(Ordering::Acquire);
         let entries = self.shared.queue.lock().dead();
         if entries.is_empty() {
-            self.shared.stalls.succeeded(Activity::DeadLetters);
+            self.shared.accepted(Activity::DeadLetters);
         }
         if entries.is_empty() || writer.is_backing_off() {
             return;
         }
 
-        let cause = "the stream of its dead letters does not answer";
-        self.shared.stalls.begun(Activity::DeadLetters, cause);
         self.flushes_at_letter_write = flushes;
         // Wait no longer than the time between two heartbeats. A slower write goes on in the background, and
         // a later turn finishes it.
         let max_wait = self.options.lease / HEARTBEATS_PER_LEASE;
         writer
-            .write(entries, &self.stream, &self.shared.group, max_wait)
+            .write(entries, &self.shared.stream, &self.shared.group, max_wait)
             .await;
         self.finish_dead_letters();
     }
@@ -415,10 +415,10 @@ impl Driver {
         }
 
         if entries.iter().all(|(_, is_written)| *is_written) && !entries.is_empty() {
-            self.shared.stalls.succeeded(Activity::DeadLetters);
+            self.shared.accepted(Activity::DeadLetters);
         } else if let Some(error) = errors.last() {
             let cause = format!("its dead letters are refused: {error}");
-            self.shared.stalls.failed(Activity::DeadLetters, cause);
+            self.shared.refused(Activity::DeadLetters, cause);
         }
     }
 
@@ -467,9 +467,9 @@ impl Driver {
         match self.request.done.first() {
             Some(id) => {
                 let cause = format!("partition {} does not store acknowledgements", id.partition);
-                self.shared.stalls.failed(Activity::Acks, cause);
+                self.shared.refused(Activity::Acks, cause);
             }
-            None => self.shared.stalls.succeeded(Activity::Acks),
+            None => self.shared.accepted(Activity::Acks),
         }
         let has_more = !fetched.entries.is_empty() || !self.request.again.is_empty();
 
@@ -566,7 +566,8 @@ impl Driver {
                 self.options.drain
             };
 
-            if now >= revoked.since + timeout && queue.interrupt(|partition| partition == revoked.partition) {
+            let is_revoked = |partition| partition == revoked.partition;
+            if now >= revoked.since + timeout && queue.interrupt(is_revoked, true) {
                 self.shared.interrupted.notify_waiters();
             }
         }
@@ -617,9 +618,4 @@ async fn write_finished(writer: &mut Option<DeadLetterWriter>) {
         Some(writer) => writer.finished().await,
         None => pending().await,
     }
-}
-
-/// A tenth of a lease is left for clocks that run at different rates.
-fn usable_lease(lease: Duration) -> Duration {
-    lease - lease / 10
 }

@@ -16,9 +16,11 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{
+    Error, ErrorKind, Result, Retry,
+    health::{Progress, Refusal},
+};
 use clock::{Clock, PreciseClock, WallClock};
-use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -27,18 +29,18 @@ use tokio::{
 };
 
 use crate::{
-    Consumer, Options, Record, Stream, consumer_state::ConsumerState, record::NO_KEY_HASH, telemetry,
+    Consumer, Options, Record, Stream, algorithm::delivery_queue::progress_key,
+    consumer_state::ConsumerState, telemetry,
 };
 
 mod audit;
 mod counted;
-mod health;
+mod ledger;
 mod live;
 mod replay;
 mod schedule;
 
-use counted::CountedHints;
-use health::Failures;
+use ledger::{Hint, Ledger};
 use live::LatencyMeans;
 
 /// The receiver of messages: another service, a node, a queue.
@@ -139,20 +141,15 @@ struct Inner<T> {
     settings: HandoffBuilder,
     /// Identifies this run. The header `hint-run` of a hint is this text, followed by the number of the hint.
     run: Box<str>,
-    /// The numbers of this run's hints that still count in `hints_per_key` and in the bytes. A hint is *released*
-    /// when it is taken out of both, which must happen only once.
-    counted: Mutex<CountedHints>,
-    /// The number of waiting hints of each key, by the hash of the key, in `SHARDS` maps. The hash 0 stands
-    /// for a message without a key, which is not counted here.
-    hints_per_key: Box<[Mutex<HashMap<u64, u32>>]>,
-    /// The hashes of the keys that may have inherited hints; `None` while they are unknown.
-    inherited_keys: Mutex<Option<HashSet<u64>>>,
+    /// Change its hints only through [`Inner::update`].
+    ledger: Mutex<Ledger>,
     /// When a message that is refused as a hint may next probe the target.
     next_live_probe: Mutex<Instant>,
-    failures: Failures,
+    /// The results of deliveries. A live message that fails is left out, because its hint is tried at once.
+    progress: Progress,
+    /// The result of the latest message that had to be stored.
+    refusal: Refusal,
     state: CachePadded<State>,
-    /// When the oldest hint was written, in milliseconds since 1970; 0 without hints.
-    oldest_hint_millis: AtomicU64,
     /// Notified when the last hint is gone.
     drained: Notify,
     latencies: LatencyMeans,
@@ -163,11 +160,8 @@ struct Inner<T> {
 #[derive(Debug, Default)]
 struct State {
     is_target_down: AtomicBool,
-    /// Number of hints, including those that are reserved and not stored yet.
+    /// A copy of [`Ledger::len`], so that messages take no lock while there are no hints.
     pending: AtomicU64,
-    /// Number of the pending hints that are from earlier runs. While their keys are unknown, every
-    /// message waits.
-    inherited: AtomicU64,
 }
 
 /// Aligned to cache lines of its own, so that writes of a replay to neighbouring fields do not slow down live
@@ -193,10 +187,6 @@ struct Counts {
     refused: AtomicU64,
     rejected: AtomicU64,
     lost: AtomicU64,
-    bytes: AtomicU64,
-    /// While these two are equal, every counted hint has been stored.
-    reservations_begun: AtomicU64,
-    reservations_ended: AtomicU64,
 }
 
 /// The group whose members replay hints.
@@ -209,7 +199,6 @@ const CREATED_HEADER: &str = "hint-at";
 const TTL_HEADER: &str = "hint-lasts";
 /// The run that wrote it, and its number in that run.
 const RUN_HEADER: &str = "hint-run";
-const SHARDS: u64 = 64;
 /// Acknowledgements of hints are stored together, to reduce the load that a replay puts on the disk.
 const LINGER: Duration = Duration::from_millis(50);
 /// Hints that are read ahead.
@@ -280,6 +269,8 @@ impl HandoffBuilder {
             .prefetch(PREFETCH);
         // The replay holds hints for as long as their target is down, so a handover must not wait for it.
         options.handover = Some(Duration::ZERO);
+        // For the same reason, the hints that it holds count towards the size of the buffer.
+        options.rules.limits_bytes_in_flight = true;
 
         let consumer = Consumer::join(&hints, GROUP, options).await?;
         let inherited = hints.waiting(GROUP).await?;
@@ -290,17 +281,14 @@ impl HandoffBuilder {
             hints: Arc::new(hints),
             settings: self,
             run: format!("{now:x}-{:x}-", std::process::id()).into(),
-            counted: Mutex::default(),
-            hints_per_key: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            inherited_keys: Mutex::default(),
+            ledger: Mutex::new(Ledger::new(inherited)),
             next_live_probe: Mutex::new(Instant::now()),
-            failures: Failures::default(),
+            progress: Progress::default(),
+            refusal: Refusal::default(),
             state: CachePadded(State {
                 is_target_down: AtomicBool::new(false),
                 pending: inherited.into(),
-                inherited: inherited.into(),
             }),
-            oldest_hint_millis: AtomicU64::new(0),
             drained: Notify::new(),
             latencies: LatencyMeans::default(),
             counts: Counts::default(),
@@ -340,39 +328,40 @@ impl<T: Target> Handoff<T> {
         let key_hash = record.key_hash();
 
         let mut untried = None;
-        let reservation = if let Some(reservation) = shared.reserve_if_waiting(key_hash) {
+        if shared.must_wait(key_hash) {
             untried = Some(record.clone());
-            reservation
         } else {
-            match shared.deliver_live(&record).await {
+            match shared.deliver_live(&record, key_hash).await {
                 Ok(()) => return Ok(Sent::Delivered),
                 Err(error) if error.retry() == Retry::Never => return Err(error),
-                Err(_) => {
-                    // The target is unavailable, so this message becomes a hint, and later ones wait too.
-                    shared.state.is_target_down.store(true, Ordering::Release);
-                    shared.reserve(key_hash)
-                }
+                // The target is unavailable, so this message becomes a hint, and later ones wait too.
+                Err(_) => shared.state.is_target_down.store(true, Ordering::Release),
             }
-        };
-
-        let stored = shared.store_hint(record, reservation).await;
-        shared.failures.note_hint(&stored);
-
-        if let Err(error) = &stored {
-            // Without new hints, only those of a failing key would probe the target, and it would stay down.
-            if let Some(record) = untried
-                && error.retry() != Retry::Ambiguous
-                && shared.may_probe(key_hash)
-                && shared.deliver_live(&record).await.is_ok()
-            {
-                return Ok(Sent::Delivered);
-            }
-
-            shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
-            telemetry::hint(shared.hints.name(), "rejected");
         }
 
-        stored.map(|()| Sent::Hinted)
+        let Err(error) = shared.store_hint(record, key_hash).await else {
+            return Ok(Sent::Hinted);
+        };
+
+        // Without new hints, only those of a failing key would probe the target, and it would stay down.
+        if let Some(record) = untried
+            && error.retry() != Retry::Ambiguous
+            && shared.may_probe(key_hash)
+            && shared.deliver_live(&record, key_hash).await.is_ok()
+        {
+            return Ok(Sent::Delivered);
+        }
+
+        // An invalid message, such as one that is too large, says nothing about the next one.
+        if error.kind() != ErrorKind::Invalid {
+            let text = format!("hints are refused: {error}");
+            let refusal = Error::new(error.kind(), error.backend(), "health", text);
+            shared.refusal.refused(self.consumer.uptime(), &refusal);
+        }
+
+        shared.counts.rejected.fetch_add(1, Ordering::Relaxed);
+        telemetry::hint(shared.hints.name(), "rejected");
+        Err(error)
     }
 
     /// Checks whether messages get through, without calling the target or the stream. A key that fails while
@@ -384,12 +373,11 @@ impl<T: Target> Handoff<T> {
     ///
     /// | when | kind |
     /// |---|---|
-    /// | hints wait, and every delivery has failed for 30 s | [`Unavailable`](ErrorKind::Unavailable) |
-    /// | the stream of hints has been failing for 3 s | `Unavailable` |
-    /// | the latest hint was refused, within the last 30 s | that of the refusal |
+    /// | hints wait, and deliveries have kept failing for 30 s, without a success | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | the latest request to the stream of hints has failed | `Unavailable` |
+    /// | the latest message could not be stored, within the last 30 s | that of the refusal |
     /// | the stream of hints was closed | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
-        let Inner { failures, .. } = &*self.shared;
         let backend = self.consumer.backend;
         if self.consumer.is_closing_or_closed() {
             return Err(Error::new(
@@ -400,11 +388,9 @@ impl<T: Target> Handoff<T> {
             ));
         }
 
-        if self.waiting() > 0 {
-            failures.check_target(backend, self.shared.answered())?;
-        }
-        crate::health::check_progress(&self.consumer)?;
-        failures.check_hints()
+        self.shared.progress.check(backend, "the handoff")?;
+        self.consumer.check_backend()?;
+        self.shared.refusal.check(self.consumer.uptime())
     }
 
     /// Whether the target counts as unavailable: a message has failed, and none has succeeded since. Further
@@ -455,7 +441,7 @@ impl<T: Target> Handoff<T> {
             refused: counts.refused.load(Ordering::Relaxed),
             rejected: counts.rejected.load(Ordering::Relaxed),
             lost: counts.lost.load(Ordering::Relaxed),
-            bytes: counts.bytes.load(Ordering::Relaxed),
+            bytes: self.shared.ledger.lock().bytes(),
         }
     }
 
@@ -472,117 +458,63 @@ impl<T> Drop for Handoff<T> {
     }
 }
 
-/// Counts a message as a hint before it is stored, so that later messages of its key queue behind it. It also
-/// reserves the bytes of the hint. Both are released on drop, unless the message was stored.
-struct KeyReservation<'a, T> {
+/// A hint that is being appended. If the call is dropped, it counts as not stored.
+struct Append<'a, T> {
     shared: &'a Inner<T>,
-    /// The number of the hint in this run.
-    number: u64,
-    /// [`NO_KEY_HASH`] for a message without a key.
-    key_hash: u64,
-    bytes: u64,
+    hint: Hint,
     is_stored: bool,
 }
 
-impl<'a, T> KeyReservation<'a, T> {
-    fn new(shared: &'a Inner<T>, key_hash: u64) -> Self {
-        let number = shared.counted.lock().add();
-        Self {
-            shared,
-            number,
-            key_hash,
-            bytes: 0,
-            is_stored: false,
-        }
-    }
-
-    /// Reserves space, and returns how many bytes other hints had reserved before.
-    fn reserve_bytes(&mut self, bytes: u64) -> u64 {
-        self.bytes += bytes;
-        self.shared.counts.bytes.fetch_add(bytes, Ordering::AcqRel)
-    }
-
-    /// Called when the hint is stored. Its replay then releases the reservation.
-    fn mark_stored(mut self) {
-        self.is_stored = true;
-    }
-}
-
-impl<T> Drop for KeyReservation<'_, T> {
+impl<T> Drop for Append<'_, T> {
     fn drop(&mut self) {
-        // A failed append may have stored the hint anyway, and the replay may have released it already.
-        if !self.is_stored && self.shared.release(self.number, self.key_hash, self.bytes) {
-            self.shared.remove_hints(1);
-        }
         self.shared
-            .counts
-            .reservations_ended
-            .fetch_add(1, Ordering::SeqCst);
+            .update(|ledger| ledger.end_append(self.hint, self.is_stored));
     }
 }
 
 impl<T: Target> Inner<T> {
     /// Delivers a message at once. A success is counted, and may be a sample of the latency.
-    async fn deliver_live(&self, record: &Record) -> Result<()> {
+    async fn deliver_live(&self, record: &Record, key_hash: u64) -> Result<()> {
         let start = self
             .latencies
             .begin(self.counts.delivered.load(Ordering::Relaxed));
-        if let Err(error) = self.target.deliver(record).await {
-            if error.retry() != Retry::Never {
-                self.failures.note_failed_delivery(&error, self.answered());
-            }
-            return Err(error);
-        }
+        self.target.deliver(record).await?;
 
         self.mark_target_up();
         self.latencies.end(start);
-        self.counts.delivered.fetch_add(1, Ordering::Relaxed);
+        let number = self.counts.delivered.fetch_add(1, Ordering::Relaxed);
+        self.progress.succeeded(&progress_key(key_hash, number));
+        self.refusal.accepted();
         Ok(())
     }
 }
 
 impl<T> Inner<T> {
-    /// Reserves a hint if the message has to wait: the target is down, or its key may have
-    /// hints. `None` means that the message may be delivered at once.
-    fn reserve_if_waiting(&self, key_hash: u64) -> Option<KeyReservation<'_, T>> {
-        if self.state.pending.load(Ordering::Acquire) == 0 {
-            // Without hints, the message itself probes the target.
-            return None;
-        }
+    /// Changes the ledger, and publishes the number of its hints.
+    fn update<R>(&self, change: impl FnOnce(&mut Ledger) -> R) -> R {
+        let mut ledger = self.ledger.lock();
+        let result = change(&mut ledger);
 
-        if self.state.is_target_down.load(Ordering::Acquire) || self.may_have_inherited(key_hash) {
-            return Some(self.reserve(key_hash));
+        self.state.pending.store(ledger.len(), Ordering::Release);
+        if ledger.len() == 0 {
+            self.progress.settled();
+            self.drained.notify_waiters();
         }
-
-        // A message without a key has no order to keep.
-        if key_hash == NO_KEY_HASH {
-            return None;
-        }
-
-        let mut keys = self.shard(key_hash).lock();
-        // A key without hints has no entry, so its message does not wait.
-        let hint_count = keys.get_mut(&key_hash)?;
-        self.counts.reservations_begun.fetch_add(1, Ordering::SeqCst);
-        *hint_count += 1;
-        drop(keys);
-        self.state.pending.fetch_add(1, Ordering::AcqRel);
-        Some(KeyReservation::new(self, key_hash))
+        result
     }
 
-    /// Whether an earlier run may have left hints of this key.
-    fn may_have_inherited(&self, key_hash: u64) -> bool {
-        self.state.inherited.load(Ordering::Acquire) > 0
-            && self
-                .inherited_keys
-                .lock()
-                .as_ref()
-                .is_none_or(|keys| keys.contains(&key_hash))
+    /// Whether a message has to become a hint, because the target is down or its key may have hints.
+    fn must_wait(&self, key_hash: u64) -> bool {
+        // Without hints, the message itself probes the target.
+        self.state.pending.load(Ordering::Acquire) > 0
+            && (self.state.is_target_down.load(Ordering::Acquire)
+                || self.ledger.lock().may_have_key(key_hash))
     }
 
     /// Whether a message may be delivered although the target is down: it overtakes no hint, and no other one
     /// has just tried.
     fn may_probe(&self, key_hash: u64) -> bool {
-        if self.may_have_inherited(key_hash) || self.shard(key_hash).lock().contains_key(&key_hash) {
+        if self.ledger.lock().may_have_key(key_hash) {
             return false;
         }
 
@@ -609,109 +541,46 @@ impl<T> Inner<T> {
         answers.iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
-    /// Reserves a hint for a message that has to be stored.
-    fn reserve(&self, key_hash: u64) -> KeyReservation<'_, T> {
-        self.counts.reservations_begun.fetch_add(1, Ordering::SeqCst);
-
-        // Count first: other calls look at the keys only while there are hints.
-        self.state.pending.fetch_add(1, Ordering::AcqRel);
-        if key_hash != NO_KEY_HASH {
-            *self.shard(key_hash).lock().entry(key_hash).or_default() += 1;
-        }
-        KeyReservation::new(self, key_hash)
-    }
-
-    /// Releases the key and the bytes of a hint of this run. Returns `false` if they were released
-    /// already.
-    fn release(&self, number: u64, key_hash: u64, bytes: u64) -> bool {
-        let was_counted = self.counted.lock().remove(number);
-        if was_counted {
-            self.release_key(key_hash);
-            self.counts.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        }
-        was_counted
-    }
-
-    fn release_key(&self, key_hash: u64) {
-        if key_hash == NO_KEY_HASH {
-            return;
-        }
-
-        let mut keys = self.shard(key_hash).lock();
-        if let Some(count) = keys.get_mut(&key_hash) {
-            *count -= 1;
-            if *count == 0 {
-                keys.remove(&key_hash);
-            }
-        }
-    }
-
-    /// Lowers the number of hints by `count`, and wakes the callers of `drained` if none is left.
-    fn remove_hints(&self, count: u64) {
-        let pending = &self.state.pending;
-        let before = pending.fetch_update(Ordering::AcqRel, Ordering::Acquire, |pending| {
-            Some(pending.saturating_sub(count))
-        });
-
-        // The update always succeeds, and returns the previous number.
-        if before.is_ok_and(|before| before <= count) {
-            self.oldest_hint_millis.store(0, Ordering::Release);
-            self.drained.notify_waiters();
-        }
-    }
-
-    fn shard(&self, key_hash: u64) -> &Mutex<HashMap<u64, u32>> {
-        &self.hints_per_key[(key_hash % SHARDS) as usize]
-    }
-
     /// Milliseconds since 1970.
     fn now(&self) -> u64 {
         self.settings.clock.now().as_micros() / 1_000
     }
 
     /// Stores a message as a hint.
-    async fn store_hint(&self, record: Record, mut reservation: KeyReservation<'_, T>) -> Result<()> {
+    async fn store_hint(&self, record: Record, key_hash: u64) -> Result<()> {
         let now = self.now();
-        // The headers that make the message a hint do not count, so the replay later releases the same size.
-        let size = record.size_if(|name| !name.starts_with(PREFIX)) as u64;
-        let refusal = |kind, text: &str| Error::new(kind, self.hints.capability().backend, "hint", text);
-        // The first hint sets the time of the oldest one. For any later one the exchange fails, and returns
-        // that time.
-        let oldest = self
-            .oldest_hint_millis
-            .compare_exchange(0, now, Ordering::AcqRel, Ordering::Acquire);
+        let bytes = hint_bytes(&record);
+        let refusal =
+            |(kind, text): (ErrorKind, &str)| Error::new(kind, self.hints.capability().backend, "hint", text);
 
-        // A return with an error drops the reservation, which releases the key and the bytes.
-        if oldest.is_err_and(|oldest| now.saturating_sub(oldest) > millis(self.settings.window)) {
-            let text = "the target has been unavailable for longer than hints are kept";
-            return Err(refusal(ErrorKind::Unavailable, text));
-        }
-
-        let other_bytes = reservation.reserve_bytes(size);
-        // Hints of earlier runs are assumed to be as large as this one.
-        let inherited_bytes = self.state.inherited.load(Ordering::Acquire).saturating_mul(size);
-        if other_bytes.saturating_add(size).saturating_add(inherited_bytes) > self.settings.bytes {
-            return Err(refusal(
-                ErrorKind::Overloaded,
-                "there is no room for more hints for the target",
-            ));
-        }
+        let reserved = self.update(|ledger| ledger.reserve(key_hash, bytes, now, &self.settings));
+        let mut append = Append {
+            shared: self,
+            hint: reserved.map_err(refusal)?,
+            is_stored: false,
+        };
 
         let hint = record
             .with_header(CREATED_HEADER, now.to_string())
             .with_header(TTL_HEADER, millis(self.settings.expiry).to_string())
-            .with_header(RUN_HEADER, format!("{}{}", self.run, reservation.number));
+            .with_header(RUN_HEADER, format!("{}{}", self.run, append.hint.number));
 
         match self.hints.append(vec![hint]).await.pop() {
             Some(stored) => stored?,
-            None => return Err(refusal(ErrorKind::Corrupt, "the stream gave no receipt")),
+            None => return Err(refusal((ErrorKind::Corrupt, "the stream gave no receipt"))),
         };
 
-        reservation.mark_stored();
+        append.is_stored = true;
+        self.refusal.accepted();
         self.counts.hinted.fetch_add(1, Ordering::Relaxed);
         telemetry::hint(self.hints.name(), "hinted");
         Ok(())
     }
+}
+
+/// The size of a message, which is the same with and without the headers that make it a hint.
+fn hint_bytes(record: &Record) -> u64 {
+    record.size_if(|name| !name.starts_with(PREFIX)) as u64
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -82,6 +82,7 @@ pub mod redis;
 mod relay;
 mod run;
 pub mod shaper;
+mod span;
 mod store;
 mod telemetry;
 

@@ -49,6 +49,7 @@ impl Default for Options {
                 prefetch: 4_096,
                 max_buffered: 262_144,
                 max_buffered_bytes: MAX_BUFFERED_BYTES,
+                limits_bytes_in_flight: false,
                 can_reread: false,
                 jitter_span: 1,
                 retry: RetryPolicy {
@@ -103,16 +104,16 @@ impl Options {
     }
 
     /// Maximum size of the records that a consumer holds, in bytes; 128 MiB by default. A fetch is sized by the
-    /// recent records, so larger ones can exceed the limit once.
+    /// recent records, so larger ones can exceed the limit once. The default limit does not count the records that
+    /// you have taken, so a batch can have any size. A limit that you set counts them too.
     ///
     /// Beyond half of it, records that cannot be delivered yet stay on the backend, and take 48 bytes each
     /// here. If even these fill the buffer, other keys wait, and [`Consumer::health`](crate::Consumer::health)
     /// says so. A backend that cannot [read records again](crate::backend::Reread) has no limit by default.
-    pub fn max_buffered_bytes(self, bytes: usize) -> Self {
-        Self {
-            max_buffered_bytes: Some(bytes.max(1)),
-            ..self
-        }
+    pub fn max_buffered_bytes(mut self, bytes: usize) -> Self {
+        self.max_buffered_bytes = Some(bytes.max(1));
+        self.rules.limits_bytes_in_flight = true;
+        self
     }
 
     /// How often an entry may fail before it goes to the dead letters; 5 by default. Without a stream for
@@ -123,7 +124,8 @@ impl Options {
     }
 
     /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms
-    /// and 30 s by default. Jitter lengthens each pause by up to a quarter, within `max`. The end of a pause is stored with the group, so it holds across restarts.
+    /// and 30 s by default. [`Consumer::process`](crate::Consumer::process) adds jitter, which lengthens each pause
+    /// by up to a quarter, within `max`. The end of a pause is stored with the group, so it holds across restarts.
     pub fn retry_backoff(mut self, first: Duration, max: Duration) -> Self {
         self.rules.retry.first_pause = first;
         self.rules.retry.max_pause = max.max(first);

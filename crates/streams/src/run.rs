@@ -49,7 +49,8 @@ impl Consumer {
     ///
     /// `?` converts any error to a [`HandlerError`]. An [`Error`](crate::Error) among its sources keeps its
     /// meaning. [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same
-    /// time, all with different keys.
+    /// time, all with different keys. With the feature `tracing`, each call runs in the span
+    /// `patterns.streams.handle`, which has the record's header `traceparent` as a field.
     ///
     /// ```
     /// use streams::{Consumer, Delivery, HandlerResult, Memory, Options, Record, Stream};
@@ -103,6 +104,7 @@ impl Consumer {
     where
         Fut: Future<Output = HandlerResult>,
     {
+        self.shared.queue.lock().enable_jitter();
         self.run_loop(stop, handle, Self::report_handler_error).await
     }
 
@@ -202,7 +204,7 @@ impl<'a> Attempt<'a> {
         // the task, so the timer is `unconstrained`.
         let result = tokio::select! {
             biased;
-            result = catch_panic(async { handle(delivery.clone()).await }) => Some(result),
+            result = consumer.shared.instrument(delivery, catch_panic(async { handle(delivery.clone()).await })) => Some(result),
             () = unconstrained(self.expired(interrupted)) => None,
         };
 

@@ -4,7 +4,8 @@
 //! - An attempt counts when a handler gets the record. Nothing is stored for a first attempt, so a record
 //!   that succeeds at once costs no more than its acknowledgement. Each later attempt is stored before it
 //!   starts, and each failure when it is reported.
-//! - A consumer that stops returns the records that no handler got as they were.
+//! - A consumer that stops returns the records that no handler got as they were. If it has to interrupt a
+//!   handler, that is neither a failure nor a crash.
 //! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
 //!   attempt, but no failure. A crash makes the group give up a record only if it happens in the last
 //!   attempt. A consumer runs one such attempt at a time, so a record that crashes it takes no other record
@@ -38,7 +39,7 @@ pub(super) enum Status {
     /// There was none.
     #[default]
     New = 0,
-    /// It failed or was postponed.
+    /// It failed, was postponed, or was interrupted by an orderly stop.
     Waiting = 1,
     /// It has started, and has no outcome yet. A consumer that loads this status knows that the consumer
     /// which made the attempt ended before it could report one.
@@ -158,6 +159,20 @@ impl Attempts {
             status,
             due: Time::ZERO,
             ..self
+        }
+    }
+
+    /// The state after an orderly stop has interrupted the next attempt, which is taken back. A first attempt
+    /// keeps its number, because a higher one is how the next handler learns that the work may have begun.
+    pub(crate) fn stopped(self) -> Self {
+        if self.count > 0 {
+            return self.due_now();
+        }
+
+        Self {
+            count: 1,
+            status: Status::Waiting,
+            ..Self::default()
         }
     }
 

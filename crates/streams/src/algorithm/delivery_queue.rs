@@ -2,13 +2,19 @@
 //! given up. It does no I/O: the consumer's background task, the *driver*, stores its acknowledgements and
 //! changed attempts.
 //!
-//! | a fetched entry waits in | until |
-//! |---|---|
-//! | the *lane* of its key | the previous entry of that key is done; if memory is short, only [its id](backlog) waits |
-//! | `ready` | a handler takes it |
-//! | `in_flight` | the handler reports an outcome with the entry's [`Ticket`], or times out |
-//! | `retries`, after a failure | its pause is over, and its next attempt is stored |
-//! | `dead`, after its last attempt | it is written to the dead letters |
+//! ```text
+//! push ─► lane ◄──── unloaded, read again ────► backlog      only the id stays in memory
+//!          │ the earlier entries of its key are done
+//!          ├─ it has earlier attempts ──► retries ◄──────┐   a pause, then the next attempt is stored
+//!          ▼                                 │           │
+//!        ready ─ take ─► in_flight ◄─ take ──┘           │
+//!                          ├─ fail, postpone, time out ──┘
+//!                          ├─ reject, last failure ─► dead ─ the letter is written ─┐
+//!                          └─ ack ─► acks ◄─────────────────────────────────────────┘
+//! ```
+//!
+//! An entry that has expired goes to `dead` instead of a handler. An entry in any state leaves the queue when its
+//! partition is lost, or its key is dropped. `check_invariants` in the tests recounts these collections.
 //!
 //! An entry is *in progress* from when it leaves its lane until it is done, and *in flight* only while a
 //! handler has it. It is delivered *early* if an earlier one of its key is still in flight.
@@ -36,12 +42,16 @@ mod early;
 mod in_flight;
 mod lane;
 mod lease;
+mod outcomes;
 mod retries;
 
 pub(crate) use backlog::Loaded;
+use backlog::Usage;
 use in_flight::{InFlight, TimedOut};
 use lane::{IdentityHasher, Lane};
 pub(crate) use lease::Ownership;
+use outcomes::Outcomes;
+pub(crate) use outcomes::progress_key;
 use retries::Retries;
 
 /// The entries that a consumer holds.
@@ -65,6 +75,8 @@ pub(crate) struct DeliveryQueue {
     /// Keys whose next entries may be delivered early. Some may no longer qualify.
     early_keys: VecDeque<u64>,
     retries: Retries,
+    /// Whether the pauses after failures get jitter.
+    has_jitter: bool,
     /// Attempts that have changed, and have to be stored.
     changed_attempts: BTreeMap<EntryId, Attempts>,
     /// Entries that were given up, until they are in the dead letters.
@@ -74,14 +86,10 @@ pub(crate) struct DeliveryQueue {
     timed_out: Vec<(EntryId, u32)>,
     /// When `tick` next looks for handlers that have exceeded their time limit.
     next_timeout_check: Time,
-    /// Number of entries in all these collections.
-    buffered: usize,
-    /// The size of their records.
-    loaded_bytes: usize,
+    /// What all these collections take.
+    usage: Usage,
     /// The size of recent records, by which fetches are limited.
     typical_bytes: usize,
-    /// The number of entries in the backlogs of the lanes. They are not `buffered`.
-    backlog_len: usize,
     /// Since when the buffer has been full of entries, and the activity count of `in_flight` at that time.
     full_since: Option<(Time, u64)>,
     /// Keys whose next entry is in their backlog.
@@ -90,11 +98,7 @@ pub(crate) struct DeliveryQueue {
     unloaded_retries: VecDeque<QueuedEntry>,
     /// The time of the latest call that has told it.
     now: Time,
-    /// The latest time at which a handler was at work, or had nothing to do.
-    attended_at: Time,
-    /// The first attempt without success since an entry was last finished, and the reason of the latest one.
-    failing_since: Option<Time>,
-    last_failure: String,
+    outcomes: Outcomes,
     /// Acknowledgements that the driver has not taken yet.
     acks: Vec<EntryId>,
     /// The number of acknowledgements that are not stored yet, including those that the driver has taken.
@@ -110,10 +114,12 @@ pub(crate) struct Rules {
     pub(crate) max_buffered: usize,
     /// Maximum size of these entries in bytes.
     pub(crate) max_buffered_bytes: usize,
+    /// Whether that size includes the entries in flight.
+    pub(crate) limits_bytes_in_flight: bool,
     /// Whether the backend can read records again, so that those which wait need not stay in memory.
     pub(crate) can_reread: bool,
     pub(crate) retry: RetryPolicy,
-    /// How many neighbouring entries get the same jitter; 0 for no jitter.
+    /// How many neighbouring entries get the same jitter.
     pub(crate) jitter_span: u64,
     /// How long an entry may be handled before it counts as failed. The time of an entry starts when the
     /// previous one of the same `take` is finished.
@@ -152,6 +158,10 @@ struct QueuedEntry {
     expires: Time,
     /// If not, `record` has only the key.
     is_loaded: bool,
+    /// When it first failed in this consumer, or [`NEVER`].
+    failing_since: Time,
+    /// How often a handler of this consumer has postponed it.
+    postponements: u32,
 }
 
 /// An entry that was given up.
@@ -179,25 +189,26 @@ impl DeliveryQueue {
             lanes: HashMap::default(),
             early_keys: VecDeque::new(),
             retries: Retries::new(rules.retry),
+            has_jitter: false,
             changed_attempts: BTreeMap::new(),
             dead: VecDeque::new(),
             in_flight: InFlight::default(),
             timed_out: Vec::new(),
             next_timeout_check: Time::ZERO,
-            buffered: 0,
-            loaded_bytes: 0,
+            usage: Usage::default(),
             typical_bytes: backlog::ASSUMED_RECORD_BYTES,
-            backlog_len: 0,
             full_since: None,
             starved_keys: VecDeque::new(),
             unloaded_retries: VecDeque::new(),
             now: Time::ZERO,
-            attended_at: Time::ZERO,
-            failing_since: None,
-            last_failure: String::new(),
+            outcomes: Outcomes::default(),
             acks: Vec::new(),
             unstored_acks: 0,
         }
+    }
+
+    pub(crate) fn enable_jitter(&mut self) {
+        self.has_jitter = true;
     }
 
     /// How many entries to fetch; 0 while a fetch would bring too few.
@@ -260,7 +271,6 @@ impl DeliveryQueue {
         }
 
         self.now = now;
-        self.attended_at = now;
         let batch = self.in_flight.begin_batch(now, mode.ack_timeout);
         let mut taken = Vec::with_capacity(max.min(self.ready.len()));
 
@@ -334,6 +344,7 @@ impl DeliveryQueue {
         let Some(item) = self.end_delivery(ticket) else {
             return false;
         };
+        self.outcomes.succeeded(&item, self.now);
         self.finish(&item);
         true
     }
@@ -344,13 +355,17 @@ impl DeliveryQueue {
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.end_delivery(ticket)?;
         self.now = now;
-        self.failing_since.get_or_insert(now);
-        reason.clone_into(&mut self.last_failure);
 
         item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
-        if !matches!(outcome, Outcome::Postponed(_)) && self.rules.jitter_span > 0 {
-            let seed = jitter_seed(item.id, self.rules.jitter_span);
-            item.attempts = item.attempts.with_jitter(seed, now, &self.rules.retry);
+        if let Outcome::Postponed(delay) = outcome {
+            // Only the queue itself postpones without a delay.
+            item.postponements = item.postponements.saturating_add(u32::from(!delay.is_zero()));
+        } else {
+            self.outcomes.failed(&mut item, now, reason);
+            if self.has_jitter {
+                let seed = jitter_seed(item.id, self.rules.jitter_span);
+                item.attempts = item.attempts.with_jitter(seed, now, &self.rules.retry);
+            }
         }
         self.changed_attempts.insert(item.id, item.attempts);
 
@@ -396,10 +411,6 @@ impl DeliveryQueue {
     /// number of the latter.
     pub(crate) fn tick(&mut self, now: Time) -> u64 {
         self.now = now;
-        if !self.is_ready() || !self.is_idle() {
-            self.attended_at = now;
-        }
-
         for item in self.retries.tick(now) {
             self.resume(item);
         }
@@ -528,20 +539,24 @@ impl DeliveryQueue {
     /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there
     /// were any.
     pub(crate) fn drop_lost_partitions(&mut self, partitions: &[u32]) -> bool {
-        let was_any_interrupted = self.interrupt(|partition| !partitions.contains(&partition));
+        let was_any_interrupted = self.interrupt(|partition| !partitions.contains(&partition), false);
         self.changed_attempts
             .retain(|id, _| partitions.contains(&id.partition));
         was_any_interrupted
     }
 
     /// Takes the entries of the affected partitions away from their handlers, and drops their unwritten dead
-    /// letters. The interrupted attempts count. Returns whether any handler was interrupted.
-    pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool) -> bool {
+    /// letters. Unless this `is_orderly`, the attempts count as crashes. Returns whether any handler was interrupted.
+    pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool, is_orderly: bool) -> bool {
         let interrupted = self.in_flight.take_back(|item| is_affected(item.id.partition));
         for item in &interrupted {
             self.retries.ended(item);
-            self.changed_attempts
-                .insert(item.id, item.attempts.started(&self.rules.retry));
+            let attempts = if is_orderly {
+                item.attempts.stopped()
+            } else {
+                item.attempts.started(&self.rules.retry)
+            };
+            self.changed_attempts.insert(item.id, attempts);
             self.forget(item);
         }
 
@@ -591,20 +606,11 @@ impl DeliveryQueue {
             return 0;
         }
 
-        // The entries that have failed may be among those that go.
-        self.failing_since = None;
         let is_assigned = |item: &QueuedEntry| partitions.contains(&item.id.partition);
-        let buffered_before = self.buffered;
+        let len_before = self.len();
 
         for lane in self.lanes.values_mut() {
-            for item in lane.waiting.extract(|item| !is_assigned(item)) {
-                self.buffered -= 1;
-                self.loaded_bytes -= item.record.size();
-            }
-            self.backlog_len -= lane
-                .backlog
-                .extract(|entry| !partitions.contains(&entry.id.partition))
-                .len();
+            lane.remove_waiting(|id| !partitions.contains(&id.partition), &mut self.usage);
         }
         self.remove_empty_lanes();
 
@@ -619,7 +625,7 @@ impl DeliveryQueue {
             self.forget(item);
         }
 
-        buffered_before - self.buffered
+        len_before - self.len()
     }
 
     /// Queues an entry that is the first of its key.
@@ -642,7 +648,9 @@ impl DeliveryQueue {
         } else if item.expires <= self.now {
             self.give_up(item, EXPIRY_REASON);
         } else {
-            self.retries.push_due(item);
+            let key = item.key_hash;
+            let slot = self.retries.push_due(item);
+            self.note_retry_slot(key, slot);
         }
     }
 
@@ -665,15 +673,13 @@ impl DeliveryQueue {
         if !item.attempts.is_new() {
             self.changed_attempts.remove(&item.id);
         }
-        self.failing_since = None;
         self.queue_ack(item.id);
         self.forget(item);
     }
 
     /// Removes an entry that was in progress.
     fn forget(&mut self, item: &QueuedEntry) {
-        self.buffered -= 1;
-        self.loaded_bytes -= item.record.size();
+        self.usage.remove(item);
         self.advance_lane(item.key_hash);
     }
 
@@ -738,7 +744,7 @@ impl DeadEntry {
 
 backends::impl_debug!(DeliveryQueue {
     partitions: assigned,
-    buffered,
+    buffered: usage.entries,
     ready: ready.len()
 });
 

@@ -14,6 +14,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         a_clean_stop_costs_fetched_records_no_attempt,
+        a_stop_during_a_long_job_is_no_crash,
         pauses_survive_a_stop_and_a_crash,
         failures_add_up_across_consumers,
         a_postponed_record_comes_in_time_with_all_its_attempts,
@@ -38,6 +39,19 @@ async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
     }
 
     assert_eq!(expect_ok(fixture.stream.waiting("g").await), 0);
+}
+
+async fn a_stop_during_a_long_job_is_no_crash(fixture: Fixture) {
+    fixture.append(keys(1, 1)).await;
+    let options = options().attempts(1).drain(Duration::ZERO);
+    let options = options.dead_letters(Arc::clone(&fixture.dead));
+
+    // Two crashes would make the record a dead letter.
+    for attempt in [1, 2, 2] {
+        let consumer = fixture.join_with("g", options.clone()).await;
+        assert_eq!(take_one(&consumer).await.attempt(), attempt);
+        assert_eq!(kind_of(consumer.close().await), ErrorKind::Timeout);
+    }
 }
 
 async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {

@@ -45,7 +45,7 @@ impl Driver {
             let mut queue = self.shared.queue.lock();
             for entry in entries.by_ref().take(PUSH_BATCH) {
                 let attempts = self.load_attempts(&entry);
-                match dead::for_group(entry.record, &self.stream, &self.shared.group) {
+                match dead::for_group(entry.record, &self.shared.stream, &self.shared.group) {
                     Ok(record) => queue.push(entry.place, self.load(record), attempts),
                     // A command, or a dead letter that was sent back to another group. No handler gets it.
                     Err(record) => {
@@ -78,7 +78,7 @@ impl Driver {
 
         let ids = self.shared.queue.lock().wanted_records();
         let Some(reader) = self.member.rereader().filter(|_| !ids.is_empty()) else {
-            self.shared.stalls.succeeded(Activity::Reread);
+            self.shared.accepted(Activity::Reread);
             return false;
         };
 
@@ -87,16 +87,16 @@ impl Driver {
             Err(error) => {
                 self.shared.report_error(&error);
                 let cause = format!("the backlog of a key cannot be read: {error}");
-                self.shared.stalls.failed(Activity::Reread, cause);
+                self.shared.refused(Activity::Reread, cause);
                 self.next_reread = Some(Instant::now() + MAX_BACKOFF);
                 return false;
             }
         };
-        self.shared.stalls.succeeded(Activity::Reread);
+        self.shared.accepted(Activity::Reread);
 
         let found = records.into_iter().map(|(id, record)| {
-            let record =
-                record.and_then(|record| dead::for_group(record, &self.stream, &self.shared.group).ok());
+            let record = record
+                .and_then(|record| dead::for_group(record, &self.shared.stream, &self.shared.group).ok());
             (id, record.map(|record| self.load(record)))
         });
         let found = found.collect();

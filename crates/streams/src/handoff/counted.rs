@@ -8,9 +8,10 @@
 use hashbrown::HashMap;
 
 /// A set of mostly consecutive numbers, at about two bits each.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct CountedHints {
     next: u64,
+    len: u64,
     /// Bitmaps of 64 numbers each, by `number / 64`. None of them is empty.
     words: HashMap<u64, u64>,
 }
@@ -20,6 +21,7 @@ impl CountedHints {
     pub(super) fn add(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
+        self.len += 1;
 
         *self.words.entry(number / 64).or_default() |= 1 << (number % 64);
         number
@@ -34,6 +36,7 @@ impl CountedHints {
         let bit = 1 << (number % 64);
         let was_counted = *word & bit != 0;
 
+        self.len -= u64::from(was_counted);
         *word &= !bit;
         if *word == 0 {
             self.words.remove(&(number / 64));
@@ -41,16 +44,18 @@ impl CountedHints {
         was_counted
     }
 
-    /// Removes the hints of `others`, and returns how many of them were still counted.
-    pub(super) fn remove_all(&mut self, others: &Self) -> u64 {
-        let mut removed = 0;
-        self.words.retain(|index, word| {
-            let common = *word & others.words.get(index).copied().unwrap_or(0);
-            removed += u64::from(common.count_ones());
-            *word &= !common;
-            *word != 0
-        });
-        removed
+    /// Removes all hints. Their numbers are not used again.
+    pub(super) fn clear(&mut self) {
+        self.len = 0;
+        self.words.clear();
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    pub(super) fn next_number(&self) -> u64 {
+        self.next
     }
 }
 

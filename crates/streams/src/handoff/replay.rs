@@ -4,8 +4,7 @@
 //! target directly, have become slower. Hints from an earlier run of the process are *inherited*.
 //!
 //! A `ReplayThrottle` chooses the size of each batch and the pause after it, and a `Schedule` keeps the hints
-//! that have failed. `state.pending` counts all waiting hints, and `state.inherited` the inherited ones among
-//! them.
+//! that have failed.
 
 use std::{future::pending, sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -18,10 +17,16 @@ use tokio::{
 };
 
 use super::{
-    CREATED_HEADER, Inner, PREFIX, RUN_HEADER, TTL_HEADER, Target, millis, monotonic_nanos,
+    CREATED_HEADER, Inner, PREFIX, RUN_HEADER, TTL_HEADER, Target, hint_bytes,
+    ledger::{Hint, Ledger},
+    millis, monotonic_nanos,
     schedule::{Attempt, Purpose, Schedule},
 };
-use crate::{Consumer, Delivery, algorithm::replay::ReplayThrottle, telemetry};
+use crate::{
+    Consumer, Delivery,
+    algorithm::{delivery_queue::progress_key, replay::ReplayThrottle},
+    telemetry,
+};
 
 /// Resolution of timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
@@ -45,8 +50,8 @@ struct Replay<'a, T> {
     next_audit: Instant,
     /// Whether no hint has come since the last audit.
     is_idle: bool,
-    /// How many reservations had ended at the last audit.
-    audited_reservations: u64,
+    /// The version of the ledger at the last audit.
+    audited_version: Option<u64>,
 }
 
 /// The untried hints that were started together.
@@ -135,7 +140,7 @@ impl<'a, T: Target> Replay<'a, T> {
             owed_pause: Duration::ZERO,
             next_audit: now + IDLE_TIMEOUT,
             is_idle: true,
-            audited_reservations: 0,
+            audited_version: Some(0),
         }
     }
 
@@ -160,8 +165,13 @@ impl<'a, T: Target> Replay<'a, T> {
         self.is_idle = false;
 
         let is_down = self.shared.state.is_target_down.load(Ordering::Acquire);
+        // 0 stands for a missing header.
+        let created = hints.iter().map(|hint| numeric_header(hint, CREATED_HEADER));
+        if let Some(oldest) = created.filter(|millis| *millis > 0).min() {
+            self.shared.ledger.lock().note_age(oldest);
+        }
+
         for hint in hints {
-            self.shared.update_oldest(numeric_header(&hint, CREATED_HEADER));
             self.schedule.add(hint, is_down);
         }
     }
@@ -222,12 +232,7 @@ impl<'a, T: Target> Replay<'a, T> {
             }
 
             if outcome == Outcome::Failed {
-                // The backlog of its key must not fill the buffer.
-                self.consumer
-                    .shared
-                    .queue
-                    .lock()
-                    .block_lane(attempt.hint.key_hash());
+                self.consumer.block_key(&attempt.hint);
                 self.schedule.fail(attempt, now);
             } else {
                 self.schedule.end(attempt.purpose, now);
@@ -235,19 +240,13 @@ impl<'a, T: Target> Replay<'a, T> {
             }
         }
 
-        let count = self.shared.release_delivered(self.consumer, &done);
-        if count == 0 {
-            return;
-        }
-
-        if self.shared.state.pending.load(Ordering::Acquire) <= count {
-            // These are the last hints, so `remove_hints` will wake the callers of `Handoff::drained`. They
-            // may rely on stored acknowledgements, so store those first. If that fails, a hint may at worst
-            // be delivered again.
+        if self.shared.release_delivered(self.consumer, &done) {
+            // These were the last hints. The callers of `Handoff::drained` may rely on stored acknowledgements,
+            // so store those before waking them. If that fails, a hint may at worst be delivered again.
             let _ = timeout(IDLE_TIMEOUT, self.consumer.flush()).await;
             self.shared.latencies.set_replaying(false);
+            self.shared.update(Ledger::flushed);
         }
-        self.shared.remove_hints(count);
     }
 
     /// Any answer shows that the target is up. It is down if a witness has failed, and nothing else has been
@@ -301,7 +300,8 @@ impl<'a, T: Target> Replay<'a, T> {
             return;
         }
 
-        let state = &self.shared.state;
+        let has_hints = self.shared.state.pending.load(Ordering::Acquire) > 0;
+        let has_inherited = self.shared.ledger.lock().has_inherited();
         let is_caught_up = self.batch.is_none() && !self.schedule.has_untried();
         if self.is_idle && is_caught_up {
             // The next replay starts slowly again.
@@ -310,17 +310,17 @@ impl<'a, T: Target> Replay<'a, T> {
         }
 
         if self.schedule.is_empty() {
-            if self.is_idle && state.pending.load(Ordering::Acquire) > 0 {
-                self.shared.forget_missing_hints(self.audited_reservations).await;
+            if let Some(version) = self.audited_version.filter(|_| self.is_idle && has_hints) {
+                self.shared.forget_missing_hints(self.consumer, version).await;
             }
-        } else if is_caught_up && state.inherited.load(Ordering::Acquire) > 0 {
+        } else if is_caught_up && has_inherited {
             // The stream counts a hint until its acknowledgement is stored.
             let _ = timeout(IDLE_TIMEOUT, self.consumer.flush()).await;
             self.shared.find_inherited_keys(self.consumer).await;
         }
 
         self.is_idle = true;
-        self.audited_reservations = self.shared.counts.reservations_ended.load(Ordering::SeqCst);
+        self.audited_version = self.shared.ledger.lock().version();
         self.next_audit = Instant::now() + IDLE_TIMEOUT;
     }
 }
@@ -373,7 +373,7 @@ impl<T: Target> Inner<T> {
         let answered = self.answered();
         // A hint that the consumer has fetched again may have been delivered, and later ones of its key too.
         let outcome = if consumer.may_handle(&attempt.hint).await && consumer.extend(&attempt.hint) {
-            self.deliver_hint(&attempt.hint).await
+            self.deliver_hint(consumer, &attempt.hint).await
         } else {
             Outcome::Revoked
         };
@@ -387,7 +387,7 @@ impl<T: Target> Inner<T> {
     }
 
     /// Delivers a hint unless it has expired.
-    async fn deliver_hint(&self, hint: &Delivery) -> Outcome {
+    async fn deliver_hint(&self, consumer: &Consumer, hint: &Delivery) -> Outcome {
         let created_millis = numeric_header(hint, CREATED_HEADER);
         // The setting may have changed since the hint was written. The shorter time applies.
         let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.settings.expiry));
@@ -401,10 +401,10 @@ impl<T: Target> Inner<T> {
         }
 
         // The target gets the original message, without the headers that the handoff has added.
-        let delivered: Result<()> = self
-            .target
-            .deliver(&hint.record().clone().without_headers(PREFIX))
-            .await;
+        let message = hint.record().clone().without_headers(PREFIX);
+        let call = async { self.target.deliver(&message).await };
+        let delivered = consumer.shared.instrument(hint, call).await;
+        let key = progress_key(hint.key_hash(), hint.id());
         let counts = &self.counts;
 
         match delivered {
@@ -417,49 +417,33 @@ impl<T: Target> Inner<T> {
                 telemetry::hint_lost(self.hints.name(), hint.id(), "refused", &error);
             }
             Err(error) => {
-                self.failures.note_failed_delivery(&error, self.answered());
+                self.progress.failed(consumer.shared.uptime(), &key, error);
                 return Outcome::Failed;
             }
         }
 
+        self.progress.succeeded(&key);
         Outcome::Answered
     }
 
-    /// Lowers the time of the oldest hint to `created_millis`. The time for which new hints are accepted
-    /// counts from the oldest one, also after a restart.
-    fn update_oldest(&self, created_millis: u64) {
-        let oldest = self.oldest_hint_millis.load(Ordering::Acquire);
-        // 0 means that no time is set.
-        if oldest == 0 || created_millis < oldest {
-            self.oldest_hint_millis.store(created_millis, Ordering::Release);
-        }
-    }
-
-    /// Acknowledges delivered hints, and releases their keys. Returns by how many the number of waiting hints
-    /// has to fall: a hint that was delivered twice counts once.
-    fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> u64 {
-        let mut of_this_run = 0;
+    /// Acknowledges delivered hints, and releases their keys. Returns whether they were the last.
+    fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> bool {
+        let mut own = Vec::with_capacity(hints.len());
         let mut inherited = 0;
         for hint in hints {
             let is_acknowledged = consumer.ack(hint);
             match self.number_in_this_run(hint) {
-                Some(number) => {
-                    // The same size as was reserved when the hint was stored: without the added headers.
-                    let bytes = hint.size_if(|name| !name.starts_with(PREFIX)) as u64;
-                    of_this_run += u64::from(self.release(number, hint.key_hash(), bytes));
-                }
+                Some(number) => own.push(Hint {
+                    number,
+                    key_hash: hint.key_hash(),
+                    bytes: hint_bytes(hint),
+                }),
                 // After a late acknowledgement, the hint comes again, and is counted then.
                 None => inherited += u64::from(is_acknowledged),
             }
         }
 
-        // The count began as an estimate, so keep it from going below zero. Only the replay changes it, so
-        // it stays the same between the load and the subtraction.
-        let inherited = inherited.min(self.state.inherited.load(Ordering::Acquire));
-        if inherited > 0 {
-            self.state.inherited.fetch_sub(inherited, Ordering::AcqRel);
-        }
-        of_this_run + inherited
+        self.update(|ledger| ledger.release(&own, inherited))
     }
 
     /// The number of a hint; `None` if it is from an earlier run.

@@ -198,19 +198,21 @@ impl<P: Permits> Feeder<P> {
 
     /// Leases a window, and repeats that after errors; `None` once the permits are closed.
     async fn lease(&self, length: Duration) -> Option<(Time, Time)> {
-        let stalls = &self.consumer.shared.stalls;
-        stalls.begun(Activity::Permits, "the permits of its shaper do not answer");
+        let consumer = &self.consumer.shared;
 
         loop {
             match self.permits.lease(length).await {
                 Ok(window) => {
-                    stalls.succeeded(Activity::Permits);
+                    consumer.accepted(Activity::Permits);
                     return Some(window);
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 // Nothing departs without permits.
                 Err(error) => {
-                    stalls.failed(Activity::Permits, format!("its shaper gets no permits: {error}"));
+                    consumer.refused(
+                        Activity::Permits,
+                        format_args!("its shaper gets no permits: {error}"),
+                    );
                     sleep(POLL_INTERVAL).await;
                 }
             }

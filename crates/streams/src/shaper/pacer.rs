@@ -125,7 +125,9 @@ impl Pacer {
             let Some(now) = departure else { continue };
 
             self.slots.record_departure(now);
-            let should_ack = sink(&entry, Time::from_nanos(now));
+            let should_ack = self
+                .consumer
+                .in_span(&entry, || sink(&entry, Time::from_nanos(now)));
             self.shared.departed.fetch_add(1, Ordering::Relaxed);
 
             // The entry has come from the first batch, which stays until the next entry is needed.

@@ -3,11 +3,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use streams::{Consumer, Delivery, ErrorKind, HandlerError, Memory, Options, Record, Stream};
+use streams::{
+    Capability, Consumer, Delivery, EntryId, HandlerError, Memory, Options, Record, Result, Stream,
+    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member, Reread, RereadRecord},
+};
 use testkit::SplitMix64;
 use tokio::time::{Instant, timeout};
 
@@ -50,6 +57,27 @@ async fn a_maximum_age_bounds_the_backlog_of_an_endpoint_that_is_gone() {
         "{:?}",
         consumer.stats()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_can_give_up_after_some_postponements() {
+    let hooks = Memory::new("hooks");
+    hooks.append(vec![Record::new("hook").with_key("busy"); 2]).await;
+    let consumer = Consumer::join(&hooks, "g", options()).await.unwrap();
+
+    let calls = Mutex::new(Vec::new());
+    let handle = async |delivery: Delivery| {
+        calls.lock().push((delivery.attempt(), delivery.postponements()));
+        match delivery.postponements() {
+            0 | 1 => Err(HandlerError::transient("429").with_retry_after(MINUTE)),
+            _ if delivery.attempt() == 1 => Err("503".into()),
+            _ => Err(HandlerError::permanent("it stays busy")),
+        }
+    };
+    consumer.process_until(pass(HOUR), handle).await.unwrap();
+
+    assert_eq!(calls.into_inner(), [(1, 0), (1, 1), (1, 2), (2, 2)].repeat(2));
+    assert_eq!(consumer.stats().dead, 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -193,80 +221,123 @@ async fn a_small_buffer_changes_neither_the_order_nor_the_attempts() {
     }
 }
 
+/// Each record fails at once, or has expired, while the backlog behind it is far larger than the buffer.
 #[tokio::test(start_paused = true)]
-async fn health_names_a_buffer_that_blocked_keys_have_filled() {
-    let orders = Memory::new("orders");
-    orders
-        .append(
-            (0..20)
-                .map(|key| Record::new("paid").with_key(key.to_string()))
-                .collect(),
-        )
-        .await;
-    let consumer = Consumer::join(&orders, "g", options().prefetch(10).max_buffered(10))
-        .await
-        .unwrap();
+async fn the_records_of_a_failing_backlog_are_read_about_twice() {
+    const COUNT: usize = 600;
 
-    let mut taken = Vec::new();
-    while taken.len() < 10 {
-        taken.extend(consumer.take(10).await.unwrap());
-    }
-    orders.health().await.unwrap();
-    for delivery in &taken {
-        consumer.retry_after(delivery, HOUR);
-    }
+    for (key_count, max_age, failures) in [(1, HOUR, 1), (7, HOUR, 1), (1, Duration::ZERO, 1), (1, HOUR, 5)] {
+        let hooks = Counted::new(Memory::with_capacity("hooks", 1, COUNT));
+        let hook = |number: usize| {
+            let record = Record::new(vec![0; 100]).with_key((number % key_count).to_string());
+            record.with_max_age(max_age)
+        };
+        hooks.append((0..COUNT).map(hook).collect()).await;
 
-    let error = orders.health().await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Overloaded);
-    assert!(
-        error
-            .to_string()
-            .contains("group g is stalled: its buffer is full"),
-        "{error}"
-    );
+        let options = options().prefetch(64).max_buffered_bytes(40_000);
+        let consumer = Consumer::join(&hooks, "g", options).await.unwrap();
+        let handle = async |delivery: Delivery| {
+            if delivery.id().position.1.is_multiple_of(failures) {
+                return Err(HandlerError::permanent("410"));
+            }
+            Ok(())
+        };
+        consumer.process_until(pass(MINUTE), handle).await.unwrap();
+
+        assert_eq!(hooks.waiting("g").await.unwrap(), 0);
+        let rereads = hooks.rereads.load(Ordering::Relaxed);
+        let max = if failures == 1 { COUNT * 5 / 4 } else { 2 * COUNT };
+        assert!(
+            (1..=max).contains(&rereads),
+            "{key_count} {max_age:?} {failures}: {rereads}"
+        );
+    }
 }
 
-#[tokio::test(start_paused = true)]
-async fn health_names_records_that_no_handler_takes() {
-    let orders = Memory::new("orders");
-    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
-    pass(10 * MINUTE).await;
-    orders.append_one(Record::new("paid")).await.unwrap();
-    pass(MINUTE).await;
-    orders.health().await.unwrap();
-
-    pass(5 * MINUTE).await;
-    let error = orders.health().await.unwrap_err();
-    assert!(error.to_string().contains("no handler takes them"), "{error}");
-
-    consumer.ack_all(&consumer.take(1).await.unwrap());
-    orders.health().await.unwrap();
+/// A stream or a member that counts the records which are read again.
+#[derive(Debug)]
+struct Counted<T> {
+    inner: T,
+    rereads: Arc<AtomicUsize>,
 }
 
-#[tokio::test(start_paused = true)]
-async fn health_has_the_error_with_which_every_attempt_fails() {
-    let orders = Memory::new("orders");
-    orders.append_one(Record::new("paid")).await.unwrap();
-    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+/// A member that several threads may refer to.
+type SharedMember = tokio::sync::Mutex<Box<dyn Member>>;
 
-    let start = Instant::now();
-    let handle = async |_| {
-        if start.elapsed() < 10 * MINUTE {
-            return Err("the bank is down".into());
+impl Counted<Memory> {
+    fn new(inner: Memory) -> Self {
+        Self {
+            inner,
+            rereads: Arc::default(),
         }
-        Ok(())
-    };
+    }
+}
 
-    let watch = async {
-        pass(6 * MINUTE).await;
-        let error = consumer.health().unwrap_err();
-        assert!(error.to_string().contains("the bank is down"), "{error}");
-        orders.health().await.unwrap();
+impl Stream for Counted<Memory> {
+    fn capability(&self) -> Capability {
+        self.inner.capability()
+    }
 
-        pass(6 * MINUTE).await;
-        consumer.health().unwrap();
-    };
-    consumer.process_until(watch, handle).await.unwrap();
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        self.inner.append(records).await
+    }
+
+    async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
+        Ok(Box::new(Counted {
+            inner: SharedMember::new(self.inner.join(group, lease).await?),
+            rereads: Arc::clone(&self.rereads),
+        }))
+    }
+
+    async fn waiting(&self, group: &str) -> Result<u64> {
+        self.inner.waiting(group).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        self.inner.health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.inner.close().await
+    }
+}
+
+impl Member for Counted<SharedMember> {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        self.inner.get_mut().beat(given_up)
+    }
+
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+        self.inner.get_mut().exchange(request)
+    }
+
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        self.inner.get_mut().wait()
+    }
+
+    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
+        self.inner.get_mut().leave()
+    }
+
+    fn rereader(&self) -> Option<&dyn Reread> {
+        Some(self)
+    }
+}
+
+impl Reread for Counted<SharedMember> {
+    fn reread<'a>(&'a self, ids: &'a [EntryId]) -> BoxFuture<'a, Result<Vec<RereadRecord>>> {
+        Box::pin(async move {
+            let member = self.inner.lock().await;
+            let reader = member.rereader().unwrap();
+            let records = reader.reread(ids).await?;
+            self.rereads.fetch_add(records.len(), Ordering::Relaxed);
+            Ok(records)
+        })
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -293,3 +293,28 @@ async fn health_names_an_outage_that_is_probed_gently() {
     assert_eq!(shop.got().len(), 1_000);
     handoff.health().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn health_passes_again_with_the_first_message_that_gets_through() {
+    let shop = Shop::default();
+    let handoff = build(Handoff::builder().max_bytes(1), &shop, &Memory::new("hints")).await;
+
+    shop.close(true);
+    handoff.send(message("k", "order")).await.unwrap_err();
+    assert_eq!(handoff.health().unwrap_err().kind(), ErrorKind::Overloaded);
+
+    shop.close(false);
+    handoff.send(message("k", "order")).await.unwrap();
+    handoff.health().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_failing_key_is_no_outage_while_the_others_are_quiet() {
+    let shop = Shop::default();
+    let handoff = build(Handoff::builder(), &shop, &Memory::new("hints")).await;
+    handoff.send(message("other", "fine")).await.unwrap();
+    handoff.send(message("stuck", "stuck for 0")).await.unwrap();
+
+    sleep(Duration::from_secs(120)).await;
+    handoff.health().unwrap();
+}

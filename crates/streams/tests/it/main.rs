@@ -7,6 +7,7 @@ mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 mod handoff;
+mod health;
 mod inbox;
 mod letters;
 mod longest;

@@ -134,6 +134,113 @@ async fn a_consumer_that_stops_finishes_what_it_handles() {
     assert_eq!((count.load(Relaxed), orders.waiting("g").await.unwrap()), (3, 7));
 }
 
+#[tokio::test(start_paused = true)]
+async fn orderly_stops_give_up_no_long_job_but_crashes_and_drops_do() {
+    for (ending, expected_attempts) in [
+        ("close", &[1, 2, 2, 2, 2, 2, 2][..]),
+        ("close and drop", &[1, 2, 2, 2, 2, 2, 2]),
+        ("drop", &[1, 2, 3]),
+        ("crash", &[1, 2, 3]),
+    ] {
+        let jobs = Memory::new("jobs");
+        jobs.append_one(order("convert")).await.unwrap();
+        let options = Options::new().attempts(3).dead_letters(Memory::new("dead"));
+        let attempts = Mutex::new(Vec::new());
+        let convert = async |delivery: Delivery| {
+            attempts.lock().push(delivery.attempt());
+            pending().await
+        };
+
+        for _ in 0..7 {
+            let consumer = Consumer::join(&jobs, "g", options.clone()).await.unwrap();
+            // The stop begins after 10 s, and waits for the handler for another 5 s.
+            let seconds = match ending {
+                "close" => 20,
+                "close and drop" => 12,
+                _ => 9,
+            };
+            let run = consumer.process_until(pass(10), &convert);
+            let _ = timeout(Duration::from_secs(seconds), run).await;
+
+            if ending == "crash" {
+                consumer.abandon();
+            }
+        }
+
+        assert_eq!(*attempts.lock(), expected_attempts, "{ending}");
+        let is_kept = jobs.waiting("g").await.unwrap() == 1;
+        assert_eq!(is_kept, ending.starts_with("close"), "{ending}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_orderly_stop_erases_no_crash() {
+    let jobs = Memory::new("jobs");
+    jobs.append_one(order("convert")).await.unwrap();
+    let options = Options::new().attempts(2).dead_letters(Memory::new("dead"));
+
+    for (attempt, is_crash) in [(1, true), (2, false), (2, true)] {
+        let consumer = Consumer::join(&jobs, "g", options.clone()).await.unwrap();
+        let taken = timeout(Duration::from_secs(10), consumer.take(1)).await;
+        assert_eq!(taken.unwrap().unwrap()[0].attempt(), attempt);
+        if is_crash {
+            consumer.abandon();
+        } else {
+            consumer.close().await.unwrap_err();
+        }
+    }
+
+    let last = Consumer::join(&jobs, "g", options).await.unwrap();
+    pass(10).await;
+    assert_eq!(last.stats().dead, 1);
+}
+
+/// The batch is larger than the default limit of the buffer. A limit that was set covers it.
+#[tokio::test(start_paused = true)]
+async fn a_loop_may_collect_a_batch_of_any_size() {
+    let upload = Record::new(vec![0; 1 << 20]);
+
+    for (options, is_complete) in [
+        (Options::new(), true),
+        (Options::new().max_buffered_bytes(128 << 20), false),
+    ] {
+        let uploads = Memory::new("uploads");
+        uploads.append(vec![upload.clone(); 300]).await;
+        let consumer = Consumer::join(&uploads, "g", options.prefetch(16)).await.unwrap();
+
+        let mut batch = Vec::new();
+        let collect = async {
+            while batch.len() < 300 {
+                batch.extend(consumer.take(300).await.unwrap());
+            }
+        };
+        assert_eq!(
+            timeout(Duration::from_secs(10), collect).await.is_ok(),
+            is_complete
+        );
+    }
+}
+
+/// Only `process` adds jitter.
+#[tokio::test(start_paused = true)]
+async fn the_pauses_after_run_and_fail_are_exact() {
+    let orders = Memory::new("orders");
+    orders.append_one(order("a")).await.unwrap();
+    let options = Options::new().retry_backoff(Duration::from_secs(100), Duration::from_secs(1_000));
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+    let start = Instant::now();
+    consumer.fail(&consumer.take(1).await.unwrap()[0], "down");
+
+    let seconds = Mutex::new(Vec::new());
+    let handle = async |_| {
+        seconds.lock().push(start.elapsed().as_secs());
+        Err("down")
+    };
+    consumer.run_until(pass(900), handle).await.unwrap();
+    assert_eq!(seconds.into_inner(), [100, 300, 700]);
+}
+
 /// One record has one result, also on a backend that is chosen at run time, and in a task.
 #[tokio::test]
 async fn one_record_is_appended_anywhere() {

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use streams::{Consumer, Memory, Options, Record, Stream, metrics};
+use streams::{
+    Consumer, Error, Handoff, Memory, Options, Record, Result, Shaper, Stream, handoff::Target, metrics,
+    shaper::LocalPermits,
+};
+use tokio::sync::Notify;
 
 /// Fails an entry, and does not finish its second attempt, after which it is a dead letter.
 async fn fail_twice() {
@@ -63,6 +67,100 @@ async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
         assert!(line.contains(level) && line.contains(rest), "{line}");
         assert!(
             line.contains("stream=\"orders\" group=\"billing\" place=0/"),
+            "{line}"
+        );
+    }
+}
+
+/// A target that takes only hints.
+#[derive(Debug)]
+struct Flaky(std::sync::Once);
+
+impl Target for Flaky {
+    async fn deliver(&self, _: &Record) -> Result<()> {
+        let mut result = Ok(());
+        self.0.call_once(|| result = Err(Error::transient("down")));
+        result.inspect(|()| tracing::info!("called by replay"))
+    }
+}
+
+#[tokio::test]
+async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
+    const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    let folder = testkit::Scratch::new().unwrap();
+    let path = folder.path().join("log");
+    let file = Arc::new(fs::File::create(&path).unwrap());
+    let subscriber = || {
+        tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_max_level(tracing::Level::DEBUG)
+    };
+
+    // With a single subscriber, threads without one would decide for all whether a span is created.
+    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
+    let dispatch = tracing::Dispatch::new(subscriber().with_writer(file).finish());
+    let _guard = tracing::dispatcher::set_default(&dispatch);
+
+    let record = Record::new("paid").with_header("traceparent", TRACEPARENT);
+    let join = async |records| {
+        let orders = Memory::new("orders");
+        orders.append(records).await;
+        Consumer::join(&orders, "billing", Options::new()).await.unwrap()
+    };
+    let called = Arc::new(Notify::new());
+    let call = |caller: &str| {
+        tracing::info!("called by {caller}");
+        called.notify_one();
+    };
+
+    let consumer = join(vec![record.clone()]).await;
+    let handle = async |_| {
+        tokio::task::yield_now().await;
+        call("process");
+        Ok(())
+    };
+    consumer.process_until(called.notified(), handle).await.unwrap();
+
+    let consumer = join(vec![Record::new("paid")]).await;
+    let handle = |_| {
+        call("run");
+        async { Ok::<_, Error>(()) }
+    };
+    consumer.run_until(called.notified(), handle).await.unwrap();
+
+    let handoff = Handoff::builder().build(Flaky(std::sync::Once::new()), Memory::new("hints"));
+    let handoff = handoff.await.unwrap();
+    handoff.send(record.clone()).await.unwrap();
+    handoff.drained().await;
+
+    // The first departure gives the subscriber to the thread of the shaper.
+    let departed = Arc::clone(&called);
+    let mut guard = None;
+    let sink = move |_: &streams::Delivery, _| {
+        if guard.is_none() {
+            guard = Some(tracing::dispatcher::set_default(&dispatch));
+        } else {
+            tracing::info!("called by shaper");
+            departed.notify_one();
+        }
+        true
+    };
+    let consumer = join(vec![record; 2]).await;
+    let shaper = Shaper::start(consumer, LocalPermits::default(), Duration::from_millis(1), sink).unwrap();
+    called.notified().await;
+    shaper.stop().await.unwrap();
+
+    let log = fs::read_to_string(path).unwrap();
+    for caller in ["process", "run", "replay", "shaper"] {
+        let line = log
+            .lines()
+            .find(|line| line.ends_with(&format!("called by {caller}")))
+            .unwrap();
+        assert!(line.contains("patterns.streams.handle{stream="), "{line}");
+        assert_eq!(
+            line.contains(&format!("traceparent={TRACEPARENT:?}")),
+            caller != "run",
             "{line}"
         );
     }

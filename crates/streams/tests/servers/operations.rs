@@ -62,6 +62,9 @@ pub(crate) fn trials() -> Trials {
         .at(KafkaServer::find())
         .gated_by(is_long);
 
+    let rollouts =
+        suite("orderly_stops_use_up_no_attempts").on(Backend::Memory, setup(true, "", with_long_calls));
+
     let outages = suite("restarts_and_lost_replies_keep_all_guarantees")
         .on(Backend::Redis, redis(Backend::Redis))
         .on(Backend::Valkey, redis(Backend::Valkey))
@@ -77,6 +80,7 @@ pub(crate) fn trials() -> Trials {
     );
 
     stops
+        .and(rollouts)
         .and(bounds)
         .and(outages)
         .and(failovers)
@@ -100,6 +104,15 @@ fn in_memory(url: &str) -> Result<(), Failed> {
         ..Profile::new(Time::Paused)
     };
     Histories::new(profile, 60).run(async |history| Consumers::open(history, Shared::at(url)).await)
+}
+
+fn with_long_calls(url: &str) -> Result<(), Failed> {
+    let profile = Profile {
+        refusals: true,
+        long_calls: true,
+        ..Profile::new(Time::Paused)
+    };
+    Histories::new(profile, 15).run(async |history| Consumers::open(history, Shared::at(url)).await)
 }
 
 fn on_disk(_: &str) -> Result<(), Failed> {

@@ -6,14 +6,15 @@
 //! keeps their ids. When their turn comes, the driver reads the [wanted](DeliveryQueue::wanted_records) ones
 //! again.
 //!
-//! A consumer whose buffer stays less than half full reads no record twice.
+//! A consumer whose buffer stays less than half full reads no record twice. After a lane was unloaded, it reads
+//! one record, then two, then four, so a key that keeps failing reads no records only to drop them again.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use bytes::Bytes;
 use clock::Time;
 
-use super::{DeliveryQueue, QueuedEntry, lane::Lane};
+use super::{DeliveryQueue, NEVER, QueuedEntry, retries::Slot};
 use crate::{EntryId, Record, algorithm::attempts::Attempts};
 
 /// The size that is assumed of records before any was seen.
@@ -30,7 +31,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(5);
 /// A record as the queue takes it.
 pub(crate) struct Loaded {
     pub(crate) record: Record,
-    /// When it is given up for its age, or [`NEVER`](super::NEVER).
+    /// When it is given up for its age, or [`NEVER`].
     pub(crate) expires: Time,
 }
 
@@ -40,15 +41,25 @@ pub(super) struct Unloaded {
     attempts: Attempts,
 }
 
+/// The totals of a queue, which would be too slow to count for each fetch.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    /// The number of entries outside of backlogs, and the size of their records.
+    pub(super) entries: usize,
+    pub(super) bytes: usize,
+    /// The number of entries in backlogs. Only the methods of a lane change it.
+    pub(super) unloaded: usize,
+}
+
 impl DeliveryQueue {
     /// The size of all records and backlogs.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        self.loaded_bytes + self.backlog_len * size_of::<Unloaded>()
+        self.usage.bytes + self.usage.unloaded * size_of::<Unloaded>()
     }
 
     /// The number of entries, including those in backlogs.
     pub(crate) fn len(&self) -> usize {
-        self.buffered + self.backlog_len
+        self.usage.entries + self.usage.unloaded
     }
 
     /// The hashes of their keys.
@@ -60,7 +71,7 @@ impl DeliveryQueue {
     /// all, each record would be read again by a request of its own.
     pub(super) fn fetchable_entries(&self) -> usize {
         let max = self.rules.max_buffered_bytes;
-        let reserve = if self.backlog_len > 0 { max / 8 } else { 0 };
+        let reserve = if self.usage.unloaded > 0 { max / 8 } else { 0 };
         self.entries_within(max - reserve)
     }
 
@@ -70,8 +81,13 @@ impl DeliveryQueue {
 
     /// How many more entries fit into a buffer of `max_bytes`, if they are as large as the recent ones.
     fn entries_within(&self, max_bytes: usize) -> usize {
-        let free_bytes = max_bytes.saturating_sub(self.buffered_bytes());
-        let free_entries = self.rules.max_buffered.saturating_sub(self.buffered);
+        let mut used_bytes = self.buffered_bytes();
+        if !self.rules.limits_bytes_in_flight {
+            used_bytes -= self.in_flight.bytes();
+        }
+
+        let free_bytes = max_bytes.saturating_sub(used_bytes);
+        let free_entries = self.rules.max_buffered.saturating_sub(self.usage.entries);
         free_entries.min(free_bytes.div_ceil(self.typical_bytes.max(1)))
     }
 
@@ -106,7 +122,8 @@ impl DeliveryQueue {
             .take(key_count)
             .filter_map(|key| self.lanes.get(key))
         {
-            ids.extend(lane.backlog.iter().take(share).map(|entry| entry.id));
+            let count = share.min(usize::from(lane.reloaded) + 1);
+            ids.extend(lane.backlog.iter().take(count).map(|entry| entry.id));
         }
 
         // If the read fails, others come first the next time.
@@ -147,9 +164,8 @@ impl DeliveryQueue {
         };
 
         while let Some(loaded) = lane.backlog.first().and_then(|entry| found.remove(&entry.id))
-            && let Some(Unloaded { id, attempts }) = lane.backlog.pop()
+            && let Some(Unloaded { id, attempts }) = lane.pop_unloaded(&mut self.usage)
         {
-            self.backlog_len -= 1;
             match loaded {
                 Some(loaded) => lane.waiting.push(QueuedEntry {
                     key_hash: key,
@@ -168,20 +184,20 @@ impl DeliveryQueue {
     /// Counts an entry as buffered.
     pub(super) fn admit(&mut self, id: EntryId, loaded: Loaded, attempts: Attempts) -> QueuedEntry {
         let Loaded { record, expires } = loaded;
-        let size = record.size();
+        self.typical_bytes = (31 * self.typical_bytes + record.size()) / 32;
 
-        self.buffered += 1;
-        self.loaded_bytes += size;
-        self.typical_bytes = (31 * self.typical_bytes + size) / 32;
-
-        QueuedEntry {
+        let item = QueuedEntry {
             id,
             key_hash: record.key_hash(),
             record,
             attempts,
             expires,
             is_loaded: true,
-        }
+            failing_since: NEVER,
+            postponements: 0,
+        };
+        self.usage.add(&item);
+        item
     }
 
     /// Adds an entry to the end of its lane.
@@ -192,8 +208,7 @@ impl DeliveryQueue {
         let is_blocked = lane.is_blocked;
 
         if is_short_of_bytes || lane.backlog.first().is_some() {
-            lane.backlog.push(Unloaded::of(&item));
-            self.count_unloaded(&item);
+            lane.push_unloaded(&item, &mut self.usage);
         } else {
             lane.waiting.push(item);
         }
@@ -217,7 +232,15 @@ impl DeliveryQueue {
             item.is_loaded = false;
         }
 
-        self.retries.push(item);
+        let key = item.key_hash;
+        let slot = self.retries.push(item);
+        self.note_retry_slot(key, slot);
+    }
+
+    pub(super) fn note_retry_slot(&mut self, key: u64, slot: Slot) {
+        if let Some(lane) = self.lanes.get_mut(&key) {
+            lane.retry_slot = slot;
+        }
     }
 
     /// Notes that the key cannot go on for now. If the buffer is half full, unloads all that waits in its lane.
@@ -229,9 +252,7 @@ impl DeliveryQueue {
 
         lane.is_blocked = true;
         if is_crowded {
-            for item in &lane.unload() {
-                self.count_unloaded(item);
-            }
+            lane.unload(&mut self.usage);
         }
     }
 
@@ -239,7 +260,7 @@ impl DeliveryQueue {
     /// themselves, and a second read of each record would slow them down.
     pub(super) fn unload_slow_lanes(&mut self) {
         let is_full = self.is_short_of_entries()
-            && self.rules.max_buffered.saturating_sub(self.buffered) < self.rules.prefetch;
+            && self.rules.max_buffered.saturating_sub(self.usage.entries) < self.rules.prefetch;
         if !is_full {
             self.full_since = None;
             return;
@@ -254,10 +275,9 @@ impl DeliveryQueue {
         self.full_since = None;
 
         let per_turnover = u128::from(count - count_before) * MAX_TURNOVER.as_millis() / elapsed.as_millis();
-        if per_turnover < self.buffered as u128 {
-            let items: Vec<_> = self.lanes.values_mut().flat_map(Lane::unload).collect();
-            for item in &items {
-                self.count_unloaded(item);
+        if per_turnover < self.usage.entries as u128 {
+            for lane in self.lanes.values_mut() {
+                lane.unload(&mut self.usage);
             }
         }
     }
@@ -275,22 +295,29 @@ impl DeliveryQueue {
     }
 
     fn is_short_of_entries(&self) -> bool {
-        self.rules.can_reread && self.buffered > self.rules.max_buffered / 2
+        self.rules.can_reread && self.usage.entries > self.rules.max_buffered / 2
     }
 
     fn is_short_of_bytes(&self) -> bool {
         self.rules.can_reread && self.buffered_bytes() > self.rules.max_buffered_bytes / 2
     }
 
-    fn count_unloaded(&mut self, item: &QueuedEntry) {
-        self.buffered -= 1;
-        self.loaded_bytes -= item.record.size();
-        self.backlog_len += 1;
+    fn replace_record(&mut self, item: &mut QueuedEntry, record: Record) {
+        self.usage.remove(item);
+        item.record = record;
+        self.usage.add(item);
+    }
+}
+
+impl Usage {
+    pub(super) fn add(&mut self, item: &QueuedEntry) {
+        self.entries += 1;
+        self.bytes += item.record.size();
     }
 
-    fn replace_record(&mut self, item: &mut QueuedEntry, record: Record) {
-        self.loaded_bytes = self.loaded_bytes - item.record.size() + record.size();
-        item.record = record;
+    pub(super) fn remove(&mut self, item: &QueuedEntry) {
+        self.entries -= 1;
+        self.bytes -= item.record.size();
     }
 }
 

@@ -1,16 +1,14 @@
 //! Keys that cannot go on: what an operator can do to them, and whether they hold up the whole queue.
 
-use std::time::Duration;
-
-use clock::Time;
-
 use super::{DeliveryQueue, QueuedEntry, extract};
 use crate::EntryId;
 
 impl DeliveryQueue {
     /// Ends the pause of the key's entry that waits for a retry.
     pub(crate) fn hurry_key(&mut self, key: u64) {
-        for mut item in self.retries.remove_paused(|item| item.key_hash == key) {
+        if let Some(lane) = self.lanes.get(&key)
+            && let Some(mut item) = self.retries.remove_paused(lane.retry_slot)
+        {
             item.attempts = item.attempts.due_now();
             self.changed_attempts.insert(item.id, item.attempts);
             self.resume(item);
@@ -28,59 +26,46 @@ impl DeliveryQueue {
         let acks_before = self.unstored_acks;
 
         // The lane is emptied first, or each entry that is finished below would start the next one.
-        let waiting = lane.waiting.extract(is_dropped);
-        let backlog = lane.backlog.extract(|entry| is_before_end(entry.id));
-        self.buffered -= waiting.len();
-        self.loaded_bytes -= waiting.iter().map(|item| item.record.size()).sum::<usize>();
-        self.backlog_len -= backlog.len();
-        for id in waiting
-            .iter()
-            .map(|item| item.id)
-            .chain(backlog.iter().map(|entry| entry.id))
-        {
+        let slot = lane.retry_slot;
+        let is_starved = lane.in_progress == 0;
+        for id in lane.remove_waiting(is_before_end, &mut self.usage) {
             self.changed_attempts.remove(&id);
             self.queue_ack(id);
         }
-        self.remove_empty_lanes();
 
-        let mut in_progress = self.in_flight.take_back(is_dropped);
-        for item in &in_progress {
-            self.retries.ended(item);
-        }
-
-        let (started, paused) = self.retries.remove(is_dropped);
-        in_progress.extend(started.into_iter().chain(paused));
-        in_progress.extend(extract(&mut self.ready, is_dropped));
-        in_progress.extend(extract(&mut self.unloaded_retries, is_dropped));
-        let dead = extract(&mut self.dead, |dead| is_dropped(&dead.item));
-        in_progress.extend(dead.into_iter().map(|dead| dead.item));
-
-        for item in &in_progress {
-            self.finish(item);
+        // A blocked key needs no search, so dropping all of them takes linear time.
+        if let Some(item) = self.retries.remove_at(slot, is_dropped) {
+            self.finish(&item);
+        } else if is_starved {
+            self.remove_empty_lanes();
+        } else {
+            self.finish_in_progress(is_dropped);
         }
         (self.unstored_acks - acks_before) as u64
     }
 
-    /// Whether the buffer is full of entries that wait for retries or behind them, so that no other key is
-    /// served.
+    /// Whether the buffer is full and every entry in progress is in a pause, so that no other key is served.
     pub(crate) fn is_clogged(&self) -> bool {
-        self.fetchable_entries() == 0
-            && self.ready.is_empty()
-            && self.starved_keys.is_empty()
-            && !self.in_flight.items().any(|item| item.attempts.is_new())
+        let has_work = !self.ready.is_empty() || self.retries.due_count() > 0 || !self.is_idle();
+        self.fetchable_entries() == 0 && !has_work && !self.needs_driver()
     }
 
-    /// For how long no attempt has succeeded and no entry was given up, and the reason of the latest failure.
-    pub(crate) fn failing_for(&self, now: Time) -> Option<(Duration, &str)> {
-        Some((now.since(self.failing_since?), &self.last_failure))
-    }
+    /// Acknowledges the matching entries in progress, wherever they are.
+    fn finish_in_progress(&mut self, is_dropped: impl Fn(&QueuedEntry) -> bool) {
+        let mut items = self.in_flight.take_back(&is_dropped);
+        for item in &items {
+            self.retries.ended(item);
+        }
 
-    /// For how long entries have been ready while no handler was at work.
-    pub(crate) fn unattended_for(&self, now: Time) -> Duration {
-        if self.is_ready() && self.is_idle() {
-            now.since(self.attended_at)
-        } else {
-            Duration::ZERO
+        let (started, waiting) = self.retries.remove(&is_dropped);
+        items.extend(started.into_iter().chain(waiting));
+        items.extend(extract(&mut self.ready, &is_dropped));
+        items.extend(extract(&mut self.unloaded_retries, &is_dropped));
+        let dead = extract(&mut self.dead, |dead| is_dropped(&dead.item));
+        items.extend(dead.into_iter().map(|dead| dead.item));
+
+        for item in &items {
+            self.finish(item);
         }
     }
 }

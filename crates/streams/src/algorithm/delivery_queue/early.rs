@@ -93,8 +93,7 @@ impl DeliveryQueue {
         if is_assigned {
             lane.waiting.put_back(later.into_iter());
         } else {
-            self.buffered -= later.len();
-            self.loaded_bytes -= later.iter().map(|item| item.record.size()).sum::<usize>();
+            later.iter().for_each(|item| self.usage.remove(item));
         }
 
         lane.in_progress == 1

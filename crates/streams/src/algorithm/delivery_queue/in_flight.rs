@@ -27,6 +27,8 @@ pub(super) struct InFlight {
     batch_number: u64,
     /// Number of entries in flight, indexed by partition.
     partition_counts: Vec<usize>,
+    /// The size of their records.
+    bytes: usize,
     /// Number of entries that have left the table, and of extensions.
     activity_count: u64,
 }
@@ -124,6 +126,7 @@ impl InFlight {
         }
 
         self.partition_counts[partition] += 1;
+        self.bytes += item.record.size();
         let slot = &mut self.slots[slot_index as usize];
         // A new generation invalidates the tickets of earlier entries in this slot.
         slot.generation = slot.generation.wrapping_add(1);
@@ -133,6 +136,7 @@ impl InFlight {
             record: item.record.clone(),
             id: item.id,
             attempt: item.attempts.next_number(),
+            postponements: item.postponements,
             ticket: Ticket {
                 slot: slot_index,
                 generation: slot.generation,
@@ -167,6 +171,7 @@ impl InFlight {
 
         self.free_slots.push(ticket.slot);
         self.partition_counts[item.id.partition as usize] -= 1;
+        self.bytes -= item.record.size();
         self.activity_count += 1;
         self.finish_in_batch(batch);
         Some(item)
@@ -336,6 +341,10 @@ impl InFlight {
         self.slots
             .iter()
             .filter_map(|slot| Some(&slot.entry.as_ref()?.item))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn activity_count(&self) -> u64 {

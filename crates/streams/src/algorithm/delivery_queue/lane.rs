@@ -5,7 +5,13 @@ use std::{collections::VecDeque, hash::Hasher};
 
 use clock::Time;
 
-use super::{QueuedEntry, backlog::Unloaded, extract};
+use super::{
+    QueuedEntry,
+    backlog::{Unloaded, Usage},
+    extract,
+    retries::Slot,
+};
+use crate::EntryId;
 
 /// The delivery state of one key. It is small, because every key with an entry in progress has one.
 #[derive(Default)]
@@ -14,6 +20,10 @@ pub(super) struct Lane {
     pub(super) waiting: LazyQueue<QueuedEntry>,
     /// The entries behind these, whose records are only on the backend.
     pub(super) backlog: LazyQueue<Unloaded>,
+    /// How many entries have left the backlog since the lane was last unloaded. The next read takes one more.
+    pub(super) reloaded: u16,
+    /// Where the entry in progress last waited for a retry.
+    pub(super) retry_slot: Slot,
     /// The entry in progress waits for a retry, or is given up.
     pub(super) is_blocked: bool,
     /// Number of entries in progress: queued, being handled, or given up.
@@ -38,14 +48,43 @@ impl Lane {
         }
     }
 
-    /// Moves the entries that wait to the front of the backlog, and returns them with their records.
-    pub(super) fn unload(&mut self) -> VecDeque<QueuedEntry> {
-        let items = self.waiting.extract(|_| true);
-        // A backlog allocates when it is first used.
-        if !items.is_empty() {
-            self.backlog.put_back(items.iter().map(Unloaded::of));
+    /// Moves the entries that wait to the front of the backlog.
+    pub(super) fn unload(&mut self, usage: &mut Usage) {
+        self.reloaded = 0;
+        for item in self.waiting.extract(|_| true).iter().rev() {
+            self.backlog.put_back([Unloaded::of(item)].into_iter());
+            usage.remove(item);
+            usage.unloaded += 1;
         }
-        items
+    }
+
+    /// Adds an entry to the end of the backlog.
+    pub(super) fn push_unloaded(&mut self, item: &QueuedEntry, usage: &mut Usage) {
+        self.backlog.push(Unloaded::of(item));
+        usage.remove(item);
+        usage.unloaded += 1;
+    }
+
+    pub(super) fn pop_unloaded(&mut self, usage: &mut Usage) -> Option<Unloaded> {
+        let entry = self.backlog.pop()?;
+        self.reloaded = self.reloaded.saturating_add(1);
+        usage.unloaded -= 1;
+        Some(entry)
+    }
+
+    /// Removes the matching entries that are not in progress, and returns their ids.
+    pub(super) fn remove_waiting(
+        &mut self,
+        is_removed: impl Fn(EntryId) -> bool,
+        usage: &mut Usage,
+    ) -> Vec<EntryId> {
+        let loaded = self.waiting.extract(|item| is_removed(item.id));
+        let unloaded = self.backlog.extract(|entry| is_removed(entry.id));
+        loaded.iter().for_each(|item| usage.remove(item));
+        usage.unloaded -= unloaded.len();
+
+        let ids = loaded.iter().map(|item| item.id);
+        ids.chain(unloaded.iter().map(|entry| entry.id)).collect()
     }
 
     /// Whether another entry may be delivered early.

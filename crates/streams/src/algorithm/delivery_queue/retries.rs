@@ -15,15 +15,17 @@ use crate::algorithm::attempts::RetryPolicy;
 const FIRST_BATCH_SIZE: usize = 32;
 const MAX_BATCH_SIZE: usize = 1_024;
 
+/// The place of an entry in `paused` or `due`: the end of its pause, and the number of its arrival. No slot is
+/// used twice, so an outdated one finds nothing.
+pub(super) type Slot = (Time, u64);
+
 /// The entries of a consumer's queue that wait for another attempt.
 pub(super) struct Retries {
     policy: RetryPolicy,
-    /// Entries in a pause, by its end and by arrival.
-    paused: BTreeMap<(Time, u64), QueuedEntry>,
-    /// Counts the entries that were paused. It keeps the keys of `paused` unique.
+    paused: BTreeMap<Slot, QueuedEntry>,
     arrivals: u64,
     /// Entries whose pause is over, except last chances.
-    due: VecDeque<QueuedEntry>,
+    due: BTreeMap<Slot, QueuedEntry>,
     /// Due entries that another crash would end. One of them is in progress at a time, so that a crash ends
     /// no other.
     last_chances: VecDeque<QueuedEntry>,
@@ -49,7 +51,7 @@ impl Retries {
             policy,
             paused: BTreeMap::new(),
             arrivals: 0,
-            due: VecDeque::new(),
+            due: BTreeMap::new(),
             last_chances: VecDeque::new(),
             is_last_chance_in_progress: false,
             has_free_handler: false,
@@ -62,22 +64,29 @@ impl Retries {
 
     /// Adds an entry: to `paused` if it has a due time, and otherwise as due at once. A pause ends early if
     /// the entry expires.
-    pub(super) fn push(&mut self, item: QueuedEntry) {
-        if item.attempts.due() > Time::ZERO {
-            self.arrivals += 1;
-            self.paused
-                .insert((item.attempts.due().min(item.expires), self.arrivals), item);
-        } else {
-            self.push_due(item);
+    pub(super) fn push(&mut self, item: QueuedEntry) -> Slot {
+        if item.attempts.due() == Time::ZERO {
+            return self.push_due(item);
         }
+
+        let slot = self.next_slot(item.attempts.due().min(item.expires));
+        self.paused.insert(slot, item);
+        slot
     }
 
-    pub(super) fn push_due(&mut self, item: QueuedEntry) {
+    pub(super) fn push_due(&mut self, item: QueuedEntry) -> Slot {
+        let slot = self.next_slot(Time::ZERO);
         if item.attempts.is_last_chance(&self.policy) {
             self.last_chances.push_back(item);
         } else {
-            self.due.push_back(item);
+            self.due.insert(slot, item);
         }
+        slot
+    }
+
+    fn next_slot(&mut self, due: Time) -> Slot {
+        self.arrivals += 1;
+        (due, self.arrivals)
     }
 
     /// Removes and returns the entries whose pause is over.
@@ -89,11 +98,28 @@ impl Retries {
         ended
     }
 
-    /// Removes and returns the matching entries that are in a pause.
-    pub(super) fn remove_paused(&mut self, is_removed: impl Fn(&QueuedEntry) -> bool) -> Vec<QueuedEntry> {
-        let found = self.paused.iter().filter(|(_, item)| is_removed(item));
-        let keys: Vec<_> = found.map(|(key, _)| *key).collect();
-        keys.iter().filter_map(|key| self.paused.remove(key)).collect()
+    pub(super) fn remove_paused(&mut self, slot: Slot) -> Option<QueuedEntry> {
+        self.paused.remove(&slot)
+    }
+
+    /// Removes the entry in a slot if it matches. Unlike [`remove`](Self::remove), it looks at no other.
+    pub(super) fn remove_at(
+        &mut self,
+        slot: Slot,
+        is_removed: impl Fn(&QueuedEntry) -> bool,
+    ) -> Option<QueuedEntry> {
+        let mut stages = [&mut self.paused, &mut self.due].into_iter();
+        stages
+            .find(|stage| stage.get(&slot).is_some_and(&is_removed))?
+            .remove(&slot)
+    }
+
+    pub(super) fn items(&self) -> impl Iterator<Item = &QueuedEntry> {
+        let in_slots = self.paused.values().chain(self.due.values());
+        in_slots
+            .chain(&self.last_chances)
+            .chain(&self.starting)
+            .chain(&self.ready)
     }
 
     /// When the next pause ends.
@@ -157,8 +183,8 @@ impl Retries {
                 self.starting.push_back(item);
             }
 
-            let count = self.batch_size.min(self.due.len());
-            self.starting.extend(self.due.drain(..count));
+            let due = (0..self.batch_size).map_while(|_| self.due.pop_first());
+            self.starting.extend(due.map(|(_, item)| item));
         }
 
         &self.starting
@@ -212,9 +238,12 @@ impl Retries {
             self.ended(item);
         }
 
-        let mut others = extract(&mut self.due, &is_removed);
-        others.extend(extract(&mut self.last_chances, &is_removed));
-        others.extend(self.remove_paused(&is_removed));
+        let mut others = extract(&mut self.last_chances, &is_removed);
+        for stage in [&mut self.due, &mut self.paused] {
+            let found = stage.iter().filter(|(_, item)| is_removed(item));
+            let slots: Vec<_> = found.map(|(slot, _)| *slot).collect();
+            others.extend(slots.iter().filter_map(|slot| stage.remove(slot)));
+        }
         (started, others)
     }
 }

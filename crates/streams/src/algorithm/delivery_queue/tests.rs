@@ -9,9 +9,11 @@
 //!
 //! An entry is *in flight* from `take` until its `ack` or `fail`. It is delivered *early* if an earlier entry
 //! of its key is still in flight. A *last chance* is an attempt in which a crash of the consumer would make
-//! the entry a dead letter. `buffered` counts all entries in the queue, and `lanes` has the keys in progress.
+//! the entry a dead letter. `len` counts all entries in the queue, and `lanes` has the keys in progress.
 
 use super::*;
+
+mod seeded;
 
 const MILLI: Duration = Duration::from_millis(1);
 /// The time limit for handling one entry.
@@ -23,8 +25,9 @@ fn queue(attempts: u32) -> DeliveryQueue {
         prefetch: 100,
         max_buffered: 1_000,
         max_buffered_bytes: usize::MAX,
+        limits_bytes_in_flight: true,
         can_reread: false,
-        jitter_span: 0,
+        jitter_span: 1,
         retry: RetryPolicy {
             max_attempts: attempts,
             first_pause: 10 * MILLI,
@@ -202,7 +205,7 @@ fn each_entry_of_a_batch_gets_the_full_timeout_in_any_order() {
             );
         }
 
-        assert_eq!((taken.len(), queue.buffered), (50, 0), "nothing came again");
+        assert_eq!((taken.len(), queue.len()), (50, 0), "nothing came again");
     }
 }
 
@@ -246,7 +249,7 @@ fn an_entry_of_a_lost_partition_cannot_be_acknowledged() {
     queue.drop_lost_partitions(&[0, 1]);
     assert!(queue.extend(taken[0].ticket, at(1)), "it is waited for");
     queue.drop_lost_partitions(&[1]);
-    assert!(!queue.ack(taken[0].ticket) && queue.buffered == 0 && queue.lanes.is_empty());
+    assert!(!queue.ack(taken[0].ticket) && queue.len() == 0 && queue.lanes.is_empty());
 }
 
 #[test]
@@ -317,7 +320,7 @@ fn a_revoked_partition_drops_waiting_entries_and_awaits_those_in_flight() {
     assert_eq!(
         (
             numbers(&take(&mut queue, at(0), 9)),
-            queue.buffered,
+            queue.len(),
             queue.lanes.len()
         ),
         (vec![9], 1, 1)
@@ -347,7 +350,7 @@ fn a_stop_takes_back_the_attempts_that_no_handler_got() {
     // of the other one goes back to 1.
     let _held = take(&mut queue, at(0), 1);
     queue.set_assigned(&[]);
-    assert!(queue.interrupt(|_| true));
+    assert!(queue.interrupt(|_| true, false));
 
     assert_eq!(
         queue
@@ -440,10 +443,7 @@ fn a_failed_entry_is_redelivered_before_later_ones_of_its_key() {
 
     // The pairs are offset and attempt. Entries 3 and 4 were only taken back, which uses no attempt.
     assert_eq!(order, [(1, 2), (2, 2), (3, 1), (4, 1), (5, 1)]);
-    assert_eq!(
-        (queue.buffered, queue.lanes.len(), queue.unstored_acks()),
-        (0, 0, 6)
-    );
+    assert_eq!((queue.len(), queue.lanes.len(), queue.unstored_acks()), (0, 0, 6));
 }
 
 #[test]
@@ -472,5 +472,32 @@ fn the_list_of_early_keys_stays_bounded() {
         assert!(queue.early_keys.len() <= 64 + 2 * 7, "{}", queue.early_keys.len());
     }
 
-    assert_eq!(queue.buffered, 0);
+    assert_eq!(queue.len(), 0);
+}
+
+#[test]
+fn a_key_is_hurried_and_dropped_in_its_pause_and_after_it() {
+    let mut queue = queue(0);
+    let keys = ["hurried", "paused", "due", "untouched"];
+    for (number, key) in (0..).zip(keys) {
+        push(&mut queue, key, number, 0);
+    }
+    let taken = take(&mut queue, at(0), 4);
+    for (delivery, pause) in taken.iter().zip([900, 900, 5, 900]) {
+        queue.fail(delivery.ticket, at(0), Outcome::Postponed(pause * MILLI), "later");
+    }
+    queue.tick(at(5));
+
+    queue.hurry_key(taken[0].key_hash());
+    // A request concerns only the entries before it.
+    assert_eq!(queue.drop_key(taken[3].key_hash(), taken[3].id), 0);
+    for delivery in &taken[1..3] {
+        assert_eq!(queue.drop_key(delivery.key_hash(), EntryId::at_offset(0, 9)), 1);
+    }
+
+    assert_eq!(queue.start_retries(), [(taken[0].id, 1)]);
+    assert_eq!(
+        (queue.take_acks(), queue.len()),
+        (vec![taken[1].id, taken[2].id], 2)
+    );
 }

@@ -26,6 +26,10 @@ const ATTEMPTS: u32 = 1 << 20;
 
 testkit::steady_tests!(keeps_going);
 
+mod stays_healthy {
+    testkit::steady_tests!(keeps_going: while_calls_are_postponed Postponement, while_a_backlog_drains Backlog);
+}
+
 fn keeps_going(trouble: Trouble) -> Result<(), Failed> {
     let profile = Profile {
         refusals: true,
@@ -129,13 +133,11 @@ impl Service for Sender {
         Limits {
             // The longest pause, another after one more failure, and a lease or the first pauses of its key.
             progress: self.tick * 5,
-            alarm: Duration::from_secs(
-                if matches!(self.trouble, Some(Trouble::FailingHandler | Trouble::Release)) {
-                    301
-                } else {
-                    10
-                },
-            ),
+            alarm: Duration::from_secs(match self.trouble {
+                Some(Trouble::Outage | Trouble::FullServer | Trouble::Restore) => 10,
+                // A lease, the longest pause, and 30 s of failures.
+                _ => 90,
+            }),
             clean_up: self.tick,
             spare: 0,
         }
@@ -231,6 +233,7 @@ async fn send(process: &Process, delivery: Delivery) -> HandlerResult {
     match process.handle(id(&delivery), Some(delivery.attempt())).await {
         Outcome::Done => Ok(()),
         Outcome::Refused => Err(HandlerError::permanent("the endpoint is gone")),
-        _ => Err(HandlerError::transient(HANDLER_FAILURE)),
+        Outcome::Deferred(delay) => Err(HandlerError::transient("429").with_retry_after(delay)),
+        Outcome::Failed => Err(HandlerError::transient(HANDLER_FAILURE)),
     }
 }

@@ -75,8 +75,6 @@ async fn health_names_permits_that_cannot_be_leased() -> Result<(), Failed> {
     let shaper = Shaper::start(consumer, Unreachable, PAUSE, |_, _| true)?;
 
     sleep(Duration::from_secs(2)).await;
-    shaper.consumer().health()?;
-    sleep(Duration::from_secs(2)).await;
     let error = shaper.consumer().health().unwrap_err();
     assert!(error.to_string().contains("no connection"), "{error}");
     Ok(())

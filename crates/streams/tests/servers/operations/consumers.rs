@@ -50,6 +50,7 @@ impl<S: Server> Consumers<S> {
 
         let mut random = history.random();
         let (pauses, lease, handling) = match history.time() {
+            Time::Paused if history.has_long_calls() => ([50, 3_000, 20_000], 3, 90),
             Time::Paused => ([50, 3_000, 20_000], 3, 2),
             // Outages are meant to end leases. Kafka has its session timeout instead.
             Time::Real if history.has_faults() || stream.capability().backend == "kafka" => {

@@ -1,0 +1,38 @@
+//! The span `patterns.streams.handle`, in which handlers run with the feature `tracing`. Its field `traceparent`
+//! is the W3C trace context from the record's header of that name.
+
+use crate::{Delivery, consumer_state::ConsumerState};
+
+impl ConsumerState {
+    /// Runs the future of a handler in the span of its delivery.
+    pub(crate) fn instrument<F: Future>(
+        &self,
+        delivery: &Delivery,
+        handler: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        #[cfg(feature = "tracing")]
+        let handler = tracing::Instrument::instrument(handler, self.span(delivery));
+        let _ = delivery;
+        handler
+    }
+
+    /// Calls a synchronous handler in the span of its delivery.
+    pub(crate) fn in_span<T>(&self, delivery: &Delivery, handler: impl FnOnce() -> T) -> T {
+        #[cfg(feature = "tracing")]
+        let _entered = self.span(delivery).entered();
+        let _ = delivery;
+        handler()
+    }
+
+    #[cfg(feature = "tracing")]
+    fn span(&self, delivery: &Delivery) -> tracing::Span {
+        tracing::debug_span!(
+            "patterns.streams.handle",
+            stream = &*self.stream,
+            group = &*self.group,
+            place = %delivery.id(),
+            attempt = delivery.attempt(),
+            traceparent = delivery.header("traceparent").and_then(|value| str::from_utf8(value).ok()),
+        )
+    }
+}
