@@ -128,7 +128,10 @@ impl Setup {
     fn new(args: &Args, trace: &Trace) -> Self {
         let hasher = args.hasher();
         let keys = (0..).take(trace.key_count());
-        let hashes: Vec<u64> = keys.clone().map(|key| hasher.hash(trace.key(key))).collect();
+        let hashes: Vec<u64> = keys
+            .clone()
+            .map(|key| hasher.hash(trace.key(key).as_bytes()))
+            .collect();
 
         let is_drawn = |key: u32| Rng::new(args.run.seed, key.into()).unit() < args.rows.present_share;
         let exists = found_keys(args, trace).map_or_else(|| keys.map(is_drawn).collect(), <[bool]>::to_vec);

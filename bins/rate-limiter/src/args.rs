@@ -9,7 +9,7 @@ use bench::Report;
 use binkit::{Backend, count_in, defaults};
 use rate_limiter::{Limit, Quota};
 
-use crate::Args;
+use crate::{Args, quota_flag::QuotaFlag};
 
 const MAX_BATCH_SIZE: usize = 10_000;
 /// The largest lease where leases are the default.
@@ -179,9 +179,11 @@ impl Args {
 }
 
 /// Whether a lease can have more than one permit. It has at most the burst, and what flows in within 10 ms.
-fn allows_leases(quota: &Quota) -> bool {
-    let per_second = quota.tokens() as f64 / quota.period().as_secs_f64();
-    per_second >= 200.0 && quota.burst() > 1
+fn allows_leases(flag: &QuotaFlag) -> bool {
+    let per_second = |quota: &Quota| quota.tokens() as f64 / quota.period().as_secs_f64();
+    flag.quotas()
+        .iter()
+        .all(|quota| per_second(quota) >= 200.0 && quota.burst() > 1)
 }
 
 /// Whether this program was built with the Cargo feature of a backend.

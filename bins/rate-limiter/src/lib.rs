@@ -7,7 +7,7 @@ use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunA
 use binkit::{Backend, GivenFlags};
 use clap::Parser;
 use clock::PreciseClock;
-use rate_limiter::{Algorithm, Limit, Memory, Quota, RateLimiter};
+use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 use tracekit::{ExampleArgs, TraceArgs};
 
 mod all_algorithms;
@@ -18,6 +18,7 @@ mod classes;
 mod memory_workload;
 mod min_grants;
 mod quota;
+mod quota_flag;
 mod replay;
 mod run_clock;
 mod server;
@@ -28,6 +29,7 @@ use all_algorithms::Algorithms;
 use args::ServerArgs;
 use ceiling::BareCounters;
 use memory_workload::MemoryWorkload;
+use quota_flag::QuotaFlag;
 use run_clock::RunClock;
 
 /// The backends that can store limits.
@@ -63,10 +65,10 @@ pub struct Args {
     /// sliding-window-log, several with commas, or all
     #[arg(long, default_value = "token-bucket")]
     algorithm: Algorithms,
-    /// Quota of each key, like 100/s or '100/s burst 20'; with --trace, it may be repeated [default: one that
-    /// admits about half; 60/min with --trace]
+    /// Quota of each key, like 100/s, '100/s burst 20' or '10/s and 1000/month'; with --trace, it may be
+    /// repeated [default: one that admits about half; 60/min with --trace]
     #[arg(long, allow_hyphen_values = true)]
-    quota: Vec<Quota>,
+    quota: Vec<QuotaFlag>,
     /// Number of the most denied clients that a replay of --trace names
     #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
     top: usize,
@@ -104,6 +106,14 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.server.check(args.backend).map_err(Usage)?;
     if args.quota.len() > 1 {
         bail!(Usage("--quota can be repeated only with --trace".to_owned()));
+    }
+
+    if let [QuotaFlag::Limit(text, _)] = &args.quota[..]
+        && args.given.contains("algorithm")
+    {
+        bail!(Usage(format!(
+            "--quota '{text}' settles the algorithm; leave --algorithm out"
+        )));
     }
 
     let args = &args.with_defaults();
@@ -146,16 +156,17 @@ fn measure(
 
     // In a comparison, all algorithms get the same quota, and windowed ones cannot have a separate burst.
     let has_separate_burst = args.algorithm.as_slice().len() == 1 && !algorithm.is_windowed();
-    let quota = args.quota.first().copied().unwrap_or_else(|| {
-        quota::admitting_half(
-            &config,
-            args.keys,
-            args.distribution,
-            has_separate_burst,
-            args.expected_rate(),
-        )
-    });
-    let limit = Limit::new(algorithm, quota).map_err(|error| Usage(format!("--quota: {error}")))?;
+    let limit = match args.quota.first() {
+        Some(QuotaFlag::Limit(_, limit)) => Ok(limit.clone()),
+        Some(QuotaFlag::Plain(quota)) => Limit::new(algorithm, *quota),
+        None => {
+            let rate = args.expected_rate();
+            let quota =
+                quota::admitting_half(&config, args.keys, args.distribution, has_separate_burst, rate);
+            Limit::new(algorithm, quota)
+        }
+    };
+    let limit = limit.map_err(|error| Usage(format!("--quota: {error}")))?;
 
     if args.backend != Backend::Memory {
         if virtual_clock.is_some() {

@@ -3,19 +3,19 @@
 //! The times of the file are the clock. The replay calls the pure rule of each algorithm, which every backend
 //! mirrors, on one state for each client. A store would add nothing but a bound on the number of clients.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{cmp::Reverse, collections::BTreeSet, net::IpAddr};
 
 use anyhow::{bail, ensure};
 use bench::{ExitStatus, Usage, format::grouped};
 use clap::CommandFactory;
 use rate_limiter::{
-    Algorithm, Decision, Limit, Quota,
+    Decision, Limit, Quota,
     backend::{LimitState, Rule, State},
 };
 use serde::Serialize;
 use tracekit::{KeyKind, Needs, Report, Table, Times, Trace, TraceArgs, percent};
 
-use crate::{Args, all_algorithms::Algorithms};
+use crate::{Args, all_algorithms::Algorithms, quota_flag::QuotaFlag};
 
 const DEFAULT_PER_MINUTE: u64 = 60;
 /// The least number of requests between two searches for states that can be dropped.
@@ -25,7 +25,8 @@ const MIN_SWEEP_INTERVAL: u64 = 1 << 20;
 #[derive(Serialize)]
 struct Row {
     quota: String,
-    algorithm: &'static str,
+    /// Of each part of the limit, joined by `+`.
+    algorithm: String,
     denied_requests: u64,
     denied_share: f64,
     /// Requests that a queue admitted for later.
@@ -68,27 +69,26 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let mut notes = Vec::new();
     let quotas = match &args.quota[..] {
-        [] => vec![Quota::per_minute(DEFAULT_PER_MINUTE)?],
+        [] => vec![QuotaFlag::Plain(Quota::per_minute(DEFAULT_PER_MINUTE)?)],
         quotas => quotas.to_vec(),
     };
     let mut limits = Vec::new();
     for quota in &quotas {
-        limits.push(limits_of(args, *quota, &mut notes)?);
+        limits.push(limits_of(args, quota, &mut notes)?);
     }
 
     let mut replay = Replay::new(args)?;
-    notes.extend(replay.notes(&quotas));
+    notes.extend(replay.note_on_times(&quotas));
+    notes.extend(replay.note_on_proxies());
 
     let mut tables = Vec::new();
     let mut results = Vec::new();
-    for (quota, limits) in quotas.iter().zip(limits) {
-        let mut rows = Vec::new();
-        for (algorithm, limit) in limits {
-            rows.push(replay.run(algorithm, *quota, &limit)?);
-        }
+    for (quota, limits) in &limits {
+        let rows = limits.iter().map(|limit| replay.run(quota, limit));
+        let rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
 
-        tables.push(replay.totals(*quota, &rows));
-        tables.extend(replay.most_denied(*quota, &rows));
+        tables.push(replay.totals(quota, &rows));
+        tables.extend(replay.most_denied(quota, &rows));
         results.extend(rows);
     }
 
@@ -103,9 +103,13 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Ok)
 }
 
-/// The limit of each algorithm that the flags choose. Of all algorithms, those that cannot have this quota
-/// are left out with a note.
-fn limits_of(args: &Args, quota: Quota, notes: &mut Vec<String>) -> anyhow::Result<Vec<(Algorithm, Limit)>> {
+/// The text of a quota, and its limit for each algorithm that the flags choose. Of all algorithms, those that
+/// cannot have this quota are left out with a note.
+fn limits_of(args: &Args, flag: &QuotaFlag, notes: &mut Vec<String>) -> anyhow::Result<(String, Vec<Limit>)> {
+    let quota = match flag {
+        QuotaFlag::Plain(quota) => *quota,
+        QuotaFlag::Limit(text, limit) => return Ok((text.clone(), vec![limit.clone()])),
+    };
     let chosen = if args.given.contains("algorithm") {
         &args.algorithm
     } else {
@@ -117,7 +121,7 @@ fn limits_of(args: &Args, quota: Quota, notes: &mut Vec<String>) -> anyhow::Resu
 
     for algorithm in chosen.as_slice() {
         match Limit::new(*algorithm, quota) {
-            Ok(limit) => limits.push((*algorithm, limit)),
+            Ok(limit) => limits.push(limit),
             Err(error) if matches!(chosen, Algorithms::All) => {
                 refused.push(algorithm.as_str());
                 reason = error.to_string();
@@ -130,7 +134,7 @@ fn limits_of(args: &Args, quota: Quota, notes: &mut Vec<String>) -> anyhow::Resu
     if !refused.is_empty() {
         notes.push(format!("{quota} is not for {}: {reason}", refused.join(", ")));
     }
-    Ok(limits)
+    Ok((quota.to_string(), limits))
 }
 
 impl Replay {
@@ -153,19 +157,46 @@ impl Replay {
         })
     }
 
-    fn notes(&self, quotas: &[Quota]) -> Option<String> {
+    fn note_on_times(&self, flags: &[QuotaFlag]) -> Option<String> {
         if let Some(rate) = self.rate {
             return Some(format!("the requests arrive evenly, {rate} a second (--rate)"));
         }
 
         // Requests that share a time arrive at once. That matters only if the period has few steps.
         let step = self.trace.coarse_step()?;
-        let is_too_coarse = quotas.iter().any(|quota| quota.period() < 10 * step);
+        let is_too_coarse = flags
+            .iter()
+            .flat_map(QuotaFlag::quotas)
+            .any(|quota| quota.period() < 10 * step);
         is_too_coarse
             .then(|| format!("the times are in steps of {step:?}, so bursts look sharper than they were"))
     }
 
-    fn run(&mut self, algorithm: Algorithm, quota: Quota, limit: &Limit) -> anyhow::Result<Row> {
+    /// Warns if nine tenths of the requests come from a few private addresses.
+    fn note_on_proxies(&self) -> Option<String> {
+        const MAX_PROXIES: usize = 16;
+
+        let private = (0..)
+            .zip(&self.requests)
+            .filter(|(key, _)| is_private(self.trace.key(*key)));
+        let mut requests: Vec<u64> = private.map(|(_, requests)| *requests).collect();
+        requests.sort_unstable();
+        let from_proxies: u64 = requests.iter().rev().take(MAX_PROXIES).sum();
+
+        let remedy = match self.trace.forwarded_field() {
+            Some(field) => format!("add --trace-key {field}"),
+            None => "log X-Forwarded-For, and name its field with --trace-key".to_owned(),
+        };
+        (10 * from_proxies >= 9 * self.trace.requests()).then(|| {
+            let share = percent(from_proxies, self.trace.requests());
+            format!("{share} of the requests come from a few private addresses, which looks like a load balancer; {remedy}")
+        })
+    }
+
+    fn run(&mut self, quota: &str, limit: &Limit) -> anyhow::Result<Row> {
+        let algorithms: Vec<&str> = limit.parts().map(|part| part.algorithm().as_str()).collect();
+        let algorithm = algorithms.join(" + ");
+
         let clients = self.requests.len();
         let mut states = vec![LimitState::default(); clients];
         let mut denied = vec![0; clients];
@@ -191,8 +222,8 @@ impl Replay {
         let denials: Vec<(u32, u64)> = (0..).zip(denied).filter(|(_, denied)| *denied > 0).collect();
         let denied_requests = denials.iter().map(|(_, denied)| denied).sum();
         Ok(Row {
-            quota: quota.to_string(),
-            algorithm: algorithm.as_str(),
+            quota: quota.to_owned(),
+            algorithm,
             denied_requests,
             denied_share: denied_requests as f64 / self.trace.requests() as f64,
             delayed_requests,
@@ -207,14 +238,14 @@ impl Replay {
 
         let client = |(number, denied)| Client {
             number,
-            key: self.trace.key_text(number).into_owned(),
+            key: self.trace.key(number).to_owned(),
             requests: self.requests[number as usize],
             denied,
         };
         denials.into_iter().take(self.top).map(client).collect()
     }
 
-    fn totals(&self, quota: Quota, rows: &[Row]) -> Table {
+    fn totals(&self, quota: &str, rows: &[Row]) -> Table {
         let headings = [
             "algorithm",
             "denied requests",
@@ -227,7 +258,7 @@ impl Replay {
 
         for row in rows {
             table.rows.push(vec![
-                row.algorithm.to_owned(),
+                row.algorithm.clone(),
                 grouped(row.denied_requests),
                 percent(row.denied_requests, self.trace.requests()),
                 grouped(row.denied_clients),
@@ -239,7 +270,7 @@ impl Replay {
     }
 
     /// The clients with the most denials under any algorithm; `None` if there are none.
-    fn most_denied(&self, quota: Quota, rows: &[Row]) -> Option<Table> {
+    fn most_denied(&self, quota: &str, rows: &[Row]) -> Option<Table> {
         let candidates = rows.iter().flat_map(|row| &row.most_denied);
         let mut clients = Vec::from_iter(candidates.map(|client| client.number).collect::<BTreeSet<_>>());
         clients.sort_by_key(|client| Reverse(rows.iter().map(|row| row.denials_of(*client)).max()));
@@ -251,7 +282,7 @@ impl Replay {
         );
         table
             .headings
-            .extend(rows.iter().map(|row| row.algorithm.to_owned()));
+            .extend(rows.iter().map(|row| row.algorithm.clone()));
 
         for client in clients {
             let mut cells = vec![
@@ -269,6 +300,19 @@ impl Row {
     fn denials_of(&self, client: u32) -> u64 {
         let found = self.denials.binary_search_by_key(&client, |(number, _)| *number);
         found.map_or(0, |index| self.denials[index].1)
+    }
+}
+
+fn is_private(key: &str) -> bool {
+    match key.parse() {
+        Ok(IpAddr::V4(address)) => {
+            // Clouds also put their load balancers in the shared address space of RFC 6598.
+            let is_shared = matches!(address.octets(), [100, 64..128, ..]);
+            address.is_private() || address.is_loopback() || address.is_link_local() || is_shared
+        }
+        // The /64 of the loopback address is `::`.
+        Ok(IpAddr::V6(address)) => address.is_unique_local() || address.is_unspecified(),
+        Err(_) => false,
     }
 }
 

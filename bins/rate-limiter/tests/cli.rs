@@ -29,6 +29,8 @@ fn main() -> ExitCode {
         an_interrupt_at_any_moment_is_not_lost,
         a_trace_shows_whom_each_algorithm_would_have_denied,
         keys_of_a_trace_stay_text,
+        a_trace_from_a_load_balancer_gets_a_warning,
+        a_quota_is_any_limit_of_the_library,
         the_warm_up_counts_for_no_figure,
     ];
 
@@ -109,6 +111,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--duration 5", "with a unit"),
         ("--hold-rate 0.9", "--rate"),
         ("--quota 1/s --quota 2/s", "only with --trace"),
+        ("--quota 9/month --algorithm gcra", "leave --algorithm out"),
         ("--top 3", "--trace"),
         ("--trace log --backend redis", "replays in memory"),
         ("--trace log --fail-on p99<1s", "measures no speed"),
@@ -397,6 +400,53 @@ fn a_trace_shows_whom_each_algorithm_would_have_denied() {
         denials("sliding-window-log"),
         json!([[crawler, 480], [scanner, 480], [partner, 80]])
     );
+}
+
+/// The report on a replay of `trace`.
+fn replay(trace: &str, flags: &str) -> Value {
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("trace");
+    fs::write(&file, trace).unwrap();
+
+    let (code, report, said) = BINARY.report(&format!("--trace '{}' {flags}", file.display()));
+    assert_eq!(code, 0, "{said}");
+    report
+}
+
+fn a_trace_from_a_load_balancer_gets_a_warning() {
+    let notes = |peers: u32, flags: &str| {
+        let line = |index| format!("{index},10.0.0.{},198.51.100.{index}\n", index % peers);
+        let lines: String = (0..100).map(line).collect();
+        replay(&format!("ts,ip,x_forwarded_for\n{lines}"), flags)["notes"].to_string()
+    };
+
+    assert!(notes(2, "").contains("load balancer; add --trace-key x_forwarded_for"));
+    assert_eq!(notes(2, "--trace-key x_forwarded_for"), "[]");
+    assert_eq!(notes(50, ""), "[]", "an office has many private addresses");
+}
+
+fn a_quota_is_any_limit_of_the_library() {
+    let trace = format!(
+        "time,user\n{}{}",
+        "2026-01-31 23:59:59,ann\n".repeat(5),
+        "2026-02-01 00:00:00,ann\n".repeat(5)
+    );
+    for (quota, algorithm, denied) in [
+        ("3/month", "fixed-window", 4),
+        ("4/day fixed-window", "fixed-window", 2),
+        ("4/h and 3/month", "token-bucket + fixed-window", 6),
+    ] {
+        let results = replay(&trace, &format!("--quota '{quota}'"))["results"].take();
+        let row = &results[0];
+        assert_eq!(
+            json!([row["quota"], row["algorithm"], row["denied_requests"], results[1]]),
+            json!([quota, algorithm, denied, null])
+        );
+    }
+
+    let flags = "--virtual-time --rate 1k --requests 1k --keys 1 --quota '100/s and 20/month'";
+    let (code, _, said) = BINARY.report(flags);
+    assert_eq!(code, 0, "{said}");
 }
 
 fn keys_of_a_trace_stay_text() {

@@ -27,8 +27,8 @@ pub struct TraceArgs {
     /// Field that has the time, or several like date,time [default: found by its name]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_time: Option<String>,
-    /// How times are written: s, ms, us, ns, days (of a spreadsheet), iso, or a pattern like
-    /// '%d/%m/%Y %H:%M:%S' [default: found from the first lines]
+    /// How times are written: s, ms, us, ns, days (of a spreadsheet), iso, day-first, month-first, or a
+    /// pattern like '%d/%m/%Y %H:%M:%S' [default: found from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_time_format: Option<TimeFormat>,
     /// Format of the file [default: found from the first lines]

@@ -1,12 +1,15 @@
-//! Chooses the fields of a trace that a replay needs: by the flags, or else by their usual names.
+//! Chooses the fields of a trace that a replay needs.
+//!
+//! A field is chosen by a flag, or else by its usual name. If its values do not fit its role while those of another
+//! field do, the reader does not switch to that one. It stops, and shows the flag for each candidate.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cmp::Reverse};
 
 use anyhow::{anyhow, bail};
 
 use crate::{
     TraceArgs,
-    http::{is_method, is_status, split_request_line, without_port},
+    http::{client_key, has_address, has_method, is_status, split_request_line},
     layout::{Cells, Layout},
     text::{printable, quoted, trim},
     time::TimeFormat,
@@ -14,71 +17,31 @@ use crate::{
 
 // The usual names, the best first, without case and punctuation. `id` is not among them: it often names the
 // request.
-const CLIENT_NAMES: &[&str] = &[
-    "clientip",
-    "remoteaddr",
-    "remoteip",
-    "remoteaddress",
-    "ip",
-    "ipaddress",
-    "clienthost",
-    "clientaddr",
-    "cip",
-    "sourceip",
-    "srcip",
-    "client",
-    "clientid",
-    "apikey",
-    "userid",
-    "user",
-    "key",
+#[rustfmt::skip]
+const ADDRESS_NAMES: &[&str] = &[
+    "clientip", "remoteaddr", "remoteip", "remoteaddress", "ip", "ipaddress", "clienthost", "clientaddr", "cip",
+    "sourceip", "srcip",
 ];
+const CLIENT_NAMES: &[&str] = &["client", "clientid", "apikey", "userid", "user", "key"];
+#[rustfmt::skip]
 const OBJECT_NAMES: &[&str] = &[
-    "key",
-    "cachekey",
-    "url",
-    "requesturi",
-    "requesturl",
-    "uri",
-    "path",
-    "requestpath",
-    "csuristem",
-    "request",
-    "objectid",
-    "objid",
-    "object",
+    "key", "cachekey", "url", "requesturi", "requesturl", "uri", "path", "requestpath", "csuristem", "request",
+    "objectid", "objid", "object",
 ];
+#[rustfmt::skip]
 const TIME_NAMES: &[&str] = &[
-    "timestamp",
-    "timeiso8601",
-    "timelocal",
-    "datetime",
-    "ts",
-    "startutc",
-    "starttime",
-    "time",
-    "msec",
-    "createdat",
-    "date",
-    "timestampms",
-    "timems",
-    "timestampus",
-    "timeus",
-    "timestampns",
-    "timens",
+    "timestamp", "timeiso8601", "timelocal", "datetime", "ts", "startutc", "starttime", "time", "msec", "createdat",
+    "date", "timestampms", "timems", "timestampus", "timeus", "timestampns", "timens", "startedat",
 ];
-const SERVER_NAMES: &[&str] = &["host", "server", "destination", "dst", "upstream", "observer"];
+/// The members of an object with one of these names describe the receiver of a request.
+#[rustfmt::skip]
+const SERVER_NAMES: &[&str] = &[
+    "host", "server", "destination", "dst", "upstream", "observer", "service", "serviceurl", "route",
+];
 /// Parts of a URL that may have a field of their own.
-const URL_PART_NAMES: &[&str] = &[
-    "host",
-    "httphost",
-    "cshost",
-    "csuriquery",
-    "querystring",
-    "query",
-    "args",
-];
-const METHOD_NAMES: &[&str] = &["method", "requestmethod", "httpmethod", "csmethod"];
+#[rustfmt::skip]
+const URL_PART_NAMES: &[&str] = &["host", "httphost", "cshost", "csuriquery", "querystring", "query", "args"];
+const METHOD_NAMES: &[&str] = &["method", "requestmethod", "httpmethod", "csmethod", "request"];
 const STATUS_NAMES: &[&str] = &[
     "status",
     "statuscode",
@@ -86,6 +49,9 @@ const STATUS_NAMES: &[&str] = &[
     "scstatus",
     "downstreamstatus",
 ];
+
+/// Two fields whose times are this close describe the same request, such as its start and its end.
+const SAME_REQUEST_MICROS: u64 = 60_000_000;
 
 /// What a replay needs from a trace.
 #[derive(Clone, Copy, Debug)]
@@ -117,41 +83,32 @@ pub enum Times {
     Unused,
 }
 
-/// Recognises the names in a header.
-pub(crate) struct Names {
-    /// Those that the flags have, normalised.
-    given: Vec<String>,
-}
+/// Whether a cell shows that its row is a header: it is a usual name, or one that a flag has.
+pub(crate) fn is_known_name(cell: &str, args: &TraceArgs) -> bool {
+    let name = normalised(cell);
+    let flags = [&args.trace_key, &args.trace_time].into_iter().flatten();
+    let mut given = flags.flat_map(|flag| flag.split(',').chain([flag.as_str()]));
 
-impl Names {
-    pub(crate) fn new(args: &TraceArgs) -> Self {
-        let flags = [&args.trace_key, &args.trace_time].into_iter().flatten();
-        let names = flags.flat_map(|flag| flag.split(',').chain([flag.as_str()]));
-        let given = names
-            .filter(|name| name.parse::<usize>().is_err())
-            .map(normalised);
-        Self {
-            given: given.filter(|name| !name.is_empty()).collect(),
-        }
-    }
-
-    pub(crate) fn is_known(&self, name: &str) -> bool {
-        let name = normalised(name);
-        let mut usual = [CLIENT_NAMES, OBJECT_NAMES, TIME_NAMES].into_iter().flatten();
-        usual.any(|usual| *usual == name) || self.given.contains(&name)
-    }
+    let usual = [ADDRESS_NAMES, CLIENT_NAMES, OBJECT_NAMES, TIME_NAMES];
+    usual.iter().any(|names| names.contains(&&*name))
+        || (name.contains(char::is_alphabetic) && given.any(|given| normalised(given) == name))
 }
 
 /// The positions of the cells that a replay reads.
 pub(crate) struct Fields {
-    names: Vec<String>,
+    kind: KeyKind,
     key: Vec<usize>,
-    key_form: KeyForm,
+    /// A field of the key like `X-Forwarded-For`, and the one that has the client if no proxy names it.
+    fallback: Option<(usize, usize)>,
     pub(crate) time: Option<TimeField>,
     pub(crate) method: Option<usize>,
     pub(crate) status: Option<usize>,
+    /// The fields in use: `key: ip; time: ts, in seconds`.
+    pub(crate) description: String,
     /// Names the parts of the URL that the default key may lack.
     pub(crate) warning: Option<String>,
+    /// How a flag names a field like `X-Forwarded-For` that is not in the key.
+    pub(crate) forwarded: Option<String>,
 }
 
 /// Where a line has its time, and how it is written.
@@ -162,255 +119,271 @@ pub(crate) struct TimeField {
     pub(crate) has_dates: bool,
 }
 
-/// What counts of each cell of a key.
-#[derive(Clone, Copy)]
-enum KeyForm {
-    Whole,
-    /// The port differs for each connection of a client.
-    WithoutPort,
-    /// The method and the protocol of a request line do not change its object.
-    Url,
-}
-
-impl KeyForm {
-    /// The part of `cell` that counts; `None` if all of it does.
-    fn part(self, cell: &[u8]) -> Option<Cow<'_, [u8]>> {
-        match self {
-            Self::Whole => None,
-            Self::WithoutPort => without_port(cell).map(|address| address.into_bytes().into()),
-            Self::Url => split_request_line(cell).map(|(_, url)| url.into()),
-        }
-    }
-}
-
 impl Fields {
-    /// `sample` has the cells of the first lines.
+    /// `rows` has the cells of the first lines.
     pub(crate) fn choose(
         layout: &Layout,
-        sample: &[Cells<'_>],
+        rows: &[Cells<'_>],
         args: &TraceArgs,
         needs: Needs,
     ) -> anyhow::Result<Self> {
-        let mut fields = Self {
-            names: layout.fields(),
-            key: Vec::new(),
-            key_form: KeyForm::Whole,
-            time: None,
-            method: None,
-            status: None,
-            warning: None,
+        let names = layout.fields();
+        let sample = Sample { names, rows, args };
+        let key = match &args.trace_key {
+            Some(flag) => sample.given_key(flag)?,
+            None => vec![sample.default_key(layout, needs.keys)?],
         };
+        let time = sample.choose_time(&key, needs.times)?;
 
-        fields.key = match &args.trace_key {
-            Some(flag) => fields.find_given("--trace-key", flag)?,
-            None => vec![fields.default_key(layout, sample, needs.keys)?],
-        };
-        fields.key_form = fields.choose_key_form(sample, needs.keys);
-        fields.time = fields.choose_time(sample, args, needs.times)?;
-
-        if needs.keys == KeyKind::Objects {
-            fields.method = fields.find_with(METHOD_NAMES, sample, is_method).or_else(|| {
-                fields.find_with(&["request"], sample, |cell| split_request_line(cell).is_some())
-            });
-            fields.status = fields.find_with(STATUS_NAMES, sample, is_status);
-            if args.trace_key.is_none() {
-                fields.warning = fields.missing_url_parts(sample);
-            }
+        let mut description = format!("key: {}", sample.list(&key));
+        if needs.keys == KeyKind::Clients && key.iter().any(|index| sample.has_any(*index, has_address)) {
+            description += ", without port, IPv6 by /64";
         }
-        Ok(fields)
+        if let Some(time) = &time {
+            let name = sample.list(&time.indexes);
+            description += &format!("; time: {name}, {}", time.format.describe());
+        }
+
+        let is_cache = needs.keys == KeyKind::Objects;
+        let forwarded = sample.positions(is_forwarded).into_iter();
+        let (used, unused): (Vec<usize>, Vec<usize>) = forwarded
+            .filter(|index| sample.has_mostly(*index, has_address))
+            .partition(|index| key.contains(index));
+        Ok(Self {
+            kind: needs.keys,
+            fallback: used.first().copied().zip(sample.find_usual(ADDRESS_NAMES).next()),
+            time,
+            method: sample.method().filter(|_| is_cache),
+            status: sample.find_with(STATUS_NAMES, is_status).filter(|_| is_cache),
+            description,
+            warning: sample.missing_url_parts(&key).filter(|_| is_cache),
+            forwarded: unused.first().map(|index| sample.flag_value(*index)),
+            key,
+        })
     }
 
     /// The key of a request; `None` if it has none, as for the user of an anonymous one.
-    pub(crate) fn key<'a>(&self, cells: &'a Cells<'_>) -> Option<Cow<'a, [u8]>> {
-        if self
-            .key
-            .iter()
-            .all(|index| matches!(cell(cells, *index), b"" | b"-"))
-        {
+    pub(crate) fn key<'a>(&self, cells: &'a Cells<'_>) -> Option<Cow<'a, str>> {
+        let values = self.key.iter().map(|index| match self.fallback {
+            Some((forwarded, peer)) if *index == forwarded && !has_address(cell(cells, forwarded)) => {
+                cell(cells, peer)
+            }
+            _ => cell(cells, *index),
+        });
+        if values.clone().all(is_missing) {
             return None;
         }
 
-        let cells = self.key.iter().map(|index| cell(cells, *index));
-        let parts = cells.map(|cell| self.key_form.part(cell).unwrap_or(Cow::Borrowed(cell)));
-        parts.reduce(|key, part| [&*key, &*part].join(&b' ').into())
+        let parts = values.map(|value| match self.kind {
+            KeyKind::Clients => client_key(value).map_or(Cow::Borrowed(value), Cow::Owned),
+            // The method and the protocol of a request line do not change its object.
+            KeyKind::Objects => split_request_line(value).map_or(value, |(_, url)| url).into(),
+        });
+        parts.reduce(|key, part| format!("{key} {part}").into())
     }
+}
 
-    /// The fields in use: `key: ip; time: ts, in seconds`.
-    pub(crate) fn describe(&self) -> String {
-        let form = match self.key_form {
-            KeyForm::Whole => "",
-            KeyForm::WithoutPort => ", without its port",
-            KeyForm::Url => ", only its URL",
-        };
-        let key = format!("key: {}{form}", self.list(&self.key));
-        match &self.time {
-            Some(time) => format!(
-                "{key}; time: {}, {}",
-                self.list(&time.indexes),
-                time.format.describe()
-            ),
-            None => key,
+/// What the fields are chosen from: their names, the cells of the first lines, and the flags.
+struct Sample<'a> {
+    names: Vec<String>,
+    rows: &'a [Cells<'a>],
+    args: &'a TraceArgs,
+}
+
+impl Sample<'_> {
+    fn given_key(&self, flag: &str) -> anyhow::Result<Vec<usize>> {
+        let key = self.find_given("--trace-key", flag)?;
+
+        // An access log has no header, so its `forwarded-for` is only where most servers write that.
+        let is_misplaced =
+            |index: &&usize| is_forwarded(&self.names[**index]) && !self.has_mostly(**index, has_address);
+        if is_forwarded(flag)
+            && let Some(index) = key.iter().find(is_misplaced)
+        {
+            let (name, number) = (self.list(&[*index]), index + 1);
+            let reason = format!("{name} has no addresses (--trace-key {number} takes it anyway)");
+            return Err(self.doubt(&reason, "--trace-key", &self.with_addresses()));
         }
+        Ok(key)
     }
 
-    fn default_key(&self, layout: &Layout, sample: &[Cells<'_>], kind: KeyKind) -> anyhow::Result<usize> {
+    fn default_key(&self, layout: &Layout, kind: KeyKind) -> anyhow::Result<usize> {
         let (usual, what) = match kind {
-            KeyKind::Clients => (CLIENT_NAMES, "client"),
-            KeyKind::Objects => (OBJECT_NAMES, "key"),
+            KeyKind::Clients => ([ADDRESS_NAMES, CLIENT_NAMES].concat(), "client"),
+            KeyKind::Objects => (OBJECT_NAMES.to_vec(), "key"),
         };
-        for name in usual {
-            let mut found = self.find(name);
-            found.retain(|index| !is_of_server(&self.names[*index]));
-            match found[..] {
-                [] => {}
-                [only] => return Ok(only),
-                _ => return Err(self.ambiguous(&found, "--trace-key")),
+        let doubt = format!("the field of the {what} is in doubt");
+
+        for name in &usual {
+            let mut found: Vec<usize> = self.find_of_request(name).collect();
+            let Some(&first) = found.first() else { continue };
+
+            // Addresses may be hashed, so other values only raise a doubt beside a field with addresses.
+            if ADDRESS_NAMES.contains(name) && !self.has_any(first, has_address) {
+                found.extend(self.with_addresses());
+            } else if !self.has_any(first, |_| true) {
+                let others = self.find_usual(&usual);
+                found.extend(others.filter(|index| self.has_any(*index, |_| true)));
             }
+            return match found[..] {
+                [only] => Ok(only),
+                _ => Err(self.doubt(&doubt, "--trace-key", &found)),
+            };
         }
 
         let times: Vec<usize> = self.find_usual(TIME_NAMES).collect();
-        let others: Vec<usize> = (0..self.names.len())
-            .filter(|index| !times.contains(index))
-            .collect();
+        let others = self.indexes(|index| !times.contains(&index));
         if let [only] = others[..] {
             return Ok(only);
         }
-
-        let example = sample
-            .first()
-            .map(|cells| joined(cells, &others))
-            .unwrap_or_default();
         bail!(
-            "read as {}, but which field has the {what}? Name one with --trace-key: {} (as in {}). \
-             If each line is one key, add --trace-format keys",
+            "read as {}, but {}. If each line is one key, add --trace-format keys",
             layout.describe(),
-            self.list(&others),
-            quoted(&example)
+            self.doubt(&doubt, "--trace-key", &others)
         )
     }
 
-    fn choose_key_form(&self, sample: &[Cells<'_>], kind: KeyKind) -> KeyForm {
-        let form = match kind {
-            KeyKind::Clients => KeyForm::WithoutPort,
-            KeyKind::Objects => KeyForm::Url,
-        };
-        let mut indexes = self.key.iter();
-        if indexes.any(|index| any_cell(sample, *index, |cell| form.part(cell).is_some())) {
-            form
-        } else {
-            KeyForm::Whole
-        }
+    fn with_addresses(&self) -> Vec<usize> {
+        self.indexes(|index| !is_of_server(&self.names[index]) && self.has_mostly(index, has_address))
+    }
+
+    /// A field with any name will do if most lines have a method in it, which cannot be mistaken. Lower case does not
+    /// count then, because `get` is also a command of a key-value store.
+    fn method(&self) -> Option<usize> {
+        let is_http = |cell: &&str| has_method(cell) && !cell.bytes().take(3).any(|b| b.is_ascii_lowercase());
+        let fits = |index: &usize| self.values(*index).filter(is_http).count() * 2 > self.rows.len();
+        let named = self.find_with(METHOD_NAMES, has_method);
+        named.or_else(|| (0..self.names.len()).find(fits))
     }
 
     /// They are not added to the key, since `host` may as well name the machine that wrote the line.
-    fn missing_url_parts(&self, sample: &[Cells<'_>]) -> Option<String> {
+    fn missing_url_parts(&self, key: &[usize]) -> Option<String> {
         let parts: Vec<usize> = self
             .find_usual(URL_PART_NAMES)
-            .filter(|index| !self.key.contains(index) && varies(sample, *index))
+            .filter(|index| !key.contains(index) && self.varies(*index))
             .collect();
-        if parts.is_empty() {
+        if parts.is_empty() || self.args.trace_key.is_some() {
             return None;
         }
 
-        let names: Vec<String> = self
-            .key
-            .iter()
-            .chain(&parts)
-            .map(|index| self.list(&[*index]))
-            .collect();
         Some(format!(
             "requests also differ in {}; if that makes them different objects, add --trace-key '{}'",
             self.list(&parts),
-            names.join(",")
+            self.list(&[key, &parts].concat()).replace(", ", ",")
         ))
     }
 
-    fn choose_time(
-        &self,
-        sample: &[Cells<'_>],
-        args: &TraceArgs,
-        times: Times,
-    ) -> anyhow::Result<Option<TimeField>> {
-        let is_asked_for =
-            args.trace_time.is_some() || args.trace_time_format.is_some() || args.trace_day.is_some();
+    fn choose_time(&self, key: &[usize], times: Times) -> anyhow::Result<Option<TimeField>> {
+        if let Some(flag) = &self.args.trace_time {
+            return self.time_field(self.find_given("--trace-time", flag)?).map(Some);
+        }
+        let is_asked_for = self.args.trace_time_format.is_some() || self.args.trace_day.is_some();
         if times == Times::Unused && !is_asked_for {
             return Ok(None);
         }
 
-        let candidates = match &args.trace_time {
-            Some(flag) => vec![self.find_given("--trace-time", flag)?],
-            None => self.usual_times()?,
-        };
-
-        let mut readable = Vec::new();
-        let mut first_error = None;
-        for indexes in candidates {
-            let name = self.list(&indexes);
-            let values: Vec<_> = sample.iter().map(|cells| joined(cells, &indexes)).collect();
-            match args
-                .trace_time_format
-                .clone()
-                .map_or_else(|| TimeFormat::detect(&name, &values), Ok)
-            {
-                Ok(format) => readable.push(TimeField {
-                    indexes,
-                    has_dates: format.finds_dates(&values),
-                    format,
-                }),
-                Err(reason) => first_error = first_error.or(Some(anyhow!("the field {name}: {reason}"))),
-            }
+        // Beside a field with dates, one with small numbers is the duration of the request.
+        let candidates = self.usual_times(key)?.into_iter();
+        let fields = candidates.map(|indexes| self.time_field(indexes));
+        if let Some(best) = fields.min_by_key(|time| Reverse(time.as_ref().ok().map(|time| time.has_dates))) {
+            return self.refuse_rivals(best?, key).map(Some);
         }
 
-        // Beside a field with dates, one with small numbers is likely the duration of the request.
-        if let Some(best) = readable.into_iter().min_by_key(|time| !time.has_dates) {
-            return Ok(Some(best));
-        }
-
-        let all = self.list_all();
-        match (first_error, times) {
-            (Some(error), _) => Err(error),
-            (None, Times::Required(advice)) if self.names.len() == 1 => {
-                bail!("the file has no times; {advice}")
-            }
-            (None, Times::Required(advice)) => {
-                bail!("which field has the time? Name one with --trace-time: {all}; or {advice}")
-            }
-            (None, _) if is_asked_for => bail!("which field has the time? Name one with --trace-time: {all}"),
-            (None, _) => Ok(None),
+        let others = self.indexes(|index| !key.contains(&index));
+        let doubt = self.doubt("the field of the time is in doubt", "--trace-time", &others);
+        match times {
+            Times::Required(advice) if others.is_empty() => bail!("the file has no times; {advice}"),
+            Times::Required(advice) => bail!("{doubt}; or {advice}"),
+            _ if is_asked_for => Err(doubt),
+            _ => Ok(None),
         }
     }
 
     /// The fields that may have the time, the best first. The last is a date with a time of day beside it.
-    fn usual_times(&self) -> anyhow::Result<Vec<Vec<usize>>> {
+    fn usual_times(&self, key: &[usize]) -> anyhow::Result<Vec<Vec<usize>>> {
         let mut candidates = Vec::new();
-        for index in self
-            .find_usual(TIME_NAMES)
-            .filter(|index| !self.key.contains(index))
-        {
-            candidates.push(vec![self.unique(index, "--trace-time")?]);
+        for index in TIME_NAMES.iter().flat_map(|name| self.find_of_request(name)) {
+            let same = self.positions(|other| normalised(other) == normalised(&self.names[index]));
+            if same.len() > 1 {
+                return Err(self.doubt("the field of the time is in doubt", "--trace-time", &same));
+            }
+            candidates.extend((!key.contains(&index)).then_some(same));
         }
 
-        if let (Some(date), Some(time)) = (
-            self.find_usual(&["date"]).next(),
-            self.find_usual(&["time"]).next(),
-        ) {
-            candidates.push(vec![date, time]);
+        if let (Some(date), Some(time)) = (self.find("date").first(), self.find("time").first()) {
+            candidates.push(vec![*date, *time]);
         }
         Ok(candidates)
     }
 
-    /// The fields with one of the `usual` names, the best first. Of a nested field, the end of its name counts
-    /// too.
-    fn find_usual<'a>(&'a self, usual: &'a [&str]) -> impl Iterator<Item = usize> + 'a {
+    fn time_field(&self, indexes: Vec<usize>) -> anyhow::Result<TimeField> {
+        let name = self.list(&indexes);
+        let values: Vec<_> = self.rows.iter().map(|cells| joined(cells, &indexes)).collect();
+        let given = self.args.trace_time_format.clone();
+        let format = given.map_or_else(|| TimeFormat::detect(&name, &values), Ok);
+        let format = format.map_err(|reason| anyhow!("the field {name}: {reason}"))?;
+
+        let times: Vec<_> = values.iter().filter_map(|value| format.read(value)).collect();
+        let has_dates = times.iter().filter(|time| time.has_date()).count() * 2 > times.len();
+        Ok(TimeField {
+            indexes,
+            format,
+            has_dates,
+        })
+    }
+
+    /// `created_at` may be the age of an account, `time` a duration, and a constant the time of an export. Such a
+    /// field is taken only if no other one tells a different time.
+    fn refuse_rivals(&self, time: TimeField, key: &[usize]) -> anyhow::Result<TimeField> {
+        let [index] = time.indexes[..] else {
+            return Ok(time);
+        };
+        let is_creation = self.find("createdat").contains(&index);
+        let is_duration = self.find("time").contains(&index) && !time.has_dates;
+        let is_constant = self.rows.len() > 1 && !self.varies(index);
+        if !is_creation && !is_duration && !is_constant {
+            return Ok(time);
+        }
+
+        let usual: Vec<usize> = self.find_usual(TIME_NAMES).collect();
+        let rivals = self.indexes(|other| {
+            let is_rival = |rival: TimeField| {
+                (rival.has_dates || (is_creation && usual.contains(&other))) && self.disagree(&time, &rival)
+            };
+            !key.contains(&other) && self.varies(other) && self.time_field(vec![other]).is_ok_and(is_rival)
+        });
+        if !rivals.is_empty() || (is_creation && is_constant) {
+            let reason = format!("{} may not be the time of the request", self.list(&[index]));
+            return Err(self.doubt(&reason, "--trace-time", &[rivals, vec![index]].concat()));
+        }
+        Ok(time)
+    }
+
+    fn disagree(&self, one: &TimeField, other: &TimeField) -> bool {
+        self.rows.iter().any(|cells| {
+            let [one, other] = [one, other].map(|field| field.format.read(&joined(cells, &field.indexes)));
+            one.zip(other)
+                .is_some_and(|(one, other)| one.micros.abs_diff(other.micros) > SAME_REQUEST_MICROS)
+        })
+    }
+
+    /// The fields with one of the `usual` names, the best first.
+    fn find_usual(&self, usual: &[&str]) -> impl Iterator<Item = usize> {
         usual.iter().flat_map(|name| self.find(name))
     }
 
     /// The best field with one of the `usual` names and a value for which `test` holds.
-    fn find_with(&self, usual: &[&str], sample: &[Cells<'_>], test: fn(&[u8]) -> bool) -> Option<usize> {
-        self.find_usual(usual)
-            .find(|index| any_cell(sample, *index, test))
+    fn find_with(&self, usual: &[&str], test: fn(&str) -> bool) -> Option<usize> {
+        self.find_usual(usual).find(|index| self.has_any(*index, test))
     }
 
+    fn find_of_request(&self, name: &str) -> impl Iterator<Item = usize> {
+        self.find(name)
+            .into_iter()
+            .filter(|index| !is_of_server(&self.names[*index]))
+    }
+
+    /// The fields with this name or, if there are none, the nested fields whose name ends with it.
     fn find(&self, normalised_name: &str) -> Vec<usize> {
         let whole = self.positions(|name| normalised(name) == normalised_name);
         if !whole.is_empty() {
@@ -424,9 +397,11 @@ impl Fields {
     }
 
     fn positions(&self, test: impl Fn(&str) -> bool) -> Vec<usize> {
-        (0..self.names.len())
-            .filter(|index| test(&self.names[*index]))
-            .collect()
+        self.indexes(|index| test(&self.names[index]))
+    }
+
+    fn indexes(&self, test: impl Fn(usize) -> bool) -> Vec<usize> {
+        (0..self.names.len()).filter(|index| test(*index)).collect()
     }
 
     /// The fields that the value of a flag names.
@@ -452,65 +427,81 @@ impl Fields {
             (_, Ok(number)) if (1..=self.names.len()).contains(&number) => Ok(number - 1),
             ([], _) => bail!(
                 "{flag}: no field {given:?} is in the first lines; they have {}",
-                self.list_all()
+                self.list(&self.indexes(|_| true))
             ),
-            (several, _) => Err(self.ambiguous(several, flag)),
+            (several, _) => Err(self.doubt("several fields fit", flag, several)),
         }
     }
 
-    /// Refuses a field whose name another one has too.
-    fn unique(&self, index: usize, flag: &str) -> anyhow::Result<usize> {
-        let name = normalised(&self.names[index]);
-        match &self.positions(|other| normalised(other) == name)[..] {
-            [_] => Ok(index),
-            several => Err(self.ambiguous(several, flag)),
-        }
+    /// The cells of a field that have a value.
+    fn values(&self, index: usize) -> impl Iterator<Item = &str> {
+        let cells = self.rows.iter().map(move |cells| cell(cells, index));
+        cells.filter(|cell| !is_missing(cell))
     }
 
-    fn ambiguous(&self, indexes: &[usize], flag: &str) -> anyhow::Error {
-        let numbered = |index: &usize| format!("{} ({})", index + 1, self.list(&[*index]));
-        let choices: Vec<String> = indexes.iter().map(numbered).collect();
-        anyhow!(
-            "several fields fit; choose one with {flag}: {}",
-            choices.join(" or ")
-        )
+    fn has_any(&self, index: usize, test: fn(&str) -> bool) -> bool {
+        self.values(index).any(test)
+    }
+
+    fn has_mostly(&self, index: usize, test: fn(&str) -> bool) -> bool {
+        self.values(index).filter(|value| test(value)).count() * 2 > self.values(index).count()
+    }
+
+    fn varies(&self, index: usize) -> bool {
+        self.rows
+            .windows(2)
+            .any(|rows| cell(&rows[0], index) != cell(&rows[1], index))
+    }
+
+    /// The error that shows, for each candidate, the flag that chooses it and one of its values.
+    fn doubt(&self, reason: &str, flag: &str, candidates: &[usize]) -> anyhow::Error {
+        /// A table may have thousands of columns.
+        const MAX_SHOWN: usize = 50;
+
+        let choices = candidates.iter().take(MAX_SHOWN).map(|index| {
+            let example = quoted(self.values(*index).next().unwrap_or_default());
+            format!("{flag} {} (as in {example})", self.flag_value(*index))
+        });
+        let choices = choices.reduce(|all, choice| format!("{all}, or {choice}"));
+        anyhow!("{reason}; add {}", choices.unwrap_or_else(|| flag.to_owned()))
+    }
+
+    /// The name of a field if it is unique and needs no quotes in a shell, and else its number.
+    fn flag_value(&self, index: usize) -> String {
+        let name = &self.names[index];
+        let is_plain = name.starts_with(|c: char| c != '-')
+            && name.chars().all(|c| c.is_alphanumeric() || "._-@".contains(c));
+        if is_plain && self.positions(|other| other == name).len() == 1 {
+            return name.clone();
+        }
+        (index + 1).to_string()
     }
 
     fn list(&self, indexes: &[usize]) -> String {
-        let names = indexes
-            .iter()
-            .map(|index| printable(self.names[*index].as_bytes()));
+        let names = indexes.iter().map(|index| printable(&self.names[*index]));
         names.collect::<Vec<_>>().join(", ")
-    }
-
-    fn list_all(&self) -> String {
-        self.list(&self.positions(|_| true))
     }
 }
 
 /// The cell at `index`; empty if the row is shorter.
-pub(crate) fn cell<'a>(cells: &'a Cells<'_>, index: usize) -> &'a [u8] {
-    cells.get(index).map_or(&[], |cell| trim(cell))
+pub(crate) fn cell<'a>(cells: &'a Cells<'_>, index: usize) -> &'a str {
+    cells.get(index).map_or("", |cell| trim(cell))
 }
 
 /// The cells at `indexes`, with a space between them.
-pub(crate) fn joined<'a>(cells: &'a Cells<'_>, indexes: &[usize]) -> Cow<'a, [u8]> {
-    if let [index] = indexes {
-        return Cow::Borrowed(cell(cells, *index));
-    }
-    let parts: Vec<&[u8]> = indexes.iter().map(|index| cell(cells, *index)).collect();
-    Cow::Owned(parts.join(&b' '))
+pub(crate) fn joined<'a>(cells: &'a Cells<'_>, indexes: &[usize]) -> Cow<'a, str> {
+    let parts = indexes.iter().map(|index| Cow::Borrowed(cell(cells, *index)));
+    parts
+        .reduce(|all, part| format!("{all} {part}").into())
+        .unwrap_or_default()
 }
 
-fn any_cell(sample: &[Cells<'_>], index: usize, test: impl Fn(&[u8]) -> bool) -> bool {
-    sample.iter().any(|cells| test(cell(cells, index)))
+fn is_missing(cell: &str) -> bool {
+    matches!(cell, "" | "-")
 }
 
-/// Whether the cells at `index` are not all the same.
-fn varies(sample: &[Cells<'_>], index: usize) -> bool {
-    sample
-        .windows(2)
-        .any(|rows| cell(&rows[0], index) != cell(&rows[1], index))
+fn is_forwarded(name: &str) -> bool {
+    normalised(name).contains("forwardedfor")
 }
 
 /// Whether a nested field, such as `host.ip`, describes the receiver of a request.

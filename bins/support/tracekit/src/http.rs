@@ -1,42 +1,56 @@
 //! Recognises the parts of an HTTP request in the cells of a trace.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 
-use crate::text::decode;
+use rate_limiter::tower::ClientIp;
 
 const READ_METHODS: [&str; 2] = ["GET", "HEAD"];
 const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"];
 
 /// Whether a cache may answer a request with this method, or with this request line.
-pub(crate) fn is_read(cell: &[u8]) -> bool {
-    let method = split_request_line(cell).map_or(cell, |(method, _)| method);
-    is_among(method, &READ_METHODS)
+pub(crate) fn is_read(cell: &str) -> bool {
+    is_among(cell, &READ_METHODS)
 }
 
-pub(crate) fn is_method(cell: &[u8]) -> bool {
-    is_among(cell, &READ_METHODS) || is_among(cell, &OTHER_METHODS)
+/// Whether the cell is a method or a request line.
+pub(crate) fn has_method(cell: &str) -> bool {
+    is_read(cell) || is_among(cell, &OTHER_METHODS)
 }
 
-pub(crate) fn is_status(cell: &[u8]) -> bool {
-    matches!(cell, [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
+pub(crate) fn is_status(cell: &str) -> bool {
+    matches!(cell.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
 }
 
 /// The method and the URL of `GET /a HTTP/1.1`.
-pub(crate) fn split_request_line(cell: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut words = cell.split(|byte| *byte == b' ');
+pub(crate) fn split_request_line(cell: &str) -> Option<(&str, &str)> {
+    let mut words = cell.split(' ');
     let method = words.next()?;
     let url = words.next()?;
-    words.next()?.starts_with(b"HTTP/").then_some((method, url))
+    words.next()?.starts_with("HTTP/").then_some((method, url))
 }
 
-/// `None` unless the cell is an IP address with a port.
-pub(crate) fn without_port(cell: &[u8]) -> Option<String> {
-    let address: SocketAddr = decode(cell).parse().ok()?;
-    Some(address.ip().to_string())
+/// The key that the limiter gives to an address, or to the first one of a list like `client, proxy`.
+pub(crate) fn client_key(cell: &str) -> Option<String> {
+    let mut list = cell.split(',').map(address);
+    let first = list.next()??;
+    let is_list = list.next_back().is_none_or(|last| last.is_some());
+    is_list.then(|| ClientIp::direct().identify(first.to_canonical()).to_string())
 }
 
-fn is_among(cell: &[u8], methods: &[&str]) -> bool {
-    methods
-        .iter()
-        .any(|method| cell.eq_ignore_ascii_case(method.as_bytes()))
+pub(crate) fn has_address(cell: &str) -> bool {
+    client_key(cell).is_some()
+}
+
+/// Parses an IP address with or without a port.
+fn address(text: &str) -> Option<IpAddr> {
+    let parse = |text: &str| text.trim_matches([' ', '[', ']']).parse().ok();
+    parse(text).or_else(|| {
+        let (address, port) = text.rsplit_once(':')?;
+        port.trim().parse::<u16>().ok().and(parse(address))
+    })
+}
+
+fn is_among(cell: &str, methods: &[&str]) -> bool {
+    let method = split_request_line(cell).map_or(cell, |(method, _)| method);
+    methods.iter().any(|other| method.eq_ignore_ascii_case(other))
 }

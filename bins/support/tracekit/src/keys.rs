@@ -9,8 +9,8 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     /// All keys, one after the other.
-    bytes: Vec<u8>,
-    /// Where each key ends in `bytes`.
+    text: String,
+    /// Where each key ends in `text`.
     ends: Vec<usize>,
     numbers: HashTable<u32>,
     hasher: DefaultHashBuilder,
@@ -18,7 +18,7 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// The number of `key`. Keys are numbered from 0 in the order in which they first occur.
-    pub(crate) fn number(&mut self, key: &[u8]) -> anyhow::Result<u32> {
+    pub(crate) fn number(&mut self, key: &str) -> anyhow::Result<u32> {
         let hash = self.hasher.hash_one(key);
         if let Some(number) = self.numbers.find(hash, |number| self.get(*number) == key) {
             return Ok(*number);
@@ -29,21 +29,21 @@ impl Keys {
             .with_context(|| format!("no memory for more than {count} distinct keys"))
     }
 
-    fn insert(&mut self, hash: u64, key: &[u8]) -> Option<u32> {
+    fn insert(&mut self, hash: u64, key: &str) -> Option<u32> {
         let number = u32::try_from(self.len()).ok()?;
-        self.bytes.try_reserve(key.len()).ok()?;
+        self.text.try_reserve(key.len()).ok()?;
         self.ends.try_reserve(1).ok()?;
-        self.bytes.extend(key);
-        self.ends.push(self.bytes.len());
+        self.text.push_str(key);
+        self.ends.push(self.text.len());
 
-        let rehash = |number: &u32| self.hasher.hash_one(slice(&self.bytes, &self.ends, *number));
+        let rehash = |number: &u32| self.hasher.hash_one(slice(&self.text, &self.ends, *number));
         self.numbers.try_reserve(1, rehash).ok()?;
         self.numbers.insert_unique(hash, number, rehash);
         Some(number)
     }
 
-    pub(crate) fn get(&self, number: u32) -> &[u8] {
-        slice(&self.bytes, &self.ends, number)
+    pub(crate) fn get(&self, number: u32) -> &str {
+        slice(&self.text, &self.ends, number)
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -51,8 +51,8 @@ impl Keys {
     }
 }
 
-fn slice<'a>(bytes: &'a [u8], ends: &[usize], number: u32) -> &'a [u8] {
+fn slice<'a>(text: &'a str, ends: &[usize], number: u32) -> &'a str {
     let index = number as usize;
     let start = index.checked_sub(1).map_or(0, |previous| ends[previous]);
-    &bytes[start..ends[index]]
+    &text[start..ends[index]]
 }

@@ -6,6 +6,8 @@
 //!         UTF-16   of a line time      each key; order algorithm or size
 //! ```
 //!
+//! Cells, encodings and dates are read by `service::table`, as in the imports of the services.
+//!
 //! The file is read once. Memory holds its distinct keys and a buffer of fixed size; the requests themselves
 //! go to a temporary file.
 

@@ -1,13 +1,15 @@
 //! Reads the lines of a trace, whether it is compressed or not, and in whichever usual encoding.
 
 use std::{
+    borrow::Cow,
     collections::VecDeque,
     io::{self, BufRead, BufReader, Cursor, Read},
 };
 
 use anyhow::{Context, bail};
-use encoding_rs::{Decoder, Encoding, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
+use service::table::parts::encoding_of;
 
 use crate::text::{counted, trim};
 
@@ -45,7 +47,7 @@ pub(crate) type Input = Box<dyn Read>;
 pub(crate) struct Line {
     /// From 1.
     pub(crate) number: u64,
-    pub(crate) text: Vec<u8>,
+    pub(crate) text: String,
 }
 
 impl Line {
@@ -53,7 +55,7 @@ impl Line {
     pub(crate) fn defect(&self) -> Option<&'static str> {
         if self.text.len() >= MAX_LINE {
             Some("longer than 1 MiB")
-        } else if self.text.contains(&0) {
+        } else if self.text.contains('\0') {
             Some("not text")
         } else {
             None
@@ -87,9 +89,11 @@ impl Lines {
         if let Some((_, advice)) = OTHER_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
             bail!("the file is {advice}");
         }
-        if let Some(encoding) = utf16_of(&head) {
+        let (encoding, _) = encoding_of(&head);
+        if [UTF_16LE, UTF_16BE].contains(&encoding) {
             wrappers.push("UTF-16");
-            (head, input) = peek(Box::new(Utf16::new(input, encoding)))?;
+            let decoded = Utf16(BufReader::new(input), encoding.new_decoder());
+            (head, input) = peek(Box::new(BufReader::new(decoded)))?;
         }
 
         let has_only_returns = head.contains(&b'\r') && !head.contains(&b'\n');
@@ -155,10 +159,9 @@ impl Lines {
 
             if text.len() == MAX_LINE && text.last() != Some(&self.terminator) {
                 self.input.skip_until(self.terminator)?;
-            } else {
-                strip_marks(&mut text);
             }
 
+            let text = decode_line(&text);
             if !trim(&text).is_empty() {
                 let number = self.count;
                 return Ok(Some(Line { number, text }));
@@ -169,16 +172,11 @@ impl Lines {
 
 /// Removes the line break, and what programs leave around a line: a byte order mark where files were joined,
 /// zeros where a log was truncated under its writer, and the end-of-file character of DOS.
-fn strip_marks(text: &mut Vec<u8>) {
-    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-
-    while text.pop_if(|byte| matches!(byte, b'\n' | b'\r' | 0x1a)).is_some() {}
-
-    let zeros = text.iter().take_while(|byte| **byte == 0).count();
-    text.drain(..zeros);
-    while text.starts_with(BYTE_ORDER_MARK) {
-        text.drain(..BYTE_ORDER_MARK.len());
-    }
+fn decode_line(line: &[u8]) -> String {
+    // Clients send bytes in any encoding, so each line has its own.
+    let text = str::from_utf8(line).map_or_else(|_| encoding_of(line).0.decode(line).0, Cow::Borrowed);
+    let text = text.trim_start_matches(['\0', '\u{feff}']);
+    text.trim_end_matches(['\n', '\r', '\u{1a}']).to_owned()
 }
 
 /// Returns the first bytes of `input`, and an input that still has them.
@@ -188,46 +186,18 @@ fn peek(mut input: Input) -> io::Result<(Vec<u8>, Input)> {
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
-/// PowerShell and spreadsheets write UTF-16. Without a byte order mark, every second byte of Latin text is 0.
-fn utf16_of(head: &[u8]) -> Option<&'static Encoding> {
-    match head {
-        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
-        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
-        _ => None,
-    }
-}
-
-/// Reads UTF-16 as UTF-8.
-struct Utf16 {
-    input: BufReader<Input>,
-    decoder: Decoder,
-    decoded: VecDeque<u8>,
-}
-
-impl Utf16 {
-    fn new(input: Input, encoding: &'static Encoding) -> Self {
-        Self {
-            input: BufReader::new(input),
-            decoder: encoding.new_decoder(),
-            decoded: VecDeque::new(),
-        }
-    }
-}
+/// Reads UTF-16 as UTF-8. Each read needs room for a whole character, so it belongs in a `BufReader`.
+struct Utf16(BufReader<Input>, Decoder);
 
 impl Read for Utf16 {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.decoded.is_empty() {
-            let encoded = self.input.fill_buf()?;
-            if encoded.is_empty() {
-                break;
+        let Self(input, decoder) = self;
+        loop {
+            let (_, read, written, _) = decoder.decode_to_utf8(input.fill_buf()?, buffer, false);
+            input.consume(read);
+            if written > 0 || read == 0 {
+                return Ok(written);
             }
-
-            let mut text = String::with_capacity(BUFFER_SIZE);
-            let (_, consumed, _) = self.decoder.decode_to_string(encoded, &mut text, false);
-            self.input.consume(consumed);
-            self.decoded = text.into_bytes().into();
         }
-
-        self.decoded.read(buffer)
     }
 }

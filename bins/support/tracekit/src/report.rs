@@ -12,8 +12,11 @@ use crate::{Trace, summary::Summary};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SCHEMA: u32 = 1;
 
-/// On a narrow screen, a quoted line may break anywhere, and an IPv4 address must not break.
-const STYLE: &str = ".notes { overflow-wrap: anywhere; }\nmain table tbody th { min-width: 10em; }\n";
+/// On a narrow screen, a quoted line may break anywhere. The name of a row must not, and takes only its own width.
+const STYLE: &str = ".notes { overflow-wrap: anywhere; }
+main table tbody th { min-width: 0; white-space: nowrap; }
+@media (max-width: 640px) { main table { font-size: 13px; } main th, main td { padding-right: 6px; } }
+";
 
 /// What a replay has found. `R` is one element of `results` in the JSON report.
 #[derive(Debug)]

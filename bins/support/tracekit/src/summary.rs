@@ -129,6 +129,9 @@ impl Summary {
         if self.keys == self.requests && self.requests > 1 {
             notes.push("no key occurs twice; --trace-key chooses another field".to_owned());
         }
+        if self.first_time.is_some() && self.first_time == self.last_time && self.requests > 1 {
+            notes.push("all requests have the same time; --trace-time chooses another field".to_owned());
+        }
         if self.unread_lines > 0 {
             let unread = grouped(self.unread_lines);
             let which = if self.unread_lines > MAX_NAMED as u64 {

@@ -49,8 +49,8 @@ fn requests(trace: &mut Trace) -> String {
     let shown = all
         .iter()
         .map(|request| match request.micros.checked_sub(START * 1_000_000) {
-            Some(micros) => format!("{}@{}", trace.key_text(request.key), micros as f64 / 1e6),
-            None => trace.key_text(request.key).into_owned(),
+            Some(micros) => format!("{}@{}", trace.key(request.key), micros as f64 / 1e6),
+            None => trace.key(request.key).to_owned(),
         });
     shown.collect::<Vec<_>>().join(" ")
 }
@@ -107,7 +107,7 @@ fn an_access_log_is_read_however_it_was_saved() {
 fn the_key_is_any_field_or_several() {
     for (key, expected) in [
         ("user", "ann@2"),
-        ("forwarded-for", "203.0.113.9@0"),
+        ("forwarded-for", "203.0.113.9@0 192.0.2.1@1 192.0.2.2@2"),
         ("agent", r#"one \"1\"@0 cut off@1"#),
         ("Method,path", "GET /a@0 GET /c@1 POST /b@2"),
     ] {
@@ -161,6 +161,142 @@ fn the_address_of_the_server_is_not_taken_for_the_client() {
 #[test]
 fn a_duration_is_not_taken_for_the_time() {
     check("date,ip,time\n2026-03-14T10:00:01Z,a,0.010", &[], CLIENTS, "a@1");
+}
+
+#[track_caller]
+fn check_refused(file: &str, flags: &[&str], remedy: &str) {
+    let message = format!("{:#}", read(file, flags, CLIENTS).expect_err(file));
+    assert!(message.contains(remedy), "{message}");
+}
+
+#[test]
+fn addresses_are_keyed_as_the_limiter_keys_them() {
+    for (address, key) in [
+        ("2001:db8:5:6::1", "2001:db8:5:6::"),
+        ("[2001:DB8:5:6::2]:443", "2001:db8:5:6::"),
+        ("2001:db8:5:6:1:2:3:4:50000", "2001:db8:5:6::"),
+        ("::ffff:192.0.2.1", "192.0.2.1"),
+        ("64:ff9b::c000:201", "192.0.2.1"),
+        ("192.0.2.1:80, 10.0.0.1", "192.0.2.1"),
+        ("192.0.2.1,/a", "192.0.2.1,/a"),
+        ("192.0.2.1:ann", "192.0.2.1:ann"),
+    ] {
+        // The address comes after the lines that decide the format.
+        let file = format!("ts;client\n{}2;{address}", "1;a\n".repeat(1_000));
+        assert_eq!(read(file, &[], CLIENTS).unwrap().key(1), key, "{address}");
+    }
+}
+
+#[test]
+fn forwarded_addresses_have_to_be_addresses() {
+    let line = |fields: &str| {
+        format!("10.0.0.1 - - [14/Mar/2026:10:00:00 +0000] \"GET / HTTP/1.1\" 200 5 \"-\" \"-\" {fields}\n")
+    };
+    let log = line(r#""SG" "Town" "192.0.2.1, 10.1.1.1""#) + &line(r#""MY" "Town" "-""#);
+
+    check_refused(
+        &log,
+        &["--trace-key", "forwarded-for"],
+        "--trace-key forwarded-for-3",
+    );
+    check(
+        &log,
+        &["--trace-key", "forwarded-for-3"],
+        CLIENTS,
+        "192.0.2.1@0 10.0.0.1@0",
+    );
+    check(&log, &["--trace-key", "11"], CLIENTS, "SG@0 MY@0");
+    assert_eq!(
+        read(&log, &[], CLIENTS).unwrap().forwarded_field(),
+        Some("forwarded-for-3")
+    );
+}
+
+#[test]
+fn a_field_whose_values_do_not_fit_is_refused_if_another_one_does() {
+    for (file, remedy) in [
+        ("ts,ip,peer\n1,SG,192.0.2.1", "--trace-key peer"),
+        ("ts,api_key,user\n1,,ann", "--trace-key user"),
+        (
+            "user,created_at,seen\na,1600000000,1773482400\nb,1500000000,1773482401",
+            "--trace-time seen",
+        ),
+        (
+            "user,created_at,ts\na,1600000000,1\nb,1500000000,2",
+            "--trace-time ts",
+        ),
+        (
+            "user,created_at\na,1600000000\nb,1600000000",
+            "--trace-time created_at",
+        ),
+        (
+            "user,timestamp,seen\na,1600000000,1773482400\nb,1600000000,1773482401",
+            "--trace-time seen",
+        ),
+        (
+            "user,time,seen\na,0.2,1773482400\nb,0.1,1773482401",
+            "--trace-time seen",
+        ),
+    ] {
+        check_refused(file, &[], remedy);
+    }
+
+    for file in [
+        "user,created_at,updated_at\na,1773482400,1773482402\nb,1773482401,1773482403",
+        "user,timestamp,created_at\na,1773482400,1600000000\nb,1773482401,1500000000",
+        r#"{"client_ip":"a","route":{"created_at":1700000000},"started_at":1773482400000}
+           {"client_ip":"b","route":{"created_at":1700000005},"started_at":1773482401000}"#,
+    ] {
+        check(file, &[], CLIENTS, "a@0 b@1");
+    }
+
+    let burst = read("ts,user\n1773482400,a\n1773482400,a", &[], CLIENTS).unwrap();
+    assert!(burst.summary.notes().concat().contains("the same time"));
+}
+
+#[test]
+fn a_cache_gets_the_reads_of_any_server() {
+    for (file, flags) in [
+        (
+            "#separator \\x09\n#fields\tts\tmethod\turi\treferrer\n#types\ttime\tstring\tstring\tstring\n\
+             1.0\tGET\t/a\t/\n2.0\tPOST\t/b\t/\n#close\t2026-03-14",
+            &[][..],
+        ),
+        (r#"{"RequestPath":"/a","ServiceURL":{"Path":""}}"#, &[]),
+        (
+            "https 200 \"GET /a HTTP/1.1\" \"X11; Linux\"\nhttps 200 \"POST /b HTTP/1.1\" \"X11; Linux\"",
+            &["--trace-key", "3"],
+        ),
+        (
+            "ClientRequestMethod,ClientRequestURI\nGET,/a\nPOST,/b",
+            &["--trace-key", "ClientRequestURI"],
+        ),
+        ("payment_method,url\ncard,/a", &[]),
+        ("op,key\ndelete,/a", &[]),
+        ("button,key\nOptions,/a", &[]),
+    ] {
+        check(file, flags, OBJECTS, "/a");
+    }
+}
+
+#[test]
+fn a_time_is_any_date_of_a_table() {
+    for time in [
+        "March 14th, 2026 10:00",
+        "14. März 2026 11:00 +01",
+        "Mar 14, 2026 @ 10:00:00.000",
+    ] {
+        check(format!("time;ip\n{time};a"), &[], CLIENTS, "a@0");
+    }
+    check_refused("time,ip\n2026-03-14,a", &[], "is not a time");
+
+    // Nothing in the first lines shows the order of day and month.
+    let file = format!("time,ip\n{}4/3/2026 10:00,b", "3/3/2026 10:00,a\n".repeat(1_000));
+    check_refused(&file, &[], "line 1002: \"4/3/2026 10:00\" has two readings");
+    for (order, last) in [("day-first", "2026-03-04"), ("month-first", "2026-04-03")] {
+        let trace = read(&file, &["--trace-time-format", order], CLIENTS).unwrap();
+        assert!(trace.summary.last_time.unwrap().to_string().starts_with(last));
+    }
 }
 
 #[test]
@@ -236,7 +372,7 @@ fn json_and_tables_give_the_same_requests() {
         "time,ip\n1773482400,192.0.2.1:4711\n1773482400,[::1]:80",
         &[],
         CLIENTS,
-        "192.0.2.1@0 ::1@0",
+        "192.0.2.1@0 ::@0",
     );
 }
 
@@ -326,7 +462,7 @@ fn a_day_is_that_of_the_time_zone_of_the_file() {
     } else {
         "k0"
     };
-    assert_eq!((trace.requests(), &*trace.key_text(0)), (1, expected));
+    assert_eq!((trace.requests(), trace.key(0)), (1, expected));
 }
 
 #[test]
@@ -342,14 +478,18 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
         (b"\x28\xb5\x2f\xfd", &[], "zstdcat"),
         (&packed[..packed.len() - 9], &[], "cut off"),
         (b"[\n{\"ip\": 1}\n]", &[], "jq -c"),
-        (b"time,op,lbn\n1,2,3", &[], "--trace-key: op, lbn"),
-        (b"time,ip,ip\n1,a,b", &[], "2 (ip) or 3 (ip)"),
-        (b"2026/03/14 [error] 7#7: oh\n", &[], "--trace-format keys"),
         (
-            b"time,ip\n01/02/2026 10:00,a",
+            b"time,op,lbn\n1,2,3",
             &[],
-            "'%d/%m/%Y %H:%M', or '%m/%d/%Y %H:%M'",
+            r#"--trace-key op (as in "2"), or --trace-key lbn"#,
         ),
+        (
+            b"time,ip,ip\n1,a,b",
+            &[],
+            r#"--trace-key 2 (as in "a"), or --trace-key 3"#,
+        ),
+        (b"2026/03/14 [error] 7#7: oh\n", &[], "--trace-format keys"),
+        (b"time,ip\n01/02/2026 10:00,a", &[], "day-first, or month-first"),
         (b"time,ip\n46095.5,a", &[], "seconds or a day of a spreadsheet"),
         (&half_packed, &[], "zcat -f"),
         (
@@ -360,7 +500,7 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
         (
             br#"{"ts":1,"a":{"ip":"x"},"b":{"ip":"y"}}"#,
             &[],
-            "several fields fit",
+            r#"--trace-key a.ip (as in "x"), or --trace-key b.ip"#,
         ),
         (LOG.as_bytes(), &["--trace-key", "token"], "they have ip, user"),
         (
@@ -383,11 +523,11 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
 #[test]
 fn a_key_cannot_command_a_terminal() {
     assert_eq!(
-        printable("\x1b[2J\u{202e}\u{9b}ä\"".as_bytes()),
+        printable("\x1b[2J\u{202e}\u{9b}ä\""),
         r#"\u{1b}[2J\u{202e}\u{9b}ä""#
     );
 
-    let long = printable(format!("{}end", "é".repeat(500)).as_bytes());
+    let long = printable(&format!("{}end", "é".repeat(500)));
     assert!(long.chars().count() == 60 && long.ends_with("éend"), "{long}");
 }
 

@@ -1,26 +1,17 @@
-//! Turns the bytes of a trace into text. Whoever sent the requests has chosen these bytes, so none may reach a
-//! terminal as a command.
-
-use std::borrow::Cow;
+//! Shows the text of a trace. Whoever sent the requests has chosen it, so none of it may reach a terminal as a
+//! command.
 
 use bench::format::grouped;
+use service::table::parts::is_padding;
 
 /// The most characters of a key or a line that are shown.
 const MAX_SHOWN: usize = 60;
 
-/// Reads UTF-8, or else Windows-1252. Unlike a replacement character, that keeps different bytes apart.
-pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    match str::from_utf8(bytes) {
-        Ok(text) => Cow::Borrowed(text),
-        Err(_) => encoding_rs::WINDOWS_1252.decode_without_bom_handling(bytes).0,
-    }
-}
-
 /// The text with escapes for control and invisible characters. A long text loses its middle, since URLs and
 /// tokens often differ only at their end.
-pub(crate) fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let mut shown = Vec::new();
-    for character in decode(bytes).chars() {
+    for character in text.chars() {
         match character {
             '\\' | '\'' | '"' => shown.push(character),
             _ => shown.extend(character.escape_debug()),
@@ -34,8 +25,8 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
 }
 
 /// [`printable`], in quotes.
-pub(crate) fn quoted(bytes: &[u8]) -> String {
-    format!("\"{}\"", printable(bytes))
+pub(crate) fn quoted(text: &str) -> String {
+    format!("\"{}\"", printable(text))
 }
 
 /// `1 line`, or `1,200 lines`.
@@ -44,19 +35,7 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{plural}", grouped(count))
 }
 
-/// Removes the padding of a cell: white space, no-break spaces and zero-width spaces.
-pub(crate) fn trim(mut cell: &[u8]) -> &[u8] {
-    const PADDING: [&[u8]; 2] = ["\u{a0}".as_bytes(), "\u{200b}".as_bytes()];
-
-    loop {
-        cell = cell.trim_ascii();
-        let without = |padding: &&[u8]| {
-            cell.strip_prefix(*padding)
-                .or_else(|| cell.strip_suffix(*padding))
-        };
-        match PADDING.iter().find_map(without) {
-            Some(shorter) => cell = shorter,
-            None => return cell,
-        }
-    }
+/// Removes the padding of a cell.
+pub(crate) fn trim(cell: &str) -> &str {
+    cell.trim_matches(is_padding)
 }

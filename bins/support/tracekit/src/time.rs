@@ -3,13 +3,14 @@
 use std::{borrow::Cow, fmt, str::FromStr};
 
 use jiff::{
-    Timestamp,
+    Timestamp, ZonedDateTime,
     civil::Date,
-    fmt::{strtime, temporal::Pieces},
-    tz::Offset,
+    fmt::strtime,
+    tz::{Offset, TimeZone},
 };
+use service::table::{DateOrder, parts::DateFormat};
 
-use crate::text::{decode, quoted};
+use crate::text::quoted;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const MICROS_PER_DAY: u64 = 86_400_000_000;
@@ -19,32 +20,6 @@ const UNIX_SECONDS: std::ops::Range<u64> = 631_152_000..4_102_444_800;
 /// The days of a spreadsheet from 1990 to 2100. It counts them from 1899-12-30.
 const SERIAL_DAYS: std::ops::Range<u64> = 32_874..73_051;
 const SERIAL_DAY_OF_1970: u64 = 25_569;
-
-const ACCESS_LOG_PATTERN: &str = "%d/%b/%Y:%H:%M:%S%.f %z";
-// Each combination of a date, a time of day and a zone is tried.
-const DATE_PATTERNS: [&str; 19] = [
-    "%d/%b/%Y:",
-    "%Y-%m-%d ",
-    "%Y/%m/%d ",
-    "%d.%m.%Y ",
-    "%d.%m.%y ",
-    "%d/%m/%Y ",
-    "%m/%d/%Y ",
-    "%d/%m/%y ",
-    "%m/%d/%y ",
-    "%d-%m-%Y ",
-    "%m-%d-%Y ",
-    "%d-%b-%Y ",
-    "%d-%b-%y ",
-    "%d %b %Y ",
-    "%d %B %Y ",
-    "%b %d, %Y ",
-    "%B %d, %Y ",
-    "%b %d, %Y @ ",
-    "%a, %d %b %Y ",
-];
-const CLOCK_PATTERNS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
-const ZONE_PATTERNS: [&str; 6] = ["", " %z", " %:z", " UTC", " GMT", " %z UTC"];
 
 /// The time of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,9 +36,10 @@ impl Time {
         Some(Self { micros, offset })
     }
 
-    fn timestamp(self) -> Timestamp {
+    fn zoned(self) -> ZonedDateTime {
         // Each `Time` was made from a `Timestamp`.
-        Timestamp::from_microsecond(self.micros as i64).unwrap_or_default()
+        let timestamp = Timestamp::from_microsecond(self.micros as i64).unwrap_or_default();
+        ZonedDateTime::new(timestamp, TimeZone::fixed(self.offset))
     }
 
     /// Whether it counts from 1970, and not from the start of a trace.
@@ -77,16 +53,7 @@ impl fmt::Display for Time {
         if !self.has_date() {
             return write!(f, "{} s", self.micros as f64 / 1e6);
         }
-        let datetime = self.offset.to_datetime(self.timestamp());
-        let sign = if self.offset.is_negative() { '-' } else { '+' };
-        let minutes = self.offset.seconds().abs() / 60;
-        write!(
-            f,
-            "{}{sign}{:02}:{:02}",
-            datetime.strftime("%Y-%m-%d %H:%M:%S"),
-            minutes / 60,
-            minutes % 60
-        )
+        self.zoned().strftime("%Y-%m-%d %H:%M:%S%:z").fmt(f)
     }
 }
 
@@ -101,7 +68,7 @@ pub(crate) enum Day {
 
 impl Day {
     pub(crate) fn contains(self, time: Time) -> bool {
-        let date = time.offset.to_datetime(time.timestamp()).date();
+        let date = time.zoned().date();
         match self {
             Self::Date(day) => date == day,
             Self::Today(now) => date == time.offset.to_datetime(now).date(),
@@ -185,7 +152,7 @@ impl Unit {
         }
     }
 
-    fn read(self, text: &[u8]) -> Option<Time> {
+    fn read(self, text: &str) -> Option<Time> {
         let (whole, billionths) = parse_decimal(text)?;
         let unit = u128::from(self.nanos);
         let nanos = u128::from(whole) * unit + u128::from(billionths) * unit / u128::from(NANOS_PER_SECOND);
@@ -204,19 +171,19 @@ impl Unit {
 }
 
 /// How the times of a trace are written.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum TimeFormat {
     Number(Unit),
-    /// ISO 8601.
-    Iso,
+    /// Any date that a table may have, with a time of day. The name is that of `--trace-time-format`.
+    Date(&'static str, DateFormat),
     /// A pattern of `strptime`.
     Pattern(String),
 }
 
 impl TimeFormat {
     /// Finds the format that reads most of the `values` of the field `name`.
-    pub(crate) fn detect(name: &str, values: &[Cow<'_, [u8]>]) -> Result<Self, String> {
-        let values: Vec<&[u8]> = values
+    pub(crate) fn detect(name: &str, values: &[Cow<'_, str>]) -> Result<Self, String> {
+        let values: Vec<&str> = values
             .iter()
             .map(|value| &**value)
             .filter(|value| !value.is_empty())
@@ -234,89 +201,61 @@ impl TimeFormat {
             return Unit::detect(&name.to_lowercase(), numbers[numbers.len() / 2]).map(Self::Number);
         }
 
-        for format in [Self::Iso, Self::Pattern(ACCESS_LOG_PATTERN.to_owned())] {
-            if format.count_readable(&values) * 2 > values.len() {
-                return Ok(format);
-            }
-        }
-
-        match &Self::best_patterns(&values)[..] {
-            [] => Err(format!(
+        let format = Self::Date(
+            "iso",
+            DateFormat::detect(values.iter().map(|&value| value.to_owned())),
+        );
+        let unread: Vec<&&str> = values
+            .iter()
+            .filter(|value| format.read(value).is_none())
+            .collect();
+        unread
+            .iter()
+            .try_for_each(|value| format.refuse_two_readings(value))?;
+        if unread.len() * 2 >= values.len() {
+            return Err(format!(
                 "{} is not a time with a date; name another field with --trace-time, or add a pattern like \
                  --trace-time-format '%Y-%m-%d %H:%M:%S'",
                 quoted(example)
-            )),
-            [first, others @ ..] => match others.iter().find(|other| first.differs(other, &values)) {
-                None => Ok(first.clone()),
-                Some(other) => Err(format!(
-                    "{} has two readings; add --trace-time-format '{first}', or '{other}'",
-                    quoted(example)
-                )),
-            },
+            ));
         }
+        Ok(format)
     }
 
-    /// The patterns that read the most of `values`.
-    fn best_patterns(values: &[&[u8]]) -> Vec<Self> {
-        let mut scored = Vec::new();
-        for date in DATE_PATTERNS {
-            for clock in CLOCK_PATTERNS {
-                for zone in ZONE_PATTERNS {
-                    let format = Self::Pattern([date, clock, zone].concat());
-                    // A few values rule out nearly all patterns.
-                    if format.count_readable(&values[..values.len().min(3)]) > 0 {
-                        scored.push((format.count_readable(values), format));
-                    }
-                }
-            }
+    /// For a `text` that this format does not read, fails if the reason is that its day and month are in doubt.
+    pub(crate) fn refuse_two_readings(&self, text: &str) -> Result<(), String> {
+        let day_first = Self::Date("", DateFormat::declared(DateOrder::DayFirst));
+        if matches!(self, Self::Date("iso", _)) && day_first.read(text).is_some() {
+            let remedy = "add --trace-time-format day-first, or month-first";
+            return Err(format!("{} has two readings; {remedy}", quoted(text)));
         }
-
-        let best = scored.iter().map(|(score, _)| *score).max();
-        scored.retain(|(score, _)| Some(*score) == best);
-        scored.into_iter().map(|(_, format)| format).collect()
+        Ok(())
     }
 
-    /// Whether most of the readable `values` have a date.
-    pub(crate) fn finds_dates(&self, values: &[Cow<'_, [u8]>]) -> bool {
-        let times: Vec<Time> = values.iter().filter_map(|value| self.read(value)).collect();
-        times.iter().filter(|time| time.has_date()).count() * 2 > times.len()
-    }
-
-    fn count_readable(&self, values: &[&[u8]]) -> usize {
-        values.iter().filter_map(|value| self.read(value)).count()
-    }
-
-    fn differs(&self, other: &Self, values: &[&[u8]]) -> bool {
-        values.iter().any(|value| self.read(value) != other.read(value))
-    }
-
-    pub(crate) fn read(&self, text: &[u8]) -> Option<Time> {
-        let (datetime, offset) = match self {
-            Self::Number(unit) => return unit.read(text),
-            Self::Iso => {
-                let pieces = Pieces::parse(text).ok()?;
-                (
-                    pieces.date().to_datetime(pieces.time()?),
-                    pieces.to_numeric_offset(),
-                )
+    pub(crate) fn read(&self, text: &str) -> Option<Time> {
+        match self {
+            Self::Number(unit) => unit.read(text),
+            // A date alone would put all requests of a day at its midnight.
+            Self::Date(..) if !text.contains([':', 'T']) => None,
+            Self::Date(_, format) => {
+                let time = format.read(text, &TimeZone::UTC).ok()?;
+                Time::new(time.timestamp(), time.offset())
             }
             Self::Pattern(pattern) => {
                 let parsed = strtime::parse(pattern, text).ok()?;
-                (parsed.to_datetime().ok()?, parsed.offset())
+                let offset = parsed.offset().unwrap_or(Offset::UTC);
+                // This also refuses `26` as a year of four digits, since that lies before 1970.
+                Time::new(offset.to_timestamp(parsed.to_datetime().ok()?).ok()?, offset)
             }
-        };
-
-        // This also refuses `26` as a year of four digits, since that lies before 1970.
-        let offset = offset.unwrap_or(Offset::UTC);
-        Time::new(offset.to_timestamp(datetime).ok()?, offset)
+        }
     }
 
     /// Completes "time: FIELD, ...".
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Number(unit) => format!("in {}", unit.name),
-            Self::Iso => "in ISO 8601".to_owned(),
-            Self::Pattern(pattern) => format!("as {}", pattern.replace("%.f", "")),
+            Self::Date(..) => "with a date".to_owned(),
+            Self::Pattern(pattern) => format!("as {pattern}"),
         }
     }
 }
@@ -326,12 +265,18 @@ impl FromStr for TimeFormat {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut units = FINE_UNITS.into_iter().chain([SECONDS, DAYS]);
-        match units.find(|unit| unit.symbol == text) {
-            Some(unit) => Ok(Self::Number(unit)),
-            None if text == "iso" => Ok(Self::Iso),
-            None if text.contains('%') => Ok(Self::Pattern(text.to_owned())),
-            None => Err("use s, ms, us, ns, days, iso, or a pattern like '%d/%m/%Y %H:%M:%S'"),
-        }
+        Ok(match (text, units.find(|unit| unit.symbol == text)) {
+            (_, Some(unit)) => Self::Number(unit),
+            ("iso", _) => Self::Date("iso", DateFormat::default()),
+            ("day-first", _) => Self::Date("day-first", DateFormat::declared(DateOrder::DayFirst)),
+            ("month-first", _) => Self::Date("month-first", DateFormat::declared(DateOrder::MonthFirst)),
+            _ if text.contains('%') => Self::Pattern(text.to_owned()),
+            _ => {
+                return Err(
+                    "use s, ms, us, ns, days, iso, day-first, month-first, or a pattern like '%d/%m/%Y %H:%M'",
+                );
+            }
+        })
     }
 }
 
@@ -339,16 +284,15 @@ impl fmt::Display for TimeFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Number(unit) => unit.symbol,
-            Self::Iso => "iso",
+            Self::Date(name, _) => name,
             Self::Pattern(pattern) => pattern,
         })
     }
 }
 
 /// Parses `12.5` or `12,5` into its whole part and its billionths. A float would round Unix times.
-fn parse_decimal(text: &[u8]) -> Option<(u64, u64)> {
-    let text = decode(text);
-    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((&text, ""));
+fn parse_decimal(text: &str) -> Option<(u64, u64)> {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
     if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }

@@ -2,20 +2,20 @@
 
 use std::{borrow::Cow, env, fs::File, io, path::Path, time::Duration};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use bench::{RunArgs, format::grouped};
 
 use crate::{
     KeyKind, Needs, Request, TraceArgs,
-    fields::{Fields, Names, TimeField, cell, joined},
+    fields::{Fields, cell, joined},
     http::is_read,
     keys::Keys,
-    layout::{Cells, Layout},
+    layout::{Cells, Layout, Table},
     lines::{Input, Line, Lines},
     progress::Progress,
     spool::{RUN_LENGTH, Spool},
     summary::Summary,
-    text::{decode, printable, quoted},
+    text::{printable, quoted},
     time::{Day, Time},
 };
 
@@ -29,6 +29,8 @@ pub struct Trace {
     keys: Keys,
     /// For each key, whether a request found it. `None` if the file has no HTTP status.
     found: Option<Vec<bool>>,
+    /// The field with the addresses that a proxy has forwarded, unless it is in the key.
+    forwarded_field: Option<String>,
     spool: Spool,
     progress: Progress,
 }
@@ -64,6 +66,7 @@ impl Trace {
             kind,
             keys: Keys::default(),
             found: None,
+            forwarded_field: None,
             spool: Spool::new(run_length),
             progress: Progress::new(is_quiet),
         }
@@ -73,9 +76,12 @@ impl Trace {
         let mut lines = Lines::new(input)?;
         let (layout, fields) = examine(&lines.sample()?, args, needs)?;
         self.summary.read_as = describe(&layout, &fields, &lines.wrappers);
-        self.summary.warnings.extend(layout.warning());
+        self.summary
+            .warnings
+            .extend(layout.table().and_then(Table::warning));
         self.summary.warnings.extend(fields.warning.clone());
         self.found = fields.status.map(|_| Vec::new());
+        self.forwarded_field.clone_from(&fields.forwarded);
 
         let mut reader = Reader {
             trace: self,
@@ -84,12 +90,17 @@ impl Trace {
             last_time: None,
         };
         while let Some(mut line) = lines.next()? {
-            layout.complete(&mut line, &mut lines)?;
+            if let Some(table) = layout.table() {
+                table.complete(&mut line, &mut lines)?;
+            }
             match layout.cells(&line) {
-                Ok(Some(cells)) => {
-                    layout.check_columns(&line, &cells)?;
-                    reader.add(&line, &cells)?;
+                Ok(Some(cells)) if layout.table().is_some_and(|table| table.is_other_header(&cells)) => {
+                    bail!(
+                        "line {} is a header with other columns than the first; give the joined files the same columns",
+                        line.number
+                    )
                 }
+                Ok(Some(cells)) => reader.add(&line, &cells)?,
                 Ok(None) => {}
                 Err(reason) => reader.trace.summary.add_unread(&line, reason),
             }
@@ -129,16 +140,10 @@ impl Trace {
         self.keys.len()
     }
 
-    /// The bytes of the key with this number.
+    /// The key with this number.
     #[must_use]
-    pub fn key(&self, key: u32) -> &[u8] {
+    pub fn key(&self, key: u32) -> &str {
         self.keys.get(key)
-    }
-
-    /// The whole key as text, for JSON.
-    #[must_use]
-    pub fn key_text(&self, key: u32) -> Cow<'_, str> {
-        decode(self.key(key))
     }
 
     /// The key for a table: shortened, and with escapes for control characters.
@@ -152,6 +157,12 @@ impl Trace {
     #[must_use]
     pub fn found_keys(&self) -> Option<&[bool]> {
         self.found.as_deref()
+    }
+
+    /// The value of `--trace-key` for a field like `X-Forwarded-For`, if the file has one beside the key.
+    #[must_use]
+    pub fn forwarded_field(&self) -> Option<&str> {
+        self.forwarded_field.as_deref()
     }
 
     /// Whether the requests have times.
@@ -170,7 +181,7 @@ impl Trace {
 /// Finds the format and the fields from the first lines.
 fn examine(sample: &[Line], args: &TraceArgs, needs: Needs) -> anyhow::Result<(Layout, Fields)> {
     ensure!(!sample.is_empty(), "it is empty");
-    let layout = Layout::detect(sample, args.trace_format, &Names::new(args))?;
+    let layout = Layout::detect(sample, args)?;
 
     let rows: Vec<Cells<'_>> = sample
         .iter()
@@ -198,7 +209,7 @@ fn describe(layout: &Layout, fields: &Fields, wrappers: &[&str]) -> String {
         text += &format!(" ({})", wrappers.join(", "));
     }
     if !matches!(layout, Layout::Keys { .. }) {
-        text += &format!("; {}", fields.describe());
+        text += &format!("; {}", fields.description);
     }
     text
 }
@@ -217,18 +228,15 @@ struct Reader<'a> {
     fields: Fields,
     day: Option<Day>,
     /// The latest time that was parsed, and its text. A busy log repeats it for many lines.
-    last_time: Option<(Vec<u8>, Time)>,
+    last_time: Option<(String, Time)>,
 }
 
 impl Reader<'_> {
     fn add(&mut self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<()> {
-        let time = match self.time(cells) {
-            Ok(time) => time,
-            Err(reason) => {
-                self.trace.summary.add_unread(line, reason);
-                return Ok(());
-            }
-        };
+        let time = self.time(line, cells)?;
+        if time.is_none() && self.fields.time.is_some() {
+            return Ok(());
+        }
         let Some(key) = self.key_to_replay(cells, time) else {
             return Ok(());
         };
@@ -238,7 +246,7 @@ impl Reader<'_> {
         let key = trace.keys.number(&key)?;
         if let (Some(found), Some(status)) = (&mut trace.found, self.fields.status) {
             found.resize(trace.keys.len(), false);
-            found[key as usize] |= !matches!(cell(cells, status), b"404" | b"410");
+            found[key as usize] |= !matches!(cell(cells, status), "404" | "410");
         }
 
         if let Some(time) = time {
@@ -251,18 +259,14 @@ impl Reader<'_> {
             .with_context(spool_failure)
     }
 
-    /// The time of a request; `None` if times are not read.
-    fn time(&mut self, cells: &Cells<'_>) -> Result<Option<Time>, String> {
-        let Some(TimeField {
-            indexes,
-            format,
-            has_dates,
-        }) = &self.fields.time
-        else {
+    /// The time of a request; `None` if times are not read, or if the line has none, which is counted.
+    fn time(&mut self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<Option<Time>> {
+        let Some(field) = &self.fields.time else {
             return Ok(None);
         };
 
-        let text = joined(cells, indexes);
+        let format = &field.format;
+        let text = joined(cells, &field.indexes);
         if let Some((last_text, time)) = &self.last_time
             && *last_text == *text
         {
@@ -270,16 +274,23 @@ impl Reader<'_> {
         }
 
         // Unix seconds among milliseconds would all fall on a few days of 1970.
-        let time = format
+        let Some(time) = format
             .read(&text)
-            .filter(|time| time.has_date() || !has_dates)
-            .ok_or_else(|| format!("{} is not a time {}", quoted(&text), format.describe()))?;
+            .filter(|time| time.has_date() || !field.has_dates)
+        else {
+            let in_line = |reason| anyhow!("line {}: {reason}", line.number);
+            format.refuse_two_readings(&text).map_err(in_line)?;
+
+            let reason = format!("{} is not a time {}", quoted(&text), format.describe());
+            self.trace.summary.add_unread(line, reason);
+            return Ok(None);
+        };
         self.last_time = Some((text.into_owned(), time));
         Ok(Some(time))
     }
 
     /// The key of a request, or `None` if the request is left out, which is counted.
-    fn key_to_replay<'c>(&mut self, cells: &'c Cells<'_>, time: Option<Time>) -> Option<Cow<'c, [u8]>> {
+    fn key_to_replay<'c>(&mut self, cells: &'c Cells<'_>, time: Option<Time>) -> Option<Cow<'c, str>> {
         let summary = &mut self.trace.summary;
         if self.day.zip(time).is_some_and(|(day, time)| !day.contains(time)) {
             summary.other_days += 1;

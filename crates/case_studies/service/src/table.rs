@@ -47,3 +47,13 @@ pub use number::{Decimal, DecimalMark};
 pub use reader::{Row, Table};
 pub use time::DateOrder;
 pub use writer::Writer;
+
+/// The parts of the reader for the replay of traces, which reads a file line by line. They are not a stable API.
+#[doc(hidden)]
+pub mod parts {
+    pub use super::{
+        encoding::encoding_of,
+        records::{is_padding, split_row},
+        time::DateFormat,
+    };
+}

@@ -146,8 +146,10 @@ impl ClientIp {
         Some(self.identify(client))
     }
 
-    /// The part of an address that stands for one client.
-    fn identify(&self, address: IpAddr) -> IpAddr {
+    /// The part of an address that stands for one client. The replay of a trace uses it too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn identify(&self, address: IpAddr) -> IpAddr {
         let IpAddr::V6(ipv6) = address else { return address };
         match ipv6.segments() {
             // RFC 6052: the last 32 bits are the address of an IPv4 client.

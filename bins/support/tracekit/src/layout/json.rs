@@ -6,10 +6,7 @@ use anyhow::bail;
 use serde_json::{Map, Value};
 
 use super::Cells;
-use crate::{
-    lines::Line,
-    text::{decode, trim},
-};
+use crate::{lines::Line, text::trim};
 
 /// Bounds the work for each line if the names of members are data.
 const MAX_FIELDS: usize = 500;
@@ -57,7 +54,7 @@ impl JsonLines {
         self.paths.iter().map(|path| path.join(".")).collect()
     }
 
-    pub(super) fn cells(&self, line: &[u8]) -> Result<Cells<'static>, String> {
+    pub(super) fn cells(&self, line: &str) -> Result<Cells<'static>, String> {
         let mut object = Value::Object(parse(line)?);
         let cells = self.paths.iter().map(|path| take_cell(&mut object, path));
         Ok(cells.map(Cow::Owned).collect())
@@ -65,22 +62,18 @@ impl JsonLines {
 }
 
 /// Whether the line looks like a JSON object. A GUID in braces does not.
-pub(super) fn starts_object(line: &[u8]) -> bool {
-    let members = trim(line).strip_prefix(b"{");
-    members.is_some_and(|members| matches!(trim(members), [b'"' | b'\'', ..]))
+pub(super) fn starts_object(line: &str) -> bool {
+    let members = trim(line).strip_prefix('{');
+    members.is_some_and(|members| trim(members).starts_with(['"', '\'']))
 }
 
 /// Whether the line begins an array, or an object that is spread over several lines.
-pub(super) fn starts_document(line: &[u8]) -> bool {
-    match trim(line) {
-        [b'[' | b'{'] => true,
-        [b'[', rest @ ..] => starts_object(rest),
-        _ => false,
-    }
+pub(super) fn starts_document(line: &str) -> bool {
+    matches!(trim(line), "[" | "{") || trim(line).strip_prefix('[').is_some_and(starts_object)
 }
 
-fn parse(line: &[u8]) -> Result<Map<String, Value>, String> {
-    match serde_json::from_str(&decode(trim(line))) {
+fn parse(line: &str) -> Result<Map<String, Value>, String> {
+    match serde_json::from_str(trim(line)) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(_) => Err("not a JSON object".to_owned()),
         Err(error) => Err(format!("invalid JSON at column {}", error.column())),
@@ -88,11 +81,11 @@ fn parse(line: &[u8]) -> Result<Map<String, Value>, String> {
 }
 
 /// Moves the value at `path` out of `object`, as text. It is empty if the member is missing.
-fn take_cell(object: &mut Value, path: &[String]) -> Vec<u8> {
+fn take_cell(object: &mut Value, path: &[String]) -> String {
     let member = path.iter().try_fold(object, |value, name| value.get_mut(name));
     match member.map(Value::take) {
-        None | Some(Value::Null) => Vec::new(),
-        Some(Value::String(text)) => text.into_bytes(),
-        Some(other) => other.to_string().into_bytes(),
+        None | Some(Value::Null) => String::new(),
+        Some(Value::String(text)) => text,
+        Some(other) => other.to_string(),
     }
 }

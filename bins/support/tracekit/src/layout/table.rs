@@ -1,7 +1,6 @@
 //! CSV, and tables with other separators.
 //!
-//! The splitter works on one line, where a CSV parser works on a stream. So a stray quote costs one line that
-//! can be named, and not the rest of the file.
+//! Each line is split by itself, so a stray quote costs one line that can be named, and not the rest of the file.
 
 use std::{
     borrow::Cow,
@@ -9,11 +8,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use service::table::parts::split_row;
+
 use super::{Cells, is_comment};
 use crate::{
-    fields::Names,
+    TraceArgs,
+    fields::is_known_name,
     lines::{Line, Lines},
-    text::{decode, trim},
+    text::{counted, trim},
 };
 
 /// With their names. Of two that fit equally well, the earlier one is taken.
@@ -24,6 +26,8 @@ const SEPARATORS: [(u8, &str); 5] = [
     (b'|', "bars"),
     (b' ', "spaces"),
 ];
+/// What precedes the header in the log formats of the W3C and of Zeek.
+const DIRECTIVES: [&str; 2] = ["#Fields:", "#fields\t"];
 /// The header is among this many first lines.
 const MAX_HEADER_LINE: usize = 20;
 /// The most line breaks in the cells of one row.
@@ -41,7 +45,9 @@ struct Header {
     line: u64,
     cells: Cells<'static>,
     /// The same cells as a set, since a search in `cells` for each cell of a wide row would be quadratic.
-    names: BTreeSet<Vec<u8>>,
+    names: BTreeSet<String>,
+    /// Whether it is a line like `#fields`. Other lines with that mark are no rows then.
+    is_directive: bool,
 }
 
 /// How well a separator fits the first lines. The fields are in the order of their weight.
@@ -52,14 +58,16 @@ struct Fit {
     has_known_header: bool,
     /// The number of lines with the most frequent number of cells.
     regular_lines: usize,
+    /// A separator within quotes, as in `"X11; Linux"`, leaves these in its cells.
+    lines_without_quotes: usize,
 }
 
 impl Table {
     /// `None` if the lines have only one column.
-    pub(super) fn detect(sample: &[Line], names: &Names) -> Option<Self> {
+    pub(super) fn detect(sample: &[Line], args: &TraceArgs) -> Option<Self> {
         let candidates = SEPARATORS
             .iter()
-            .filter_map(|separator| Self::with(*separator, sample, names));
+            .filter_map(|separator| Self::with(*separator, sample, args));
         // Of equal elements, `max_by` returns the last.
         let (table, _) = candidates.rev().max_by(|(_, a), (_, b)| a.cmp(b))?;
         Some(table)
@@ -68,11 +76,11 @@ impl Table {
     fn with(
         (separator, separator_name): (u8, &'static str),
         sample: &[Line],
-        names: &Names,
+        args: &TraceArgs,
     ) -> Option<(Self, Fit)> {
         let rows: Vec<(&Line, Cells<'_>)> = sample
             .iter()
-            .filter_map(|line| Some((line, split(without_header_mark(&line.text), separator)?)))
+            .filter_map(|line| Some((line, split_row(without_header_mark(&line.text), separator)?)))
             .filter(|(_, cells)| cells.len() > 1)
             .collect();
 
@@ -83,7 +91,7 @@ impl Table {
         let (width, regular_lines) = frequencies.into_iter().max_by_key(|(_, lines)| *lines)?;
 
         let first_rows = &rows[..rows.len().min(MAX_HEADER_LINE)];
-        let known_header = find_known_header(first_rows, width, names)
+        let known_header = find_known_header(first_rows, width, args)
             .filter(|header| separator != b' ' || (header.cells.len() == width && rows.len() > 1));
         let lines = sample.iter().filter(|line| !is_comment(&line.text)).count();
         let data_rows = rows.iter().filter(|(line, _)| !is_comment(&line.text)).count();
@@ -97,6 +105,10 @@ impl Table {
             has_punctuated_header: known_header.is_some() && separator != b' ',
             has_known_header: known_header.is_some(),
             regular_lines,
+            lines_without_quotes: rows
+                .iter()
+                .filter(|(_, cells)| !cells.concat().contains('"'))
+                .count(),
         };
         let header = known_header.or_else(|| find_words_above_numbers(first_rows, width));
         let table = Self {
@@ -110,7 +122,7 @@ impl Table {
 
     pub(super) fn fields(&self) -> Vec<String> {
         let name = |index: usize| match &self.header {
-            Some(header) if !header.cells[index].is_empty() => decode(&header.cells[index]).into_owned(),
+            Some(header) if !header.cells[index].is_empty() => header.cells[index].to_string(),
             _ => (index + 1).to_string(),
         };
         (0..self.width).map(name).collect()
@@ -124,12 +136,14 @@ impl Table {
         format!("a table separated by {}, {header}", self.separator_name)
     }
 
-    pub(super) fn lines_above_header(&self) -> u64 {
-        self.header.as_ref().map_or(0, |header| header.line - 1)
+    /// Names the lines above the header. They are requests if a row only looks like a header.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let lines = self.header.as_ref()?.line - 1;
+        (lines > 0).then(|| format!("{} above the header, and left out", counted(lines, "line")))
     }
 
     /// Whether a row has several names of the header, and one of them in another column.
-    pub(super) fn is_other_header(&self, cells: &Cells<'_>) -> bool {
+    pub(crate) fn is_other_header(&self, cells: &Cells<'_>) -> bool {
         let Some(header) = self.header.as_ref().filter(|_| !has_number(cells)) else {
             return false;
         };
@@ -142,8 +156,8 @@ impl Table {
     }
 
     /// If a quoted cell of `line` has line breaks, appends the lines up to its end.
-    pub(super) fn complete(&self, line: &mut Line, lines: &mut Lines) -> anyhow::Result<()> {
-        if !line.text.contains(&b'"') || split(&line.text, self.separator).is_some() {
+    pub(crate) fn complete(&self, line: &mut Line, lines: &mut Lines) -> anyhow::Result<()> {
+        if !line.text.contains('"') || split_row(&line.text, self.separator).is_some() {
             return Ok(());
         }
 
@@ -152,11 +166,11 @@ impl Table {
         while taken.len() < MAX_CONTINUATIONS
             && let Some(next) = lines.next()?
         {
-            joined.push(b'\n');
-            joined.extend(&next.text);
+            joined.push('\n');
+            joined.push_str(&next.text);
             taken.push(next);
 
-            if split(&joined, self.separator).is_some_and(|cells| cells.len() == self.width) {
+            if split_row(&joined, self.separator).is_some_and(|cells| cells.len() == self.width) {
                 line.text = joined;
                 return Ok(());
             }
@@ -167,16 +181,14 @@ impl Table {
     }
 
     pub(super) fn cells<'a>(&self, line: &'a Line) -> Result<Option<Cells<'a>>, String> {
-        if self
-            .header
-            .as_ref()
-            .is_some_and(|header| line.number <= header.line)
+        let text = without_header_mark(&line.text);
+        if let Some(header) = &self.header
+            && (line.number <= header.line || (header.is_directive && text.starts_with('#')))
         {
             return Ok(None);
         }
 
-        let cells =
-            split(&line.text, self.separator).ok_or("a quote is not closed at the end of its cell")?;
+        let cells = split_row(text, self.separator).ok_or("a stray quote or carriage return")?;
         // Files that were joined repeat their header.
         let is_header = self.header.as_ref().is_some_and(|header| header.cells == cells);
         if is_header || cells.iter().all(|cell| cell.is_empty()) {
@@ -195,15 +207,16 @@ impl Header {
     fn new((line, cells): &(&Line, Cells<'_>)) -> Self {
         Self {
             line: line.number,
-            cells: cells.iter().map(|cell| Cow::Owned(cell.to_vec())).collect(),
-            names: cells.iter().map(|cell| cell.to_vec()).collect(),
+            cells: cells.iter().map(|cell| Cow::Owned(cell.to_string())).collect(),
+            names: cells.iter().map(ToString::to_string).collect(),
+            is_directive: DIRECTIVES.iter().any(|mark| line.text.starts_with(mark)),
         }
     }
 }
 
 /// The row with the most names of fields that a trace is known to have.
-fn find_known_header(rows: &[(&Line, Cells<'_>)], width: usize, names: &Names) -> Option<Header> {
-    let known = |cells: &Cells<'_>| cells.iter().filter(|cell| names.is_known(&decode(cell))).count();
+fn find_known_header(rows: &[(&Line, Cells<'_>)], width: usize, args: &TraceArgs) -> Option<Header> {
+    let known = |cells: &Cells<'_>| cells.iter().filter(|cell| is_known_name(cell, args)).count();
 
     rows.iter()
         .filter(|(_, cells)| !has_number(cells) && known(cells) > 0)
@@ -221,72 +234,17 @@ fn find_words_above_numbers(rows: &[(&Line, Cells<'_>)], width: usize) -> Option
 fn has_number(cells: &Cells<'_>) -> bool {
     cells
         .iter()
-        .any(|cell| cell.first().is_some_and(u8::is_ascii_digit))
+        .any(|cell| cell.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// Some programs write their header as a comment. `#Fields:` is that of the W3C's log format.
-fn without_header_mark(text: &[u8]) -> &[u8] {
-    let marks: [&[u8]; 2] = [b"#Fields:", b"# "];
-    marks
-        .iter()
-        .find_map(|mark| text.strip_prefix(*mark))
-        .unwrap_or(text)
+/// Some programs write their header as a comment.
+fn without_header_mark(text: &str) -> &str {
+    let mut marks = DIRECTIVES.iter().chain(&["# "]);
+    marks.find_map(|mark| text.strip_prefix(mark)).unwrap_or(text)
 }
 
 /// The value of a line that has one column, which a spreadsheet may have put in quotes.
-pub(super) fn only_cell(line: &[u8]) -> Cow<'_, [u8]> {
-    let line = trim(line);
-    match line.strip_prefix(b"\"").and_then(unquote) {
-        Some((cell, [])) => Cow::Owned(cell),
-        _ => Cow::Borrowed(line),
-    }
-}
-
-/// Splits a row as RFC 4180 does, and trims the cells. `None` if a quoted cell does not end with its quote.
-fn split(row: &[u8], separator: u8) -> Option<Cells<'_>> {
-    let mut cells = Vec::new();
-    let mut rest = if separator == b' ' { trim(row) } else { row };
-
-    loop {
-        // This also makes one separator of several spaces.
-        while let [b' ', after @ ..] = rest {
-            rest = after;
-        }
-
-        let mut quoted = None;
-        if let Some(inside) = rest.strip_prefix(b"\"") {
-            let (cell, after) = unquote(inside)?;
-            quoted = Some(cell);
-            rest = after;
-        }
-
-        let end = rest.iter().position(|byte| *byte == separator);
-        let plain = trim(&rest[..end.unwrap_or(rest.len())]);
-        match quoted {
-            Some(cell) if plain.is_empty() => cells.push(Cow::Owned(trim(&cell).to_vec())),
-            Some(_) => return None,
-            None => cells.push(Cow::Borrowed(plain)),
-        }
-
-        match end {
-            Some(end) => rest = &rest[end + 1..],
-            None => return Some(cells),
-        }
-    }
-}
-
-/// The content of a cell after its opening quote, and what follows its closing one.
-fn unquote(mut text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let mut cell = Vec::new();
-    loop {
-        let quote = text.iter().position(|byte| *byte == b'"')?;
-        cell.extend(&text[..quote]);
-        match &text[quote + 1..] {
-            [b'"', after @ ..] => {
-                cell.push(b'"');
-                text = after;
-            }
-            after => return Some((cell, after)),
-        }
-    }
+pub(super) fn only_cell(line: &str) -> Cow<'_, str> {
+    let cell = split_row(line, b'\n').and_then(|mut cells| cells.pop());
+    cell.unwrap_or(Cow::Borrowed(trim(line)))
 }

@@ -21,7 +21,7 @@ pub(super) fn decode(file: &[u8]) -> Result<Cow<'_, str>, LineError> {
         ));
     }
 
-    let (encoding, bom_length) = Encoding::for_bom(file).unwrap_or_else(|| (detect(file), 0));
+    let (encoding, bom_length) = encoding_of(file);
     let (text, is_malformed) = encoding.decode_without_bom_handling(&file[bom_length..]);
 
     if let Some(offset) = text.find('\0') {
@@ -40,15 +40,16 @@ pub(super) fn decode(file: &[u8]) -> Result<Cow<'_, str>, LineError> {
     Ok(text)
 }
 
-/// The encoding of a file without a byte order mark.
-fn detect(file: &[u8]) -> &'static Encoding {
-    match file {
+/// The encoding of a file, and the length of its byte order mark.
+#[must_use]
+pub fn encoding_of(file: &[u8]) -> (&'static Encoding, usize) {
+    Encoding::for_bom(file).unwrap_or_else(|| match file {
         // In UTF-16, one of the two bytes of a Latin letter is zero.
-        [_, 0, ..] => UTF_16LE,
-        [0, _, ..] => UTF_16BE,
-        _ if is_mostly_utf8(file) => UTF_8,
-        _ => WINDOWS_1252,
-    }
+        [1..=255, 0, ..] => (UTF_16LE, 0),
+        [0, 1..=255, ..] => (UTF_16BE, 0),
+        _ if is_mostly_utf8(file) => (UTF_8, 0),
+        _ => (WINDOWS_1252, 0),
+    })
 }
 
 /// Whether at least half of the characters beyond ASCII are valid UTF-8. Such a file is damaged if the rest

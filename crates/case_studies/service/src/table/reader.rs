@@ -535,7 +535,7 @@ impl Row<'_> {
 
         let zone = &self.table.time_zone;
         self.parse(name, |position, cell| {
-            self.table.date_format(position).read(cell, zone)
+            Ok(self.table.date_format(position).read(cell, zone)?.timestamp())
         })
     }
 

@@ -152,8 +152,24 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+/// The cells of a single row, in which several spaces count as one separator. `None` if the row has a stray
+/// quotation mark or line break.
+#[must_use]
+pub fn split_row(row: &str, separator: u8) -> Option<Vec<Cow<'_, str>>> {
+    let mut records = Records::new(row.trim_matches(' '), separator);
+    let mut cells = vec![records.read_cell().ok()?];
+
+    while !records.unread.is_empty() {
+        let rest = records.unread.strip_prefix(char::from(separator))?;
+        records.unread = rest.trim_start_matches(' ');
+        cells.push(records.read_cell().ok()?);
+    }
+    Some(cells)
+}
+
 /// White space, and the invisible characters that joined files and copied text bring along.
-fn is_padding(c: char) -> bool {
+#[must_use]
+pub fn is_padding(c: char) -> bool {
     // The byte order mark, the zero-width space, and the end-of-file mark of DOS.
     c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}')
 }

@@ -4,8 +4,9 @@
 //! the day comes first.
 
 use jiff::{
-    SignedDuration, Timestamp,
+    SignedDuration, Timestamp, ZonedDateTime,
     civil::{self, Date, Time},
+    fmt::temporal::Pieces,
     tz::{Offset, TimeZone},
 };
 
@@ -55,7 +56,7 @@ pub enum DateOrder {
 
 /// What is known about the order of day and month in one column.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DateFormat {
+pub struct DateFormat {
     /// Whether some cell is valid only with the day first.
     requires_day_first: bool,
     /// Whether some cell is valid only with the month first.
@@ -65,7 +66,9 @@ pub(super) struct DateFormat {
 }
 
 impl DateFormat {
-    pub(super) fn declared(order: DateOrder) -> Self {
+    /// Reads all dates in this order.
+    #[must_use]
+    pub fn declared(order: DateOrder) -> Self {
         Self {
             declared: Some(order),
             ..Self::default()
@@ -73,7 +76,7 @@ impl DateFormat {
     }
 
     /// Looks through the cells of a column for dates that are valid under only one order.
-    pub(super) fn detect(cells: impl Iterator<Item = String>) -> Self {
+    pub fn detect(cells: impl Iterator<Item = String>) -> Self {
         let mut format = Self::default();
         for cell in cells {
             let day_first = parse(&cell, DateOrder::DayFirst, &TimeZone::UTC).is_some();
@@ -87,7 +90,11 @@ impl DateFormat {
     }
 
     /// Reads a cell. A time without an offset is in `zone`.
-    pub(super) fn read(self, cell: &str, zone: &TimeZone) -> Result<Timestamp, String> {
+    ///
+    /// # Errors
+    ///
+    /// Returns a sentence for the user if the cell is not a time, or has two readings.
+    pub fn read(self, cell: &str, zone: &TimeZone) -> Result<ZonedDateTime, String> {
         let not_a_time = || {
             format!(
                 "{} is not a time like 2026-12-31 or 2026-12-31 18:00",
@@ -103,7 +110,7 @@ impl DateFormat {
         // The rest of the column matters only if the cell has two different readings.
         let (day_first, month_first) = match (day_first, month_first) {
             (Some(day_first), Some(month_first)) if day_first != month_first => (day_first, month_first),
-            _ => return day_first.or(month_first).ok_or_else(not_a_time),
+            (day_first, month_first) => return day_first.or(month_first).ok_or_else(not_a_time),
         };
 
         match self.detected_order(cell) {
@@ -112,8 +119,8 @@ impl DateFormat {
             None => Err(format!(
                 "{} may be {} or {}; write the dates of this column with the year first",
                 quote(cell),
-                zone.to_datetime(day_first).date(),
-                zone.to_datetime(month_first).date(),
+                day_first.date(),
+                month_first.date(),
             )),
         }
     }
@@ -137,33 +144,47 @@ impl DateFormat {
 }
 
 /// Parses a time under one order of day and month.
-fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<Timestamp> {
+fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<ZonedDateTime> {
     if text.len() > MAX_LENGTH {
         return None;
     }
-    // ISO 8601 with an offset, such as `2021-06-25T08:30:00Z`.
-    if let Ok(timestamp) = text.parse() {
-        return Some(timestamp);
+    // ISO 8601, such as `2021-06-25T08:30:00Z`.
+    if let Ok(pieces) = Pieces::parse(text)
+        && let Some(time) = pieces.time()
+    {
+        let zone = match pieces.to_numeric_offset() {
+            Some(offset) => TimeZone::fixed(offset),
+            None => pieces.to_time_zone().ok()?.unwrap_or_else(|| zone.clone()),
+        };
+        return zone.to_zoned_datetime(pieces.date().to_datetime(time)).ok();
     }
     if let Some(timestamp) = parse_number(text, zone) {
-        return Some(timestamp);
+        return Some(ZonedDateTime::new(timestamp, zone.clone()));
     }
 
     let text = text.to_lowercase();
     let Some(colon) = text.find(':') else {
         let midnight = parse_date(&text, order)?.to_datetime(Time::midnight());
-        return zone.to_timestamp(midnight).ok();
+        return zone.to_zoned_datetime(midnight).ok();
     };
 
-    // The time of day begins with the digits before the first colon.
-    let date = text[..colon].trim_end_matches(|c: char| c.is_ascii_digit());
-    let (time, suffix) = parse_time_of_day(&text[date.len()..])?;
+    // The time of day begins with the digits before the first colon, unless these are the year, as in the
+    // `25/Jun/2021:08:30:00` of an access log.
+    let digits_start = text[..colon].trim_end_matches(|c: char| c.is_ascii_digit()).len();
+    let (date, time) = text.split_at(if colon - digits_start == 4 {
+        colon + 1
+    } else {
+        digits_start
+    });
+    let (time, suffix) = parse_time_of_day(time)?;
     let datetime = parse_date(date, order)?.to_datetime(time);
 
     if suffix.is_empty() {
-        zone.to_timestamp(datetime).ok()
+        zone.to_zoned_datetime(datetime).ok()
     } else {
-        parse_offset(suffix)?.to_timestamp(datetime).ok()
+        TimeZone::fixed(parse_offset(suffix)?)
+            .to_zoned_datetime(datetime)
+            .ok()
     }
 }
 
@@ -192,10 +213,11 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
             let (date, time) = whole.split_at(8);
             zone.to_timestamp(format!("{date}T{time}").parse().ok()?).ok()
         }
-        // Unix time: in seconds, milliseconds or microseconds.
+        // Unix time: from seconds to nanoseconds.
         9 | 10 => Timestamp::new(number, (fraction * 1e9) as i32).ok(),
         12 | 13 => Timestamp::from_millisecond(number).ok(),
         16 => Timestamp::from_microsecond(number).ok(),
+        19 => Timestamp::from_nanosecond(number.into()).ok(),
         _ => None,
     }
 }
