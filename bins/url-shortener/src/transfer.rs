@@ -121,7 +121,9 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
         } else {
             ""
         };
-        bail!("{file_name}: {first_error}{hint}");
+        // The message also serves the HTTP API, where the option is a parameter.
+        let reason = first_error.to_string().replace("the option columns", "--columns");
+        bail!("{file_name}: {reason}{hint}");
     }
 
     if report.without_owner > 0 && args.owner.is_none() {

@@ -41,8 +41,7 @@ pub(super) const CHOOSABLE: [&str; 7] = [TARGET, CODE, SHORT_URL, TITLE, CREATED
 
 /// The labels that leave no doubt about a role, so that two of them in one file compete.
 #[rustfmt::skip]
-const CLEAR_LABELS: [(&str, &[&str]); 5] = [
-    (TARGET, TARGET_LABELS),
+const CLEAR_LABELS: [(&str, &[&str]); 4] = [
     (CODE, &["keyword", "short code", "slug", "slashtag", "alias", "custom back-half", "back-half", "short id"]),
     (CREATED, &["created", "date created", "created date", "creation date"]),
     (EXPIRES, EXPIRY_LABELS),
@@ -111,6 +110,8 @@ const COLUMNS: &[Column] = &[
 
 /// The number of rows or cells that decide what is usual in a file.
 const SAMPLE_SIZE: usize = 1_000;
+/// The most columns that are examined for a role. Otherwise a wide file would be read once for each column.
+const MAX_CANDIDATES: usize = 8;
 
 /// Opens a file, and assigns its columns. The column of owners is used only if `keep_owners` is set.
 pub(super) fn open_table<'a>(
@@ -126,6 +127,9 @@ pub(super) fn open_table<'a>(
         assign_by_content(&mut table, choice)?;
     }
 
+    if !choice.has(TARGET) {
+        check_target(&table)?;
+    }
     if !choice.has(CODE) {
         check_code(&table)?;
     }
@@ -171,6 +175,14 @@ pub(super) fn usual_width(table: &Table<'_>) -> Option<usize> {
 
     let middle = widths.len().checked_sub(1)? / 2;
     widths.get(middle).copied()
+}
+
+/// Whether the cells after the targets have neither a label nor a role, in a file with commas between its cells.
+/// They may be the rest of a URL.
+pub(super) fn has_cells_after_target(table: &Table<'_>) -> bool {
+    let next = table.position(TARGET).map_or(0, |target| target + 1);
+    let has_label = table.header().get(next).is_some_and(|label| !label.is_empty());
+    table.separator() == ',' && !has_label && table.unnamed().any(|position| position == next)
 }
 
 /// `url` or `link` is the target if no other column is. Beside a target, `link` is the short URL.
@@ -223,6 +235,32 @@ fn has_codes(table: &Table<'_>, choice: &ColumnChoice) -> bool {
         .any(|role| table.position(role).is_some() || choice.has(role))
 }
 
+/// Refuses a file in which another column of URLs may have the targets, as in `URL,Redirect to`.
+fn check_target(table: &Table<'_>) -> Result<(), LineError> {
+    /// These may as well name the URL that is redirected.
+    const VAGUE_LABELS: &[&str] = &["url", "link", "original url", "original link"];
+    /// Parts of the labels of URLs that are not targets.
+    #[rustfmt::skip]
+    const OTHER_PARTS: [&str; 11] = [
+        "short", "qr", "image", "icon", "logo", "thumb", "cover", "preview", "refer", "stats", "source",
+    ];
+
+    let target = table.position(TARGET);
+    let is_vague = target.is_some_and(|target| table.has_label(target, VAGUE_LABELS));
+
+    let mut rivals = Vec::new();
+    for position in url_columns(table) {
+        let Some(label) = table.header().get(position) else {
+            continue;
+        };
+        let is_other = OTHER_PARTS.iter().any(|part| label.to_lowercase().contains(part));
+        if (is_vague && !is_other) || table.has_label(position, TARGET_LABELS) {
+            rivals.push(label.as_str());
+        }
+    }
+    table.refuse_rivals(TARGET, &rivals)
+}
+
 /// Refuses a column of codes whose label may mean something else. Any single word is a valid code, so the teams in
 /// `Team,Website` would become short URLs.
 fn check_code(table: &Table<'_>) -> Result<(), LineError> {
@@ -235,6 +273,16 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
     let Some(position) = table.position(CODE).filter(|_| table.has_header()) else {
         return Ok(());
     };
+    // In a list of redirects, `code` is the HTTP status, and the path stands in another column.
+    if is_mostly(table, position, is_redirect_status)
+        && let Some(other) = table
+            .unnamed()
+            .take(MAX_CANDIDATES)
+            .find(|other| is_mostly(table, *other, is_path))
+    {
+        return Err(table.doubt(CODE, &[position, other]));
+    }
+
     let label = &table.header()[position];
     let has_target_label = table
         .position(TARGET)
@@ -264,7 +312,8 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
 fn assign_by_content(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
     // The line that an error names.
     let mut first_line = 1;
-    if !table.has_header() {
+    let has_known_label = table.has_header();
+    if !has_known_label {
         let first_row = table.rows().next().transpose()?;
         let first_row = first_row.ok_or_else(|| LineError::new(1, "the file is empty"))?;
         let has_url = (0..first_row.width()).any(|position| first_row.cell(position).contains("://"));
@@ -283,6 +332,7 @@ fn assign_by_content(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(),
     if let Some(label) = table.header().get(target)
         && label.contains('.')
         && !label.contains(' ')
+        && (!has_known_label || label.contains('/'))
     {
         let message = format!(
             "{} may be a header or a URL; add a header, or https://",
@@ -331,10 +381,18 @@ fn assign_beside_target(table: &mut Table<'_>, target: usize) {
 
 /// The position of the only column of URLs.
 fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
-    // Only columns with a URL in the first rows are candidates, and only a few of them. Otherwise a wide file
-    // would be read once for each column.
+    match url_columns(table)[..] {
+        [position] => Ok(position),
+        [] => Err("no column has a URL in every row; name the column of the targets `url`"),
+        _ => Err(
+            "several columns have URLs; name the column of the targets `url`, and the column of the short URLs `short_url`",
+        ),
+    }
+}
+
+/// The columns that may have the targets. They have a URL in the first rows, and in most others.
+fn url_columns(table: &Table<'_>) -> Vec<usize> {
     const FIRST_ROWS: usize = 100;
-    const MAX_CANDIDATES: usize = 8;
 
     let mut candidates = Vec::new();
     for row in table.rows().take(FIRST_ROWS).flatten() {
@@ -349,14 +407,7 @@ fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
         // The column of short URLs has URLs too, but they are not the targets.
         table.position(SHORT_URL) != Some(*position) && is_mostly(table, *position, is_url)
     });
-
-    match candidates[..] {
-        [position] => Ok(position),
-        [] => Err("no column has a URL in every row; name the column of the targets `url`"),
-        _ => Err(
-            "several columns have URLs; name the column of the targets `url`, and the column of the short URLs `short_url`",
-        ),
-    }
+    candidates
 }
 
 /// Whether the columns are those of the table of YOURLS: keyword, URL, title, time, IP address, clicks.
@@ -402,6 +453,18 @@ fn is_ip_address(cell: &str) -> bool {
 
 fn is_code(cell: &str) -> bool {
     Code::new(cell.trim_matches('/')).is_some()
+}
+
+fn is_redirect_status(cell: &str) -> bool {
+    matches!(
+        cell,
+        "301" | "302" | "303" | "304" | "307" | "308" | "404" | "410"
+    )
+}
+
+/// Whether a cell may be what is redirected: `/spring`, `spring` or a whole URL.
+fn is_path(cell: &str) -> bool {
+    cell.contains('/') || (is_code(cell) && is_text(cell))
 }
 
 /// Whether a cell is a word like `Google`, as titles are and few codes.

@@ -11,7 +11,7 @@ use service::{Problem, table::LineError};
 
 use super::{
     ImportOptions, ImportReport, UsedColumn,
-    columns::{OWNER, TARGET, is_own_export, main_title, open_table, usual_width},
+    columns::{OWNER, TARGET, has_cells_after_target, is_own_export, main_title, open_table, usual_width},
     row::{LinkRow, MAX_IMPORTED_CLICKS, RowReader},
 };
 use crate::{Code, Link, http::Service};
@@ -111,6 +111,7 @@ impl Plan {
             is_own_export: plan.is_own_export,
             has_owners: table.position(OWNER).is_some(),
             usual_width: usual_width(&table),
+            has_cells_after_target: has_cells_after_target(&table) && !options.choice.has(TARGET),
             title_position: main_title(&table),
             target_position: table.position(TARGET).unwrap_or_default(),
         };

@@ -69,6 +69,8 @@ pub(super) struct RowReader<'a> {
     pub(super) has_owners: bool,
     /// The number of cells in most rows, if a row with more may have been split within its URL.
     pub(super) usual_width: Option<usize>,
+    /// Whether nothing explains a cell that follows the URL.
+    pub(super) has_cells_after_target: bool,
     /// The column that goes before others with a title.
     pub(super) title_position: Option<usize>,
     /// The position of the column of URLs, from 0.
@@ -79,7 +81,7 @@ impl RowReader<'_> {
     /// Reads a row, or says why it cannot be imported.
     pub(super) fn read(&self, row: &Row<'_>) -> Result<LinkRow, LineError> {
         let mut warnings = Vec::new();
-        self.check_split_url(row, &mut warnings)?;
+        self.check_split_url(row)?;
 
         let url = self.url(row)?;
         let names = self.names(row)?;
@@ -109,32 +111,23 @@ impl RowReader<'_> {
         })
     }
 
-    /// Notices a comma in a URL without quotation marks, as in `https://example.com/@52.5,13.4`. The link
-    /// would lead to the part before it.
-    fn check_split_url(&self, row: &Row<'_>, warnings: &mut Vec<String>) -> Result<(), LineError> {
-        const REMEDY: &str = "put a URL with a comma in quotation marks, or add a header";
+    /// Refuses what may be a comma in a URL without quotation marks, as in `https://example.com/@52.5,13.4`. The
+    /// link would lead to the part before it.
+    fn check_split_url(&self, row: &Row<'_>) -> Result<(), LineError> {
+        let after_url = self.target_position + 1;
+        let is_unexplained = self.has_cells_after_target && !row.cell(after_url).is_empty();
 
-        let Some(usual_width) = self.usual_width else {
-            return Ok(());
-        };
-        let has_extra_cells = (usual_width..row.width()).any(|position| !row.cell(position).is_empty());
-        if !has_extra_cells {
-            return Ok(());
-        }
+        // If rows usually end with the URL, further cells are the rest of it. Otherwise they may be a title. But
+        // if the row ends with what could be a name, a comma in the URL may have moved that name to the right.
+        let is_shifted = self.usual_width.is_some_and(|usual| {
+            let has_extra_cells = (usual..row.width()).any(|position| !row.cell(position).is_empty());
+            has_extra_cells && (usual == after_url || Code::new(row.cell(row.width() - 1)).is_some())
+        });
 
-        // The row has more cells than usual. If rows usually end with the URL, these are the rest of it.
-        let is_url_last = usual_width == self.target_position + 1;
-        if is_url_last {
-            return Err(row.error(format!(
-                "this row goes on after its URL, unlike most others; {REMEDY}"
-            )));
-        }
-
-        // Otherwise the extra cell may be a title, which is harmless. But if the row ends with what could be
-        // a name, a comma in the URL may have moved that name to the right.
-        if Code::new(row.cell(row.width() - 1)).is_some() {
-            warnings.push(format!(
-                "this row has more cells than most others, and its URL may be cut; {REMEDY}"
+        if is_unexplained || is_shifted {
+            return Err(row.error(
+                "this row goes on after its URL, which may be cut; put a URL with a comma in quotation marks, or \
+                 add a header that names all columns",
             ));
         }
         Ok(())

@@ -52,45 +52,40 @@ fn lines(messages: &Value) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_comma_in_a_url_does_not_cut_it_without_a_word() {
-    const NONE: [u64; 0] = [];
+async fn a_comma_in_a_url_does_not_cut_it() {
+    const NONE: &[u64] = &[];
 
-    for (file, errors, warnings) in [
+    for (file, errors) in [
         (
             "https://x.example/a\nhttps://x.example/@52.5,13.4,15z\n",
             &[2][..],
-            &NONE[..],
+        ),
+        ("a,https://x.example/a\nb,https://x.example/Bath,_Maine\n", &[2]),
+        ("https://x.example/a,a\nhttps://x.example/?ids=1,2,b\n", &[2]),
+        (
+            "https://x.example/@52.5,13.4\nhttps://x.example/@48.1,11.5\n",
+            &[1, 2],
         ),
         (
-            "a,https://x.example/a\nb,https://x.example/Bath,_Maine\n",
+            "code,url,\na,https://x.example/?ids=1,2\nb,https://x.example/b,\n",
             &[2],
-            &NONE,
         ),
-        (
-            "https://x.example/a,a\nhttps://x.example/?ids=1,2,b\n",
-            &NONE,
-            &[2],
-        ),
-        (
-            "https://x.example/a\n\"https://x.example/@52.5,13.4\"\n",
-            &NONE,
-            &NONE,
-        ),
+        ("https://x.example/a\n\"https://x.example/@52.5,13.4\"\n", NONE),
         (
             "https://x.example/a,\nhttps://x.example/b,\nhttps://x.example/c,c\n",
-            &NONE,
-            &NONE,
+            NONE,
         ),
-        (
-            "https://x.example/a,a\nhttps://x.example/b,b,Our jobs\n",
-            &NONE,
-            &NONE,
-        ),
+        ("https://x.example/a,a\nhttps://x.example/b,b,Our jobs\n", NONE),
+        ("code,url,rating\na,https://x.example/a,2\n", NONE),
+        ("a;https://x.example/a;2\n", NONE),
     ] {
         let (_, report) = import(&site(), "?skip_invalid=true", file).await;
         assert_eq!(lines(&report["errors"]), errors, "{file}");
-        assert_eq!(lines(&report["warnings"]), warnings, "{file}");
+        assert_eq!(report["warning_count"], 0, "{file}");
     }
+
+    let chosen = import(&site(), "?columns=code:1,target:2", "a,https://x.example/a,2\n").await;
+    assert_eq!(chosen.1["created"], 1);
 }
 
 #[tokio::test]
@@ -103,6 +98,17 @@ async fn names_are_kept_in_every_layout() {
         ("sale,https://x.example/a,Sale\n", &["sale Sale"]),
         ("slashtag,destination\nsale,https://x.example/a\n", &["sale "]),
         ("Name,URL,Title\nsale,https://x.example/a,Sale\n", &["sale Sale"]),
+        ("code,url,tags\n301,https://x.example/a,\n", &["301 "]),
+        ("code,url,source\nsale,https://x.example/a,mail\n", &["sale "]),
+        (
+            "code,url,image\nsale,https://x.example/a,https://x.example/a.png\n",
+            &["sale "],
+        ),
+        (
+            "code,url,copy\nsale,https://x.example/a,https://x.example/a\n",
+            &["sale "],
+        ),
+        ("code,redirect.to\nsale,https://x.example/a\n", &["sale "]),
         ("bit.ly/sale,https://x.example/a\n", &["sale "]),
         ("short_url,url\nsale,https://x.example/a\n", &["sale "]),
         (
@@ -152,6 +158,24 @@ async fn a_column_in_doubt_is_refused_until_it_is_chosen() {
             "url,destination\nhttps://s.example/a,https://x.example/\n",
             "short_url:url",
             "short_url:url",
+            "a ",
+        ),
+        (
+            "source,target,regex,code,type\n/spring,https://x.example/,0,301,url\n",
+            "\"code\" or \"source\"",
+            "code:source",
+            "spring ",
+        ),
+        (
+            "code,URL,Redirect to\na,https://old.example/,https://x.example/\n",
+            "target:Redirect to",
+            "target:3",
+            "a ",
+        ),
+        (
+            "code,target,long_url\na,https://old.example/,https://x.example/\n",
+            "target:long_url",
+            "target:long_url",
             "a ",
         ),
     ] {

@@ -1,7 +1,8 @@
 //! Decides which columns of a table are the id, the points and the name.
 //!
-//! Rows with the same id are merged, so a wrong column of ids gives a plausible but wrong board. Where another
-//! column may be meant, the table is refused, and the client chooses by the parameter `columns`.
+//! Rows with the same id are merged, so a wrong column of ids gives a plausible but wrong board. The header alone
+//! chooses that column, so it is the same in each upload. If the labels or the values suggest that another column
+//! may be meant, the table is refused, and the client chooses by the parameter `columns`.
 
 use hashbrown::HashSet;
 use service::table::{Column, ColumnChoice, LineError, Table};
@@ -22,19 +23,22 @@ const COLUMNS: &[Column] = &[
 ];
 const POINTS_LABELS: &[&str] = &["score", "pts", "total points", "high score", "total"];
 /// Labels of a column that identifies a person.
-const PERSON_LABELS: &[&str] = &[
-    "participant id",
-    "player id",
-    "user id",
-    "participant",
-    "player",
-    "user",
-    "member",
-];
+#[rustfmt::skip]
+const PERSON_LABELS: &[&str] = &["participant id", "player id", "user id", "participant", "player", "user", "member"];
 /// Labels of a column that identifies the participants only if these are teams.
 const TEAM_LABELS: &[&str] = &["team", "team id"];
 /// Labels of a column that numbers the rows, and so is no id.
 const RANK_LABELS: &[&str] = &["rank", "ranking", "place", "position", "pos", "no"];
+/// Labels of a column that says when or where points were scored, and not by whom.
+#[rustfmt::skip]
+const OCCASION_LABELS: &[&str] = &[
+    "date", "time", "week", "round", "season", "match", "match id", "game", "game id", "opponent",
+];
+/// Labels of a column that describes a team.
+#[rustfmt::skip]
+const TEAM_DETAIL_LABELS: &[&str] = &[
+    "team", "team name", "group", "division", "conference", "league", "city", "country", "coach", "captain", "form",
+];
 
 const MAX_COLUMNS: usize = 200;
 /// Each column that may compete for the id takes a pass over the file.
@@ -76,49 +80,37 @@ pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Ta
     Ok(table)
 }
 
-/// Finds the column of ids if no label names one, and checks it otherwise.
+/// Finds the column of ids if no label names one, and checks that no other column competes with it.
 fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
-    let Some(id) = table.position("id") else {
-        return assign_missing_id(table);
-    };
-
-    let rivals = if table.has_label(id, TEAM_LABELS) {
-        rivals_of_team(table, id)
-    } else {
-        rivals_of_person(table, id)
-    };
-
-    match table.position("name") {
-        _ if rivals.is_empty() => Ok(()),
-        // In `Name,Team,Points`, the participants are the members of the teams.
-        Some(name) if rivals.contains(&name) && !choice.has("name") => {
-            table.ignore(id);
-            table.assign(name, "id");
-            Ok(())
-        }
-        _ => Err(table.doubt("id", &[&[id], &rivals[..]].concat())),
+    // In `Name,Team,Points`, the participants are the members of the teams.
+    let name = table.position("name").or_else(|| only_other_column(table));
+    if let Some(team) = table
+        .position("id")
+        .filter(|id| table.has_label(*id, TEAM_LABELS))
+        && name.is_some_and(|name| name < team && !choice.has("name"))
+    {
+        table.ignore(team);
     }
-}
 
-/// Without a column of ids, the names are all that identifies the participants.
-fn assign_missing_id(table: &mut Table<'_>) -> Result<(), LineError> {
-    let Some(name) = table.position("name").or_else(|| only_other_column(table)) else {
+    // Without a column of ids, the names are all that identifies the participants.
+    let Some(id) = table.position("id").or(name) else {
         return Ok(());
     };
-
-    // A column with an unknown label may have ids.
-    let rivals = table
-        .unnamed()
-        .filter(|position| *position != name && !is_rank(table, *position))
-        .filter(|position| !table.has_label(*position, &["date", "time"]))
+    let has_clear_id = table.position("id").is_some() && !table.has_label(id, TEAM_LABELS);
+    let others = name.filter(|_| !has_clear_id).into_iter().chain(table.unnamed());
+    let rivals = others
+        .filter(|other| *other != id && !is_rank(table, *other) && !table.has_label(*other, OCCASION_LABELS))
+        .filter(|other| !has_clear_id || table.has_label(*other, PERSON_LABELS))
         .take(MAX_CANDIDATES)
-        .filter(|position| is_more_specific(table, *position, name));
+        .filter(|other| competes(table, id, *other, choice));
 
-    let candidates: Vec<usize> = rivals.chain([name]).collect();
+    let mut candidates: Vec<usize> = rivals.chain([id]).collect();
     if candidates.len() > 1 {
+        // The error suggests the last candidate, and ids tend to stand first.
+        candidates.reverse();
         return Err(table.doubt("id", &candidates));
     }
-    table.assign(name, "id");
+    table.assign(id, "id");
     Ok(())
 }
 
@@ -128,36 +120,43 @@ fn only_other_column(table: &Table<'_>) -> Option<usize> {
     (is_pair && !is_rank(table, 0)).then_some(0)
 }
 
-/// The columns that may hold the members of the teams.
-fn rivals_of_team(table: &Table<'_>, team: usize) -> Vec<usize> {
-    let others = table.position("name").into_iter().chain(table.unnamed());
+/// Whether the `other` column may identify the participants instead of the column `id`.
+fn competes(table: &Table<'_>, id: usize, other: usize, choice: &ColumnChoice) -> bool {
+    let rows = table.column(id).count();
+    let distinct = count_distinct(table, other);
+    let variety = distinct.cmp(&count_distinct(table, id));
 
-    others
-        .filter(|position| !is_rank(table, *position))
-        .take(MAX_CANDIDATES)
-        .filter(|position| table.has_label(*position, PERSON_LABELS) || has_words(table, *position))
-        .filter(|position| is_more_specific(table, *position, team))
-        .collect()
+    if table.position("id") == Some(id) && !table.has_label(id, TEAM_LABELS) {
+        // In `id,user_id,score`, `id` may only number the rows.
+        let is_other_id = table.has_label(id, &["id"])
+            && has_id_label(table, other)
+            && table.column(id).ne(table.column(other));
+        table.column(other).count() == rows && (variety.is_ne() || is_other_id)
+    } else if table.has_label(other, TEAM_DETAIL_LABELS) {
+        variety.is_gt()
+    } else if table.position("id").is_none() {
+        // Beside names, a column with an unknown label may have ids.
+        variety.is_gt() || (variety.is_eq() && other < id)
+    } else if table.position("name") == Some(other) {
+        // In `Team ID,Name`, the name is that of the team. In `Team,Name`, it may be that of a member.
+        variety.is_gt() || (table.has_label(id, &["team"]) && !choice.has("name"))
+    } else if table.has_label(other, PERSON_LABELS) || has_id_label(table, other) {
+        true
+    } else if has_words(table, other) {
+        variety.is_ge() || other < id
+    } else {
+        // Numbers that tell all rows of a team apart may be those of its members.
+        variety.is_gt() && distinct == rows
+    }
 }
 
-/// The other columns that identify a person, and would give another number of participants. In `id,user_id,score`,
-/// `id` may only number the rows.
-fn rivals_of_person(table: &Table<'_>, id: usize) -> Vec<usize> {
-    table
-        .unnamed()
-        .filter(|position| table.has_label(*position, PERSON_LABELS))
-        .take(MAX_CANDIDATES)
-        .filter(|position| {
-            let is_complete = table.column(*position).count() == table.column(id).count();
-            is_complete && count_distinct(table, *position) != count_distinct(table, id)
-        })
-        .collect()
-}
-
-/// Whether a column has more different values than the `other`, or as many and stands before it.
-fn is_more_specific(table: &Table<'_>, position: usize, other: usize) -> bool {
-    let order = count_distinct(table, position).cmp(&count_distinct(table, other));
-    order.then(other.cmp(&position)).is_gt()
+/// Whether a label is like `Employee ID` or `Start number`.
+fn has_id_label(table: &Table<'_>, position: usize) -> bool {
+    let label = table.header()[position].replace("Id", " id").to_lowercase();
+    let last_word = label
+        .split(|c: char| !c.is_alphabetic())
+        .rfind(|word| !word.is_empty());
+    matches!(last_word, Some("id" | "number" | "no" | "nr" | "bib"))
 }
 
 /// A column without a label, or with one like `#`, counts as one of ranks.

@@ -101,11 +101,7 @@ fn a_column_is_taken_only_if_no_other_competes() {
             "",
             Ok("Ann=30 Ben=20"),
         ),
-        (
-            "Team,Name,Points\nRed,Ann,30\nRed,Ben,20",
-            "",
-            Ok("Ann=30 Ben=20"),
-        ),
+        ("Name,Team,Points\nAnn,Red,30\nAnn,Red,5", "", Ok("Ann=30 Ann=5")),
         (
             "Rank,Name,Team,Score\n1,Cem,Blue,40\n2,Ann,Red,30",
             "",
@@ -114,7 +110,23 @@ fn a_column_is_taken_only_if_no_other_competes() {
         ("Name,Points,Date\nCem,40,2026-01-01", "", Ok("Cem=40")),
         ("Player,Points,Total Points\nCem,4,40", "", Ok("Cem=4")),
         // Teams are the participants here.
-        ("Team,Name,Points\nRED,The Reds,30", "", Ok("RED=30(The Reds)")),
+        ("Team ID,Name,Points\nRED,The Reds,30", "", Ok("RED=30(The Reds)")),
+        (
+            "Team,Name,Points\nRED,The Reds,30",
+            "name:Name",
+            Ok("RED=30(The Reds)"),
+        ),
+        (
+            "Team,Played,Won,Pts\nRed,2,1,3\nBlue,3,0,1",
+            "",
+            Ok("Red=3 Blue=1"),
+        ),
+        ("Group,Team,Pts\nA,Red,3\nB,Blue,1", "", Ok("Red=3 Blue=1")),
+        (
+            "Team,Opponent,Pts\nRed,Blue,3\nRed,Green,1",
+            "",
+            Ok("Red=3 Red=1"),
+        ),
         (
             "Group,Team,City,Pts\nA,Red,Rome,3\nA,Blue,Bonn,1",
             "",
@@ -133,7 +145,7 @@ fn a_column_is_taken_only_if_no_other_competes() {
         (
             "login,points,name\na1,3,Ann",
             "",
-            Err(r#""login" or "name" may be"#),
+            Err(r#""name" or "login" may be"#),
         ),
         ("Player,Score,Total\nAnn,4,40", "", Err("such as points:Total")),
         ("Player,Score,Total\nAnn,4,40", "points:3", Ok("Ann=40")),
@@ -148,6 +160,47 @@ fn a_column_is_taken_only_if_no_other_competes() {
         (drivers, "rank:1", Err("one of id, points, name")),
     ] {
         check_table(file, choice, 0, expected);
+    }
+}
+
+#[test]
+fn a_header_in_doubt_is_refused_whether_or_not_teams_repeat() {
+    for (header, rows, example) in [
+        (
+            "Employee ID,Team,Points",
+            "1001,Red,30\n1002,TEAM,20",
+            "Employee ID",
+        ),
+        (
+            "Team,employeeId,Points",
+            "Red,1001,30\nTEAM,1002,20",
+            "employeeId",
+        ),
+        ("Team,Name,Points", "Red,Ann,30\nTEAM,Ben,20", "Name"),
+        ("Team,Driver,Points", "Red,Ann,30\nTEAM,Ben,20", "Driver"),
+        ("Driver,Team,Points", "Ann,Red,30\nAnn,TEAM,20", "Driver"),
+        (
+            "Driver,Team,Points,Place of Birth",
+            "Ann,Red,3,Rome\nBen,TEAM,2,Oslo",
+            "Driver",
+        ),
+        ("id,user_id,team,score", "1,7,Red,30\n2,8,TEAM,20", "user_id"),
+    ] {
+        for team in ["Red", "Blue"] {
+            let file = format!("{header}\n{}", rows.replace("TEAM", team));
+            check_table(&file, "", 0, Err(&format!("such as id:{example}")));
+        }
+    }
+}
+
+#[test]
+fn values_can_refuse_a_column_but_never_choose_another() {
+    for (file, example) in [
+        ("Name,Team,Points\nAnn,Red,30\nAnn,Blue,20", "id:Team"),
+        ("Team ID,Name,Points\n1,Ann,30\n1,Ben,20", "id:Name"),
+        ("Badge,Team,Points\n17,Red,30\n18,Red,20", "id:Badge"),
+    ] {
+        check_table(file, "", 0, Err(example));
     }
 }
 
