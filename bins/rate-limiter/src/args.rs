@@ -7,9 +7,12 @@ use std::path::PathBuf;
 
 use bench::Report;
 use binkit::{Backend, count_in, defaults};
-use rate_limiter::{Limit, Quota};
+use rate_limiter::{Limit, Part, Quota};
 
-use crate::{Args, quota_flag::QuotaFlag};
+use crate::{
+    Args,
+    quota_flag::{QuotaFlag, algorithms_of},
+};
 
 const MAX_BATCH_SIZE: usize = 10_000;
 /// The largest lease where leases are the default.
@@ -166,11 +169,10 @@ impl Args {
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn add_to_report(&self, limit: &Limit, report: &mut Report) {
         report.add_flag("backend", self.backend);
-
-        // A limit has one part for each of its quotas.
-        for part in limit.parts() {
-            report.add_flag("algorithm", part.algorithm());
-            report.add_flag("quota", part.quota());
+        report.add_flag("algorithm", algorithms_of(limit));
+        match (&self.quota[..], limit.parts().next()) {
+            ([QuotaFlag::Limit(text, _)], _) => report.add_flag("quota", text),
+            (_, part) => report.add_optional_flag("quota", part.map(Part::quota)),
         }
 
         report.add_flag("keys", self.keys);

@@ -29,3 +29,9 @@ impl FromStr for QuotaFlag {
         text.parse().map(Self::Plain).or_else(limit)
     }
 }
+
+/// The algorithm of each part of a limit: `token-bucket + fixed-window`.
+pub(crate) fn algorithms_of(limit: &Limit) -> String {
+    let names: Vec<&str> = limit.parts().map(|part| part.algorithm().as_str()).collect();
+    names.join(" + ")
+}

@@ -15,7 +15,11 @@ use rate_limiter::{
 use serde::Serialize;
 use tracekit::{KeyKind, Needs, Report, Table, Times, Trace, TraceArgs, percent};
 
-use crate::{Args, all_algorithms::Algorithms, quota_flag::QuotaFlag};
+use crate::{
+    Args,
+    all_algorithms::Algorithms,
+    quota_flag::{QuotaFlag, algorithms_of},
+};
 
 const DEFAULT_PER_MINUTE: u64 = 60;
 /// The least number of requests between two searches for states that can be dropped.
@@ -25,7 +29,6 @@ const MIN_SWEEP_INTERVAL: u64 = 1 << 20;
 #[derive(Serialize)]
 struct Row {
     quota: String,
-    /// Of each part of the limit, joined by `+`.
     algorithm: String,
     denied_requests: u64,
     denied_share: f64,
@@ -164,10 +167,8 @@ impl Replay {
 
         // Requests that share a time arrive at once. That matters only if the period has few steps.
         let step = self.trace.coarse_step()?;
-        let is_too_coarse = flags
-            .iter()
-            .flat_map(QuotaFlag::quotas)
-            .any(|quota| quota.period() < 10 * step);
+        let mut quotas = flags.iter().flat_map(QuotaFlag::quotas);
+        let is_too_coarse = quotas.any(|quota| quota.period() < 10 * step);
         is_too_coarse
             .then(|| format!("the times are in steps of {step:?}, so bursts look sharper than they were"))
     }
@@ -194,9 +195,7 @@ impl Replay {
     }
 
     fn run(&mut self, quota: &str, limit: &Limit) -> anyhow::Result<Row> {
-        let algorithms: Vec<&str> = limit.parts().map(|part| part.algorithm().as_str()).collect();
-        let algorithm = algorithms.join(" + ");
-
+        let algorithm = algorithms_of(limit);
         let clients = self.requests.len();
         let mut states = vec![LimitState::default(); clients];
         let mut denied = vec![0; clients];

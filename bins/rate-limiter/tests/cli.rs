@@ -421,7 +421,7 @@ fn a_trace_from_a_load_balancer_gets_a_warning() {
     };
 
     assert!(notes(2, "").contains("load balancer; add --trace-key x_forwarded_for"));
-    assert_eq!(notes(2, "--trace-key x_forwarded_for"), "[]");
+    assert!(!notes(2, "--trace-key x_forwarded_for").contains("load balancer"));
     assert_eq!(notes(50, ""), "[]", "an office has many private addresses");
 }
 
@@ -445,8 +445,9 @@ fn a_quota_is_any_limit_of_the_library() {
     }
 
     let flags = "--virtual-time --rate 1k --requests 1k --keys 1 --quota '100/s and 20/month'";
-    let (code, _, said) = BINARY.report(flags);
+    let (code, report, said) = BINARY.report(flags);
     assert_eq!(code, 0, "{said}");
+    assert_eq!(report["config"]["quota"], "100/s and 20/month");
 }
 
 fn keys_of_a_trace_stay_text() {

@@ -318,7 +318,9 @@ impl Sample<'_> {
 
     fn time_field(&self, indexes: Vec<usize>) -> anyhow::Result<TimeField> {
         let name = self.list(&indexes);
-        let values: Vec<_> = self.rows.iter().map(|cells| joined(cells, &indexes)).collect();
+        let texts = self.rows.iter().map(|cells| joined(cells, &indexes).into_owned());
+        let values: Vec<String> = texts.filter(|text| !is_missing(text)).collect();
+
         let given = self.args.trace_time_format.clone();
         let format = given.map_or_else(|| TimeFormat::detect(&name, &values), Ok);
         let format = format.map_err(|reason| anyhow!("the field {name}: {reason}"))?;
@@ -345,13 +347,13 @@ impl Sample<'_> {
             return Ok(time);
         }
 
-        let usual: Vec<usize> = self.find_usual(TIME_NAMES).collect();
-        let rivals = self.indexes(|other| {
-            let is_rival = |rival: TimeField| {
-                (rival.has_dates || (is_creation && usual.contains(&other))) && self.disagree(&time, &rival)
-            };
-            !key.contains(&other) && self.varies(other) && self.time_field(vec![other]).is_ok_and(is_rival)
-        });
+        // Beside `created_at`, a usual name competes whatever its values are, unless they are only days.
+        let usual: Vec<usize> = self.find_usual(TIME_NAMES).filter(|_| is_creation).collect();
+        let is_rival = |other: usize| match self.time_field(vec![other]) {
+            Ok(rival) => (rival.has_dates || usual.contains(&other)) && self.disagree(&time, &rival),
+            Err(_) => usual.contains(&other) && !self.find("date").contains(&other),
+        };
+        let rivals = self.indexes(|other| !key.contains(&other) && self.varies(other) && is_rival(other));
         if !rivals.is_empty() || (is_creation && is_constant) {
             let reason = format!("{} may not be the time of the request", self.list(&[index]));
             return Err(self.doubt(&reason, "--trace-time", &[rivals, vec![index]].concat()));
@@ -378,9 +380,8 @@ impl Sample<'_> {
     }
 
     fn find_of_request(&self, name: &str) -> impl Iterator<Item = usize> {
-        self.find(name)
-            .into_iter()
-            .filter(|index| !is_of_server(&self.names[*index]))
+        let found = self.find(name).into_iter();
+        found.filter(|index| !is_of_server(&self.names[*index]))
     }
 
     /// The fields with this name or, if there are none, the nested fields whose name ends with it.
@@ -448,9 +449,8 @@ impl Sample<'_> {
     }
 
     fn varies(&self, index: usize) -> bool {
-        self.rows
-            .windows(2)
-            .any(|rows| cell(&rows[0], index) != cell(&rows[1], index))
+        let mut pairs = self.rows.windows(2);
+        pairs.any(|rows| cell(&rows[0], index) != cell(&rows[1], index))
     }
 
     /// The error that shows, for each candidate, the flag that chooses it and one of its values.

@@ -70,11 +70,8 @@ impl Layout {
     }
 
     pub(crate) const fn table(&self) -> Option<&Table> {
-        if let Self::Table(table) = self {
-            Some(table)
-        } else {
-            None
-        }
+        let Self::Table(table) = self else { return None };
+        Some(table)
     }
 
     /// The cells of a line; `None` for a header or a comment. The error is the reason why it cannot be read.

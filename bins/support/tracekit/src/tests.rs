@@ -216,6 +216,10 @@ fn forwarded_addresses_have_to_be_addresses() {
 fn a_field_whose_values_do_not_fit_is_refused_if_another_one_does() {
     for (file, remedy) in [
         ("ts,ip,peer\n1,SG,192.0.2.1", "--trace-key peer"),
+        (
+            "user,ts,created_at\na,1/2/2026 10:00,1600000000\nb,1/2/2026 10:01,1500000000",
+            "--trace-time ts",
+        ),
         ("ts,api_key,user\n1,,ann", "--trace-key user"),
         (
             "user,created_at,seen\na,1600000000,1773482400\nb,1500000000,1773482401",
@@ -243,6 +247,7 @@ fn a_field_whose_values_do_not_fit_is_refused_if_another_one_does() {
 
     for file in [
         "user,created_at,updated_at\na,1773482400,1773482402\nb,1773482401,1773482403",
+        "user,date,created_at\na,2026-03-14,1773482400\nb,2026-03-15,1773482401",
         "user,timestamp,created_at\na,1773482400,1600000000\nb,1773482401,1500000000",
         r#"{"client_ip":"a","route":{"created_at":1700000000},"started_at":1773482400000}
            {"client_ip":"b","route":{"created_at":1700000005},"started_at":1773482401000}"#,

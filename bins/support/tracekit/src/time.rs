@@ -1,6 +1,6 @@
 //! Reads the times of a trace. Their format is found once, from the first lines.
 
-use std::{borrow::Cow, fmt, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use jiff::{
     Timestamp, ZonedDateTime,
@@ -181,14 +181,9 @@ pub(crate) enum TimeFormat {
 }
 
 impl TimeFormat {
-    /// Finds the format that reads most of the `values` of the field `name`.
-    pub(crate) fn detect(name: &str, values: &[Cow<'_, str>]) -> Result<Self, String> {
-        let values: Vec<&str> = values
-            .iter()
-            .map(|value| &**value)
-            .filter(|value| !value.is_empty())
-            .collect();
-        let example = *values
+    /// Finds the format that reads most of the `values` of the field `name`, none of which is empty.
+    pub(crate) fn detect(name: &str, values: &[String]) -> Result<Self, String> {
+        let example = values
             .first()
             .ok_or("it is empty; name another with --trace-time")?;
 
@@ -201,18 +196,13 @@ impl TimeFormat {
             return Unit::detect(&name.to_lowercase(), numbers[numbers.len() / 2]).map(Self::Number);
         }
 
-        let format = Self::Date(
-            "iso",
-            DateFormat::detect(values.iter().map(|&value| value.to_owned())),
-        );
-        let unread: Vec<&&str> = values
-            .iter()
-            .filter(|value| format.read(value).is_none())
-            .collect();
-        unread
-            .iter()
-            .try_for_each(|value| format.refuse_two_readings(value))?;
-        if unread.len() * 2 >= values.len() {
+        let format = Self::Date("iso", DateFormat::detect(values.iter().cloned()));
+        let mut unread = 0;
+        for value in values.iter().filter(|value| format.read(value).is_none()) {
+            format.refuse_two_readings(value)?;
+            unread += 1;
+        }
+        if unread * 2 >= values.len() {
             return Err(format!(
                 "{} is not a time with a date; name another field with --trace-time, or add a pattern like \
                  --trace-time-format '%Y-%m-%d %H:%M:%S'",

@@ -101,14 +101,12 @@ impl Table {
             return None;
         }
 
+        let with_quotes = rows.iter().filter(|(_, cells)| cells.concat().contains('"'));
         let fit = Fit {
             has_punctuated_header: known_header.is_some() && separator != b' ',
             has_known_header: known_header.is_some(),
             regular_lines,
-            lines_without_quotes: rows
-                .iter()
-                .filter(|(_, cells)| !cells.concat().contains('"'))
-                .count(),
+            lines_without_quotes: rows.len() - with_quotes.count(),
         };
         let header = known_header.or_else(|| find_words_above_numbers(first_rows, width));
         let table = Self {
@@ -207,7 +205,7 @@ impl Header {
     fn new((line, cells): &(&Line, Cells<'_>)) -> Self {
         Self {
             line: line.number,
-            cells: cells.iter().map(|cell| Cow::Owned(cell.to_string())).collect(),
+            cells: cells.iter().map(|cell| cell.to_string().into()).collect(),
             names: cells.iter().map(ToString::to_string).collect(),
             is_directive: DIRECTIVES.iter().any(|mark| line.text.starts_with(mark)),
         }

@@ -101,7 +101,9 @@ impl DateFormat {
                 quote(cell)
             )
         };
-        if let Some(order) = self.declared {
+        // A date that begins with its year has one reading, and is parsed only once.
+        let starts_with_year = cell.bytes().take(4).all(|byte| byte.is_ascii_digit());
+        if let Some(order) = self.declared.or(starts_with_year.then_some(DateOrder::DayFirst)) {
             return parse(cell, order, zone).ok_or_else(not_a_time);
         }
 
@@ -171,21 +173,16 @@ fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<ZonedDateTime>
     // The time of day begins with the digits before the first colon, unless these are the year, as in the
     // `25/Jun/2021:08:30:00` of an access log.
     let digits_start = text[..colon].trim_end_matches(|c: char| c.is_ascii_digit()).len();
-    let (date, time) = text.split_at(if colon - digits_start == 4 {
-        colon + 1
-    } else {
-        digits_start
-    });
+    let is_year = colon - digits_start == 4;
+    let (date, time) = text.split_at(if is_year { colon + 1 } else { digits_start });
     let (time, suffix) = parse_time_of_day(time)?;
     let datetime = parse_date(date, order)?.to_datetime(time);
 
-    if suffix.is_empty() {
-        zone.to_zoned_datetime(datetime).ok()
-    } else {
-        TimeZone::fixed(parse_offset(suffix)?)
-            .to_zoned_datetime(datetime)
-            .ok()
-    }
+    let zone = match suffix {
+        "" => zone.clone(),
+        _ => TimeZone::fixed(parse_offset(suffix)?),
+    };
+    zone.to_zoned_datetime(datetime).ok()
 }
 
 /// Parses a time that is one number. The count of its digits shows what it is.

@@ -249,12 +249,11 @@ fn check_target(table: &Table<'_>) -> Result<(), LineError> {
     let is_vague = target.is_some_and(|target| table.has_label(target, VAGUE_LABELS));
 
     let mut rivals = Vec::new();
-    for position in url_columns(table) {
-        let Some(label) = table.header().get(position) else {
-            continue;
-        };
+    let with_urls = url_columns(table);
+    for (position, label) in table.header().iter().enumerate() {
         let is_other = OTHER_PARTS.iter().any(|part| label.to_lowercase().contains(part));
-        if (is_vague && !is_other) || table.has_label(position, TARGET_LABELS) {
+        let may_be_target = (is_vague && !is_other) || table.has_label(position, TARGET_LABELS);
+        if may_be_target && with_urls.contains(&position) {
             rivals.push(label.as_str());
         }
     }
@@ -269,16 +268,15 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
         "keyword", "slashtag", "address", "key", "path", "id", "hash", "handle", "from",
     ];
     const PARTS: [&str; 7] = ["code", "short", "slug", "alias", "half", "kurz", "kürz"];
+    const STATUSES: [&str; 8] = ["301", "302", "303", "304", "307", "308", "404", "410"];
 
     let Some(position) = table.position(CODE).filter(|_| table.has_header()) else {
         return Ok(());
     };
     // In a list of redirects, `code` is the HTTP status, and the path stands in another column.
-    if is_mostly(table, position, is_redirect_status)
-        && let Some(other) = table
-            .unnamed()
-            .take(MAX_CANDIDATES)
-            .find(|other| is_mostly(table, *other, is_path))
+    let mut others = table.unnamed().take(MAX_CANDIDATES);
+    if is_mostly(table, position, |cell| STATUSES.contains(&cell))
+        && let Some(other) = others.find(|other| is_mostly(table, *other, is_path))
     {
         return Err(table.doubt(CODE, &[position, other]));
     }
@@ -453,13 +451,6 @@ fn is_ip_address(cell: &str) -> bool {
 
 fn is_code(cell: &str) -> bool {
     Code::new(cell.trim_matches('/')).is_some()
-}
-
-fn is_redirect_status(cell: &str) -> bool {
-    matches!(
-        cell,
-        "301" | "302" | "303" | "304" | "307" | "308" | "404" | "410"
-    )
 }
 
 /// Whether a cell may be what is redirected: `/spring`, `spring` or a whole URL.
