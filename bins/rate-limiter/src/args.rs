@@ -7,9 +7,12 @@ use std::path::PathBuf;
 
 use bench::Report;
 use binkit::{Backend, count_in, defaults};
-use rate_limiter::{Limit, Quota};
+use rate_limiter::{Limit, Part, Quota};
 
-use crate::Args;
+use crate::{
+    Args,
+    quota_flag::{QuotaFlag, algorithms_of},
+};
 
 const MAX_BATCH_SIZE: usize = 10_000;
 /// The largest lease where leases are the default.
@@ -166,11 +169,10 @@ impl Args {
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn add_to_report(&self, limit: &Limit, report: &mut Report) {
         report.add_flag("backend", self.backend);
-
-        // A limit has one part for each of its quotas.
-        for part in limit.parts() {
-            report.add_flag("algorithm", part.algorithm());
-            report.add_flag("quota", part.quota());
+        report.add_flag("algorithm", algorithms_of(limit));
+        match (&self.quota[..], limit.parts().next()) {
+            ([QuotaFlag::Limit(text, _)], _) => report.add_flag("quota", text),
+            (_, part) => report.add_optional_flag("quota", part.map(Part::quota)),
         }
 
         report.add_flag("keys", self.keys);
@@ -179,9 +181,11 @@ impl Args {
 }
 
 /// Whether a lease can have more than one permit. It has at most the burst, and what flows in within 10 ms.
-fn allows_leases(quota: &Quota) -> bool {
-    let per_second = quota.tokens() as f64 / quota.period().as_secs_f64();
-    per_second >= 200.0 && quota.burst() > 1
+fn allows_leases(flag: &QuotaFlag) -> bool {
+    let per_second = |quota: &Quota| quota.tokens() as f64 / quota.period().as_secs_f64();
+    flag.quotas()
+        .iter()
+        .all(|quota| per_second(quota) >= 200.0 && quota.burst() > 1)
 }
 
 /// Whether this program was built with the Cargo feature of a backend.
