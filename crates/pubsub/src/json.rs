@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Message, Topic};
 
 impl Message {
-    /// Creates a message whose payload is `value` as JSON. Feature `json`.
+    /// Creates a message whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature
+    /// `json`.
     ///
     /// ```
     /// use pubsub::Message;
@@ -25,10 +26,10 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the value has no JSON form, such as NaN or a map whose keys
-    /// are tuples.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the value has no JSON form, such as a map whose keys are
+    /// tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
-        let payload = json::to_vec(value).map_err(|error| {
+        let payload = json::to_vec_lenient(value).map_err(|error| {
             let text = format!("{} has no JSON form: {error}", type_name::<T>());
             Error::new(ErrorKind::Invalid, "json", "encode", text)
         })?;

@@ -318,11 +318,11 @@ impl Bus for KafkaBus {
     }
 
     async fn publish(&self, message: Message) -> Result<()> {
-        telemetry::publish(BACKEND, self.send(message)).await
+        telemetry::publish(BACKEND, 1, self.send(message)).await
     }
 
     async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
-        telemetry::publish(BACKEND, self.send_all(messages)).await
+        telemetry::publish(BACKEND, messages.len(), self.send_all(messages)).await
     }
 
     async fn subscribe(&self, pattern: &Pattern, options: Options) -> Result<Subscription> {

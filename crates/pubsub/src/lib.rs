@@ -4,6 +4,7 @@
 //! [`Bus`]: crate::Bus
 //! [`docs/extending.md`]: #files-in-the-repository
 //! [`docs/kafka.md`]: #files-in-the-repository
+//! [`docs/other-languages.md`]: #files-in-the-repository
 //! [`docs/redis.md`]: #files-in-the-repository
 //! [`Event`]: crate::Event
 //! [`hub.rs`]: ../src/pubsub/hub.rs.html

@@ -50,6 +50,7 @@ impl Memory {
     /// Creates a new bus.
     #[must_use]
     pub fn new() -> Self {
+        telemetry::register(CAPABILITY.backend);
         let shared = Inner {
             hub: Hub::new(CAPABILITY.backend),
             is_closed: AtomicBool::new(false),
@@ -144,12 +145,14 @@ impl Bus for Memory {
     async fn publish(&self, message: Message) -> Result<()> {
         telemetry::publish(
             CAPABILITY.backend,
+            1,
             self.deliver(message, &mut DeliveryBatch::default()),
         )
         .await
     }
 
     async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+        let count = messages.len();
         let call = async {
             let mut results = Vec::with_capacity(messages.len());
             let mut batch = DeliveryBatch::default();
@@ -163,7 +166,7 @@ impl Bus for Memory {
             results
         };
 
-        telemetry::publish(CAPABILITY.backend, call).await
+        telemetry::publish(CAPABILITY.backend, count, call).await
     }
 
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {

@@ -19,6 +19,9 @@ pub struct Options {
     /// `None` until `check` chooses the default of the backend.
     pub(crate) overflow: Option<Overflow>,
     pub(crate) group: Option<Arc<str>>,
+    /// Whether the server knows the group by exactly that name.
+    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only Kafka stores groups"))]
+    pub(crate) is_group_exact: bool,
     pub(crate) start: Start,
     pub(crate) acks: Acks,
 }
@@ -76,6 +79,7 @@ impl Options {
             capacity: 1024,
             overflow: None,
             group: None,
+            is_group_exact: false,
             start: Start::default(),
             acks: Acks::default(),
         }
@@ -104,7 +108,21 @@ impl Options {
     pub fn group(self, name: impl Into<Arc<str>>) -> Self {
         Self {
             group: Some(name.into()),
+            is_group_exact: false,
             ..self
+        }
+    }
+
+    /// Joins a group as [`group`](Self::group) does, but on Kafka uses exactly this consumer group id, without
+    /// the prefix of the bus and the pattern. This takes over an existing group at its committed offsets. Stop
+    /// its former consumers first.
+    ///
+    /// All members need the same pattern, because each skips the messages that its own does not match.
+    #[must_use]
+    pub fn group_id(self, id: impl Into<Arc<str>>) -> Self {
+        Self {
+            is_group_exact: true,
+            ..self.group(id)
         }
     }
 

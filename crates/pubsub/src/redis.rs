@@ -117,6 +117,7 @@ impl RedisBus {
     ///
     /// Panics outside of a Tokio runtime with I/O and time enabled.
     pub fn with_prefix(redis: Redis, prefix: &str) -> Result<Self> {
+        telemetry::register(redis.backend());
         let is_cluster = redis.backend() == "redis-cluster";
         let names = ChannelNames::new(prefix, redis.backend(), is_cluster)?;
         let names = Arc::new(names.on_database(redis.database()));
@@ -231,10 +232,11 @@ impl Bus for RedisBus {
             }
         };
 
-        telemetry::publish(self.shared.redis.backend(), call).await
+        telemetry::publish(self.shared.redis.backend(), 1, call).await
     }
 
     async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+        let count = messages.len();
         let call = async {
             let Ok(connection) = self.shared.redis.connection() else {
                 return messages.iter().map(|_| Err(self.closed("publish"))).collect();
@@ -260,7 +262,7 @@ impl Bus for RedisBus {
             results
         };
 
-        telemetry::publish(self.shared.redis.backend(), call).await
+        telemetry::publish(self.shared.redis.backend(), count, call).await
     }
 
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {

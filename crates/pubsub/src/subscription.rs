@@ -55,6 +55,8 @@ pub struct Subscription {
     acks: Acks,
     /// The counters, including the events in `events`.
     totals: Stats,
+    #[cfg(feature = "tracing")]
+    loss_log: telemetry::LossLog,
     has_ended: bool,
     /// The backend's part of the subscription, if it has one.
     hook: Option<Box<dyn SubscriptionHook>>,
@@ -98,6 +100,8 @@ impl Subscription {
             last_receipt: None,
             acks: options.acks,
             totals: Stats::default(),
+            #[cfg(feature = "tracing")]
+            loss_log: telemetry::LossLog::new(options),
             has_ended: false,
             hook,
         }
@@ -212,6 +216,8 @@ impl Subscription {
             Read::Events(stats) => {
                 self.totals = self.totals.plus(stats);
                 telemetry::count_received(self.reader.backend(), stats);
+                #[cfg(feature = "tracing")]
+                self.loss_log.note(self.reader.backend(), stats, self.totals);
                 Continue(())
             }
             Read::Nothing => Break(Poll::Pending),

@@ -3,24 +3,104 @@
 //! The counter `patterns.pubsub.published` counts published messages by outcome. The counter
 //! `patterns.pubsub.received` counts what the subscriptions of this process received: `delivered` messages,
 //! `lost` messages and `gaps`. The spans `patterns.pubsub.publish` and `patterns.pubsub.subscribe` cover the
-//! calls of the same names. All carry the labels of [`backends::telemetry`]. Without the features, this
-//! module compiles to nothing.
+//! calls of the same names. All carry the labels of [`backends::telemetry`]. Losses are also logged as
+//! errors. Without the features, this module compiles to nothing.
+
+#[cfg(feature = "tracing")]
+use std::time::Duration;
 
 use backends::Result;
+#[cfg(feature = "tracing")]
+use tokio::time::Instant;
 
 use crate::Stats;
+#[cfg(feature = "tracing")]
+use crate::{Options, Overflow};
 
-/// Observes a call that publishes messages.
-pub(crate) async fn publish<R: Results>(backend: &'static str, call: impl Future<Output = R>) -> R {
+#[cfg(feature = "metrics")]
+const PUBLISHED: &str = "patterns.pubsub.published";
+#[cfg(feature = "metrics")]
+const RECEIVED: &str = "patterns.pubsub.received";
+
+/// Registers the counters of a new bus at zero, so that their first event shows as an increase.
+pub(crate) fn register(backend: &'static str) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::{ErrorKind as Kind, telemetry::kit::describe_counter};
+
+        describe_counter(PUBLISHED, "Messages that were published, by outcome");
+        describe_counter(
+            RECEIVED,
+            "Messages that subscriptions have received or lost, and gaps",
+        );
+
+        let errors = [
+            Kind::Invalid,
+            Kind::Unavailable,
+            Kind::Timeout,
+            Kind::Conflict,
+            Kind::Overloaded,
+            Kind::Closed,
+            Kind::Corrupt,
+            Kind::Unsupported,
+            Kind::Config,
+        ];
+        for outcome in errors.map(Kind::as_str).into_iter().chain(["ok", "cancelled"]) {
+            count(PUBLISHED, backend, "publish", outcome, 0);
+        }
+        for outcome in ["delivered", "lost", "gaps"] {
+            count(RECEIVED, backend, "next", outcome, 0);
+        }
+    }
+
+    // Unused without the feature.
+    let _ = backend;
+}
+
+/// Observes a call that publishes this many messages.
+pub(crate) async fn publish<R: Results>(
+    backend: &'static str,
+    messages: usize,
+    call: impl Future<Output = R>,
+) -> R {
     #[cfg(feature = "tracing")]
     let call = {
         use tracing::Instrument as _;
         call.instrument(tracing::debug_span!("patterns.pubsub.publish", backend))
     };
 
+    let mut unfinished = Unfinished { backend, messages };
     let results = call.await;
-    count_published(backend, results.per_message());
+    unfinished.finish(results.per_message());
     results
+}
+
+/// The messages of a call that have no result yet. If the caller drops the call, they count as `cancelled`.
+struct Unfinished {
+    backend: &'static str,
+    messages: usize,
+}
+
+impl Unfinished {
+    fn finish(&mut self, results: &[Result<()>]) {
+        self.messages = 0;
+        count_published(self.backend, results);
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if self.messages > 0 {
+            #[cfg(feature = "metrics")]
+            count(
+                PUBLISHED,
+                self.backend,
+                "publish",
+                "cancelled",
+                self.messages as u64,
+            );
+        }
+    }
 }
 
 /// The result of publishing one message or a batch.
@@ -57,13 +137,11 @@ pub(crate) async fn subscribe<T>(backend: &'static str, call: impl Future<Output
 pub(crate) fn count_published(backend: &'static str, results: &[Result<()>]) {
     #[cfg(feature = "metrics")]
     for result in results {
-        use backends::telemetry::{BACKEND, OP, OUTCOME};
         let outcome = match result {
             Ok(()) => "ok",
             Err(error) => error.kind().as_str(),
         };
-        let labels = [(BACKEND, backend), (OP, "publish"), (OUTCOME, outcome)];
-        backends::telemetry::metrics::counter!("patterns.pubsub.published", &labels).increment(1);
+        count(PUBLISHED, backend, "publish", outcome, 1);
     }
 
     // Unused without the feature.
@@ -73,18 +151,56 @@ pub(crate) fn count_published(backend: &'static str, results: &[Result<()>]) {
 /// Counts the events that a subscription received.
 pub(crate) fn count_received(backend: &'static str, stats: Stats) {
     #[cfg(feature = "metrics")]
-    for (outcome, count) in [
+    for (outcome, events) in [
         ("delivered", stats.delivered),
         ("lost", stats.lost),
         ("gaps", stats.gaps),
     ] {
-        use backends::telemetry::{BACKEND, OP, OUTCOME};
-        if count > 0 {
-            let labels = [(BACKEND, backend), (OP, "next"), (OUTCOME, outcome)];
-            backends::telemetry::metrics::counter!("patterns.pubsub.received", &labels).increment(count);
+        if events > 0 {
+            count(RECEIVED, backend, "next", outcome, events);
         }
     }
 
     // Unused without the feature.
     let _ = (backend, stats);
+}
+
+/// Logs the losses of a subscription, at most once in 10 s, because a slow subscriber has one with each read.
+#[cfg(feature = "tracing")]
+pub(crate) struct LossLog {
+    /// A subscription that conflates asks for outdated messages to be dropped, so only its gaps are losses.
+    is_conflating: bool,
+    logged_at: Option<Instant>,
+}
+
+#[cfg(feature = "tracing")]
+impl LossLog {
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    pub(crate) fn new(options: &Options) -> Self {
+        Self {
+            is_conflating: options.overflow == Some(Overflow::Conflate),
+            logged_at: None,
+        }
+    }
+
+    /// `read` counts the events of one read, and `totals` those of all reads.
+    pub(crate) fn note(&mut self, backend: &'static str, read: Stats, totals: Stats) {
+        let has_loss = read.gaps > 0 || (read.lost > 0 && !self.is_conflating);
+        if has_loss && self.logged_at.is_none_or(|at| at.elapsed() >= Self::INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            tracing::error!(
+                target: "patterns.pubsub", backend, lost = totals.lost, gaps = totals.gaps,
+                "a subscription has lost messages"
+            );
+        }
+    }
+}
+
+#[cfg(feature = "metrics")]
+fn count(metric: &'static str, backend: &'static str, op: &'static str, outcome: &'static str, count: u64) {
+    use backends::telemetry::{BACKEND, OP, OUTCOME, metrics::counter};
+
+    let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome)];
+    counter!(metric, &labels).increment(count);
 }

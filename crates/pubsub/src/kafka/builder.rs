@@ -7,13 +7,13 @@ use backends::{Kafka, Result};
 use tokio::sync::Notify;
 
 use super::{
-    Inner, KafkaBus, discovery,
+    BACKEND, Inner, KafkaBus, discovery,
     names::Names,
     producer::Producer,
     subscribe::Readers,
     topics::{TopicSettings, Topics},
 };
-use crate::backend::Publisher;
+use crate::{backend::Publisher, telemetry};
 
 /// Lets the brokers choose a setting of a new topic.
 const BROKER_DEFAULT: i32 = -1;
@@ -184,6 +184,7 @@ impl KafkaBuilder {
     /// [`Invalid`](crate::ErrorKind::Invalid) for a prefix that begins with `__`, as the names of Kafka's
     /// internal topics do.
     pub fn build(self, kafka: Kafka) -> Result<KafkaBus> {
+        telemetry::register(BACKEND);
         let mut config = kafka.client_config();
         let request_timeout = kafka.request_timeout();
         let names = Arc::new(Names::new(self.prefix)?);

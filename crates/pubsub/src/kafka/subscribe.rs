@@ -160,9 +160,15 @@ impl Readers {
         options: &Options,
         topics: &[KafkaTopic],
     ) -> Result<Subscription> {
+        let id = if options.is_group_exact {
+            group.to_owned()
+        } else {
+            format!("{}{group}/{pattern}", self.names.prefix)
+        };
+
         let mut config = self.config.clone();
         config
-            .set("group.id", format!("{}{group}/{pattern}", self.names.prefix))
+            .set("group.id", id)
             // A partition without a committed offset is new, or belongs to a new topic.
             .set("auto.offset.reset", "earliest");
         // The member then notices new topics and partitions within a second, instead of five minutes.

@@ -25,6 +25,17 @@ const MAX_DATABASE: u64 = 30;
 /// The index of the flags in a frame.
 const FLAGS_INDEX: usize = 1;
 
+/// The ends of the channels on which a stream announces records, and a cache its invalidations.
+const CHANNELS_OF_OTHER_PATTERNS: [&[u8]; 2] = [b":streams1", b":invalidated"];
+
+/// Returns whether a stream or a cache publishes on this channel. If it has the name of a bus, the globs of that
+/// bus match the channel.
+pub(super) fn is_of_another_pattern(channel: &[u8]) -> bool {
+    CHANNELS_OF_OTHER_PATTERNS
+        .iter()
+        .any(|end| channel.ends_with(end))
+}
+
 /// Refuses a database that has no tag of its own, because its buses would receive the messages of others.
 pub(crate) fn check_database(redis: &Redis) -> Result<()> {
     let database = redis.database();

@@ -10,7 +10,11 @@ use backends::{ChannelSink, Error};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{channel_hubs::ChannelHubs, names::ChannelNames, reroutes::Reroutes};
+use super::{
+    channel_hubs::ChannelHubs,
+    names::{ChannelNames, is_of_another_pattern},
+    reroutes::Reroutes,
+};
 use crate::{
     Cause, Message,
     backend::{DeliveryBatch, Hub},
@@ -91,7 +95,10 @@ impl ChannelSink for HubSink {
         let is_same_database = self.hubs.names.is_same_database(&payload);
         let tag = ChannelNames::tag(&payload);
         let Some(message) = frame::decode(payload) else {
-            return self.report_unreadable(number);
+            if !is_of_another_pattern(channel) {
+                self.report_unreadable(number);
+            }
+            return;
         };
 
         // Sequence numbers are checked only after `linked` has seen slots of a cluster come back.

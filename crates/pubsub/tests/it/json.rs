@@ -32,6 +32,12 @@ async fn a_subscriber_gets_the_value_that_was_published() {
 }
 
 #[test]
+fn numbers_that_json_lacks_are_written_as_null() {
+    let message = Message::from_json(&"readings".parse().unwrap(), &[f64::NAN, f64::INFINITY, 0.5]);
+    assert_eq!(message.unwrap().payload(), "[null,null,0.5]");
+}
+
+#[test]
 fn errors_name_their_cause() {
     let topic = "orders.eu".parse().unwrap();
 
@@ -41,9 +47,6 @@ fn errors_name_their_cause() {
         error.to_string().contains("orders.eu") && error.to_string().contains("`customer`"),
         "{error}"
     );
-
-    let error = Message::from_json(&topic, &[f64::NAN]).unwrap_err();
-    assert!(error.to_string().contains("json has no number NaN"), "{error}");
 
     let error = Message::from_json(&topic, &HashMap::from([((1, 2), 3)])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);

@@ -6,6 +6,8 @@ mod batches;
 mod gaps;
 #[cfg(feature = "json")]
 mod json;
+#[cfg(feature = "tracing")]
+mod logs;
 mod matches;
 #[cfg(feature = "metrics")]
 mod metrics;

@@ -1,7 +1,10 @@
 //! Metrics and traces of a bus.
 
+use std::time::Duration;
+
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use pubsub::{Bus, Memory, Message, Options};
+use pubsub::{Bus, Memory, Message, Options, Overflow};
+use tokio::time::timeout;
 
 #[test]
 fn messages_are_counted_by_how_they_ended() {
@@ -51,4 +54,41 @@ fn messages_are_counted_by_how_they_ended() {
         (received("delivered"), received("lost"), received("gaps")),
         (2, 3, 0)
     );
+}
+
+/// The changes of the counters with these outcomes since the last call. Each must exist, and have a help text.
+fn counts<const N: usize>(recorder: &DebuggingRecorder, outcomes: [&str; N]) -> [u64; N] {
+    let counters = recorder.snapshotter().snapshot().into_vec();
+    outcomes.map(|outcome| {
+        let found = counters
+            .iter()
+            .find(|(key, ..)| key.key().labels().any(|label| label.value() == outcome));
+        match found {
+            Some((_, _, Some(_help), DebugValue::Counter(count))) => *count,
+            other => panic!("{outcome}: {other:?}"),
+        }
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn counters_begin_at_zero_and_include_calls_that_were_dropped() {
+    let recorder = DebuggingRecorder::new();
+    let _guard = metrics::set_default_local_recorder(&recorder);
+    let bus = Memory::new();
+    assert_eq!(
+        counts(&recorder, ["timeout", "unavailable", "cancelled", "lost", "gaps"]),
+        [0; 5]
+    );
+
+    let options = Options::new().capacity(1).overflow(Overflow::Block);
+    let _full = bus.subscribe(&"a".parse().unwrap(), options).await.unwrap();
+    let publish = || {
+        timeout(
+            Duration::from_secs(1),
+            bus.publish(Message::new(&"a".parse().unwrap(), "")),
+        )
+    };
+    publish().await.unwrap().unwrap();
+    publish().await.unwrap_err();
+    assert_eq!(counts(&recorder, ["ok", "cancelled"]), [1, 1]);
 }

@@ -29,6 +29,7 @@ pub(crate) fn trials() -> Trials {
         clusters::a_message_that_the_old_master_forwards_late_hides_no_loss,
         clusters::a_master_that_is_cut_off_leaves_a_gap_in_time,
         outages::what_is_no_message_leaves_a_gap,
+        outages::streams_and_caches_of_the_same_name_leave_no_gap,
         outages::a_longer_prefix_is_another_bus,
         outages::a_user_with_the_rights_of_the_bus_subscribes_to_any_pattern,
     ];

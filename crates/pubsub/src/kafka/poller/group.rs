@@ -462,5 +462,7 @@ fn set_topic_id(element: &mut TopicPartitionListElem<'_>, topic_id: u128) {
 /// Returns whether a committed offset belongs to an earlier topic of the same name.
 fn is_of_deleted_topic(committed: &TopicPartitionListElem<'_>, current_id: u128) -> bool {
     let committed_id = u128::from_str_radix(committed.metadata(), 16);
-    current_id != UNKNOWN_TOPIC_ID && committed_id.is_ok_and(|id| id != current_id)
+    // Topic ids have 128 random bits, so a short number is the metadata of another program.
+    current_id != UNKNOWN_TOPIC_ID
+        && committed_id.is_ok_and(|id| id > u128::from(u64::MAX) && id != current_id)
 }

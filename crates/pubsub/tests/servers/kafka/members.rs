@@ -141,6 +141,37 @@ pub(crate) async fn a_group_begins_once(url: &str) -> Result<(), Failed> {
     clean(url, &prefix).await
 }
 
+pub(crate) async fn an_existing_group_is_taken_over_by_its_id(url: &str) -> Result<(), Failed> {
+    let prefix = format!("{}.", unique("members"));
+    let bus = connect(url, builder(&prefix).partitions(1)).await?;
+    for number in 0..3 {
+        publish(&bus, number).await?;
+    }
+
+    // The metadata of the former consumer looks like a number, but is no id of a topic.
+    let id = unique("billing");
+    let former: BaseConsumer = client(url).set("group.id", &id).create()?;
+    let mut offsets = TopicPartitionList::new();
+    let mut offset = offsets.add_partition(&format!("{prefix}numbers"), 0);
+    offset.set_offset(Offset::Offset(2))?;
+    offset.set_metadata("2024");
+    block_in_place(|| former.commit(&offsets, CommitMode::Sync))?;
+
+    let pattern = "numbers.*".parse()?;
+    let (successor, new) = tokio::join!(
+        bus.subscribe(&pattern, Options::new().group_id(&*id)),
+        bus.subscribe(&pattern, Options::new().group(&*id)),
+    );
+    let (mut successor, mut new) = (successor?, new?);
+    publish(&bus, 3).await?;
+    assert_eq!(receive(&mut successor).await?.payload(), "2");
+    assert_eq!(receive(&mut new).await?.payload(), "3");
+
+    drop((successor, new));
+    bus.close().await?;
+    clean(url, &prefix).await
+}
+
 /// A group that was there before its topic has offsets as soon as a message arrives. Otherwise, a member that
 /// joins while the first one leaves would take the group for a new one, and start behind its messages.
 pub(crate) async fn a_group_has_offsets_from_its_first_message_on(url: &str) -> Result<(), Failed> {

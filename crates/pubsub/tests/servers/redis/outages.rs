@@ -199,6 +199,26 @@ pub(crate) async fn what_is_no_message_leaves_a_gap(program: &str) -> Result<(),
     Ok(())
 }
 
+pub(crate) async fn streams_and_caches_of_the_same_name_leave_no_gap(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let bus = connect_patiently(&server.url()).await?;
+    let mut all = bus.subscribe(&">".parse()?, Options::new()).await?;
+
+    for channel in ["pubsub:streams1", "pubsub:eu:streams1", "pubsub:invalidated"] {
+        server.command(&["PUBLISH", channel, ""])?;
+    }
+    // Messages of the bus still arrive on such a channel, and other channels still report what is no message.
+    bus.publish(Message::new(&"invalidated".parse()?, "")).await?;
+    server.command(&["PUBLISH", "pubsub:orders.invalidated", ""])?;
+
+    assert!(matches!(all.next().await, Some(Event::Message(_))));
+    assert!(matches!(
+        all.next().await,
+        Some(Event::Gap(pubsub::Cause::Unreadable))
+    ));
+    Ok(())
+}
+
 pub(crate) async fn a_longer_prefix_is_another_bus(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let redis = async || Redis::connect(&Config::parse(&server.url())?).await;
