@@ -109,7 +109,11 @@ impl Consumer {
     pub async fn join(stream: &impl Stream, group: &str, options: Options) -> Result<Self> {
         let backend = stream.capability().backend;
         crate::dead::check_name(backend, "group", group)?;
-        let member = stream.join(group, options.lease).await?;
+        if options.starts_at_end {
+            stream.create_group_at_end(group).await?;
+        }
+        let mut member = stream.join(group, options.lease).await?;
+        member.set_ack_timeout(options.rules.ack_timeout);
 
         let can_reread = member.rereader().is_some();
         let shared = Arc::new(ConsumerState::new(stream, group, &options, can_reread));

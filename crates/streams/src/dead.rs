@@ -14,7 +14,7 @@ pub use letters::{DeadLetter, DeadLetters, Redriven, redrive};
 pub(crate) use writer::{DeadLetterWriter, WriteOutcome};
 
 /// The group that keeps the letters.
-const GROUP: &str = "redrive";
+pub(crate) const GROUP: &str = "redrive";
 
 /// Prefix of the headers that a dead letter has in addition to those of its record.
 pub(crate) const PREFIX: &str = "dead-";

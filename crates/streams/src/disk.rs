@@ -32,19 +32,21 @@ use crate::{
     BlockedKey, Capability, EntryId, Record, Stream,
     algorithm::{progress::Progress, reclaim},
     backend::{Assignor, Member, Watchlist},
+    backlog::Backlog,
     dead::check_name,
     groups::{self, CAPACITY, in_use, removed},
     keys,
     notifier::Notifier,
     record::headers,
     store::{closed, fail_all},
-    telemetry,
+    telemetry::StreamTelemetry,
 };
 
 mod ledger;
 mod lock;
 mod member;
 mod space;
+mod timer;
 
 pub use ledger::DiskLedger;
 use lock::Lock;
@@ -102,6 +104,7 @@ struct Inner {
     /// Wakes the members that wait for records.
     notifier: Notifier,
     watchlist: Watchlist,
+    telemetry: StreamTelemetry,
     /// Time zero of the leases.
     origin: Instant,
     is_closed: AtomicBool,
@@ -182,6 +185,7 @@ impl DiskStream {
             last_member_id: AtomicU64::new(0),
             notifier: Notifier::default(),
             watchlist: Watchlist::default(),
+            telemetry: StreamTelemetry::new(BACKEND, name),
             origin: Instant::now(),
             is_closed: AtomicBool::new(false),
             _lock: Arc::clone(&lock),
@@ -275,14 +279,17 @@ impl Inner {
             .map_or_else(|| self.next_position.load(Ordering::Acquire), from_sql_int))
     }
 
-    /// The index of a group. A new one starts with the oldest record.
-    async fn find_or_create_group(&self, name: &str) -> Result<usize> {
+    /// The index of a group. A new one starts at the position `start`, or else with the oldest record.
+    async fn find_or_create_group(&self, name: &str, start: Option<u64>) -> Result<usize> {
         let existing = group_index(&self.groups.lock(), name);
         if let Some(index) = existing {
             return Ok(index);
         }
 
-        let first = self.first_position("join").await?;
+        let first = match start {
+            Some(start) => start,
+            None => self.first_position("join").await?,
+        };
         let index = {
             let mut groups = self.groups.lock();
             // Another call may have created the group meanwhile.
@@ -387,6 +394,17 @@ impl Inner {
         }
     }
 
+    /// The records that a group has not handled; `None` if there is no such group.
+    fn backlog(&self, group: &str) -> Option<Backlog> {
+        let groups = self.groups.lock();
+        let progress = &groups[group_index(&groups, group)?].progress;
+        let end = self.next_position.load(Ordering::Acquire);
+
+        let mut backlog = Backlog::default();
+        backlog.add(0, progress.count_pending(end), progress.low_watermark()..end);
+        Some(backlog)
+    }
+
     /// The number of stored records.
     async fn count_records(&self, op: &'static str) -> Result<u64> {
         let stream = self.name.to_string();
@@ -446,8 +464,9 @@ impl Stream for DiskStream {
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let count = records.len();
+        let call = self.0.telemetry.begin_append(count);
         if let Err(error) = self.0.check_open("append") {
-            return fail_all(&error, count);
+            return call.finish(fail_all(&error, count));
         }
 
         let shared = Arc::clone(&self.0);
@@ -479,42 +498,40 @@ impl Stream for DiskStream {
         let refusal = written.as_ref().err().filter(|error| space::is_full(error));
         self.0.watchlist.note_append(refusal);
 
-        match written {
+        call.finish(match written {
             Ok(first) => {
                 self.0.notifier.notify();
-                telemetry::appended(BACKEND, &self.0.name, count);
                 (first..)
                     .take(count)
                     .map(|position| Ok(EntryId::at_offset(0, position)))
                     .collect()
             }
             Err(error) => fail_all(&error, count),
-        }
+        })
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
-        let index = self.0.find_or_create_group(group).await?;
+        let index = self.0.find_or_create_group(group, None).await?;
 
         Ok(Box::new(DiskMember::new(Arc::clone(&self.0), index, lease)))
     }
 
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.0.check_open("join")?;
+        let end = self.0.next_position.load(Ordering::Acquire);
+        self.0.find_or_create_group(group, Some(end)).await.map(drop)
+    }
+
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let end = || self.0.next_position.load(Ordering::Acquire);
 
-        let group_count = {
-            let groups = self.0.groups.lock();
-            group_index(&groups, group).map(|index| groups[index].progress.count_pending(end()))
-        };
-
-        let count = match group_count {
-            Some(count) => count,
+        let backlog = match self.0.backlog(group) {
+            Some(backlog) => backlog,
             // A group that does not exist yet would get all records.
-            None => self.0.count_records("waiting").await?,
+            None => Backlog::of(self.0.count_records("waiting").await?),
         };
-        // Records the count in the metrics, and returns it.
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
+        Ok(self.0.telemetry.waiting(group, &backlog))
     }
 
     async fn groups(&self) -> Result<Vec<crate::Group>> {

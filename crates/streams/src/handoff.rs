@@ -283,6 +283,7 @@ impl HandoffBuilder {
 
         let consumer = Consumer::join(&hints, GROUP, options).await?;
         let inherited = hints.waiting(GROUP).await?;
+        telemetry::register_hints(hints.name());
         let now = self.clock.now().as_nanos();
 
         let shared = Arc::new(Inner {

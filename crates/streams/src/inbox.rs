@@ -12,9 +12,9 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, HandlerResult, Result, Retry};
+use backends::{Backoff, Error, HandlerResult, Result, Retry, lease::usable_until};
 use filters::{Bloom, Filter as _, Insert as _, Plan, rate::Observed};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -166,7 +166,7 @@ impl<Store: InboxStore> Inbox<Store> {
 
     /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a repeated
     /// message. While the message is being handled elsewhere, this waits for the result. A store with claims
-    /// needs a Tokio runtime with time.
+    /// needs a Tokio runtime with time, unless it is on disk.
     ///
     /// # Errors
     ///
@@ -304,10 +304,12 @@ impl<Store: InboxStore> Inbox<Store> {
         loop {
             let sent_at = Instant::now();
             match self.store.claim(id, self.owner, self.lease).await? {
-                Claim::Busy => sleep(backoff.pause()).await,
+                Claim::Busy => self.store.pause(backoff.pause()).await,
                 // The claim has ended before its reply came, so another inbox may have the message. One more
                 // request tells. With a store that is always slower than the lease, no further one would.
-                Claim::Acquired if sent_at.elapsed() >= self.lease && !was_late => was_late = true,
+                Claim::Acquired if Instant::now() >= usable_until(sent_at, self.lease) && !was_late => {
+                    was_late = true
+                }
                 claim => return Ok(claim),
             }
         }
@@ -315,7 +317,7 @@ impl<Store: InboxStore> Inbox<Store> {
 
     async fn keep_claim(&self, id: Id) -> Infallible {
         loop {
-            sleep(self.lease / RENEWALS_PER_LEASE).await;
+            self.store.pause(self.lease / RENEWALS_PER_LEASE).await;
             // A handler that has lost its claim goes on: to drop it would leave half of its effect.
             let _ = self.store.claim(id, self.owner, self.lease).await;
         }
@@ -328,12 +330,18 @@ impl<Store: InboxStore> Inbox<Store> {
             return self.store.complete(id).await;
         }
 
-        let deadline = Instant::now() + self.lease;
+        let began_at = Instant::now();
+        // Tokio's clock may stand still in a test, while the store pauses by another one.
+        let mut paused = Duration::ZERO;
         let mut backoff = BACKOFF;
         loop {
             match self.store.complete(id).await {
-                Err(error) if error.retry() != Retry::Never && Instant::now() < deadline => {
-                    sleep(backoff.pause()).await;
+                Err(error)
+                    if error.retry() != Retry::Never && began_at.elapsed().max(paused) < self.lease =>
+                {
+                    let pause = backoff.pause();
+                    paused += pause;
+                    self.store.pause(pause).await;
                 }
                 result => return result,
             }

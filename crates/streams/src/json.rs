@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Delivery, Record};
 
 impl Record {
-    /// A record whose payload is `value` as JSON. Feature `json`.
+    /// A record whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature `json`.
     ///
     /// ```
     /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -30,10 +30,10 @@ impl Record {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if JSON cannot hold the value, such as NaN, or a map whose
-    /// keys are structs.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if JSON cannot hold the value, such as a map whose keys are
+    /// structs.
     pub fn from_json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
-        match json::to_vec(value) {
+        match json::to_vec_lenient(value) {
             Ok(payload) => Ok(Self::new(payload)),
             Err(error) => Err(Error::permanent(format_args!(
                 "the value cannot be written as json: {error}"

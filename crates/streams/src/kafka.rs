@@ -1,11 +1,12 @@
 //! Streams on Apache Kafka. Feature `kafka`.
 //!
-//! A stream is a topic, and a group is the consumer group `name.group`. A group commits the lowest offset
-//! that is not handled. The metadata of the commit tells which later ones are handled.
+//! A stream is a topic, and a group is by default the consumer group `name.group`. A group commits the lowest
+//! offset that is not handled. The metadata of the commit tells which later ones are handled.
 //!
 //! This file opens the topic and appends records. The module `member` consumes them.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -33,7 +34,7 @@ use crate::{
     backend::{Member, Watchlist},
     dead::{PREFIX, check_name},
     store::closed,
-    telemetry,
+    telemetry::StreamTelemetry,
 };
 
 mod faults;
@@ -69,6 +70,7 @@ pub struct KafkaBuilder {
     replication: i32,
     session: Duration,
     linger: Duration,
+    group_ids: BTreeMap<String, String>,
 }
 
 struct Inner {
@@ -77,11 +79,14 @@ struct Inner {
     name: Box<str>,
     partitions: u32,
     session: Duration,
+    /// The ids of the consumer groups that are not named `STREAM.GROUP`, by the name of the group.
+    group_ids: BTreeMap<String, String>,
     /// Distributes records without a key over the partitions.
     rotation: AtomicU64,
     /// The errors of each member that keep it from reading, for `health`.
     faults: Mutex<Vec<Weak<Faults>>>,
     watchlist: Watchlist,
+    telemetry: StreamTelemetry,
     is_closed: AtomicBool,
 }
 
@@ -102,6 +107,7 @@ impl Default for KafkaBuilder {
             replication: -1,
             session: Duration::from_secs(6),
             linger: Duration::from_millis(1),
+            group_ids: BTreeMap::new(),
         }
     }
 }
@@ -134,13 +140,33 @@ impl KafkaBuilder {
         Self { linger, ..self }
     }
 
+    /// Uses the Kafka consumer group `id` for `group`, instead of `STREAM.GROUP`. This takes over an existing
+    /// group at its committed offsets. Stop its former consumers first.
+    ///
+    /// Only handles with this setting know the group. [`remove_group`](Stream::remove_group) deletes it with its
+    /// offsets in all topics.
+    ///
+    /// ```no_run
+    /// # async fn f(kafka: backends::Kafka) -> streams::Result<()> {
+    /// use streams::{Consumer, KafkaStream, Options};
+    ///
+    /// let orders = KafkaStream::builder().group_id("billing", "billing").open(kafka, "orders").await?;
+    /// let billing = Consumer::join(&orders, "billing", Options::new()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn group_id(mut self, group: impl Into<String>, id: impl Into<String>) -> Self {
+        self.group_ids.insert(group.into(), id.into());
+        self
+    }
+
     /// Opens the stream of this name. A missing topic is created; only that requires the permission to create
     /// topics. Needs a Tokio runtime with time.
     ///
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes and underscores; otherwise the errors of the brokers.
+    /// dashes and underscores, or a [group id](Self::group_id) is empty; otherwise the errors of the brokers.
     ///
     /// # Cancel safety
     ///
@@ -148,6 +174,14 @@ impl KafkaBuilder {
     pub async fn open(self, kafka: impl Into<Arc<Kafka>>, name: &str) -> Result<KafkaStream> {
         let kafka = kafka.into();
         check_name(BACKEND, "stream", name)?;
+        if self.group_ids.values().any(String::is_empty) {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                BACKEND,
+                "open",
+                "a group id is empty",
+            ));
+        }
 
         let topic = Topic {
             kafka: &kafka,
@@ -178,6 +212,8 @@ impl KafkaBuilder {
             name: name.into(),
             partitions,
             session: self.session,
+            group_ids: self.group_ids,
+            telemetry: StreamTelemetry::new(BACKEND, name),
             rotation: AtomicU64::new(0),
             faults: Mutex::default(),
             watchlist: Watchlist::default(),
@@ -261,7 +297,7 @@ impl Inner {
     fn consumer_config(&self, group: &str) -> ClientConfig {
         let mut config = self.kafka.client_config();
         config
-            .set("group.id", format!("{}.{group}", self.name))
+            .set("group.id", self.group_id(group))
             // Members commit by themselves, because a fetched record is not handled yet.
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
@@ -330,6 +366,8 @@ impl Stream for KafkaStream {
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        let call = self.0.telemetry.begin_append(records.len());
+
         // All records are queued before the first result is awaited, so that they share requests.
         let mut in_flight = Vec::with_capacity(records.len());
         for record in &records {
@@ -344,8 +382,7 @@ impl Stream for KafkaStream {
             ids.push(stored_id(delivery).await);
         }
 
-        telemetry::appended(BACKEND, &self.0.name, ids.iter().flatten().count());
-        ids
+        call.finish(ids)
     }
 
     /// The session timeout of the stream takes the place of the lease.
@@ -354,12 +391,19 @@ impl Stream for KafkaStream {
         Ok(Box::new(KafkaMember::new(Arc::clone(&self.0), group)?))
     }
 
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.0.check_open("join")?;
+        let shared = Arc::clone(&self.0);
+        let group = group.to_owned();
+        blocking("join", move || shared.create_group_at_end(&group)).await
+    }
+
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
         let shared = Arc::clone(&self.0);
         let name = group.to_owned();
-        let backlog = blocking("waiting", move || shared.backlog(&name)).await?;
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, backlog.records))
+        let state = blocking("waiting", move || shared.group_state(&name)).await?;
+        Ok(self.0.telemetry.waiting(group, &state.backlog))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
@@ -471,6 +515,8 @@ mod tests {
             name: "orders".into(),
             partitions: 1,
             session,
+            group_ids: BTreeMap::new(),
+            telemetry: StreamTelemetry::new(BACKEND, "orders"),
             rotation: AtomicU64::new(0),
             faults: Mutex::default(),
             watchlist: Watchlist::default(),

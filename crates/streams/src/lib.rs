@@ -5,6 +5,7 @@
 //! [`delivery_queue.rs`]: ../src/streams/algorithm/delivery_queue.rs.html
 //! [`docs/extending.md`]: #files-in-the-repository
 //! [`docs/kafka.md`]: #files-in-the-repository
+//! [`docs/other-languages.md`]: #files-in-the-repository
 //! [`docs/postgresql.md`]: #files-in-the-repository
 //! [`docs/redis.md`]: #files-in-the-repository
 //! [`docs/streams.md`]: #files-in-the-repository
@@ -46,6 +47,7 @@
 
 mod algorithm;
 pub mod backend;
+mod backlog;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod consumer;
@@ -120,3 +122,5 @@ pub use record::Record;
 pub use relay::relay;
 pub use shaper::Shaper;
 pub use store::{DynStream, Stream};
+#[cfg(feature = "metrics")]
+pub use telemetry::report_backlog;

@@ -3,7 +3,7 @@
 //! A stream has *partitions*, and one member of a group owns a partition at a time. It keeps its partitions
 //! while it renews its *lease*. An *entry* is a record with its id in the stream.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use backends::{Error, Result};
 use clock::{Clock as _, Time, WallClock};
@@ -48,6 +48,12 @@ pub trait Member: fmt::Debug + Send + 'static {
     fn attempts(&self, id: EntryId) -> Option<Attempts> {
         let _ = id;
         None
+    }
+
+    /// Tells the member its consumer's [`Options::ack_timeout`](crate::Options::ack_timeout). If other programs
+    /// can read in the same group, the member leaves them their entries for this long. The default does nothing.
+    fn set_ack_timeout(&mut self, timeout: Duration) {
+        let _ = timeout;
     }
 
     /// The time by a clock that all members of the group share. By default it is the time of day.

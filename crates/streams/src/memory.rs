@@ -25,12 +25,13 @@ use crate::{
         Assignment, Assignor, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member, Reread,
         Watchlist,
     },
+    backlog::Backlog,
     groups::{self, CAPACITY, in_use, removed},
     keys,
     notifier::Notifier,
     record::NO_KEY_HASH,
     store::{closed, fail_all},
-    telemetry,
+    telemetry::StreamTelemetry,
 };
 
 mod log;
@@ -72,6 +73,7 @@ struct Inner {
     last_member_id: AtomicU64,
     notifier: Notifier,
     watchlist: Watchlist,
+    telemetry: StreamTelemetry,
     /// Time zero of the leases.
     origin: Instant,
     is_closed: AtomicBool,
@@ -105,6 +107,7 @@ impl Memory {
             last_member_id: AtomicU64::new(0),
             notifier: Notifier::default(),
             watchlist: Watchlist::default(),
+            telemetry: StreamTelemetry::new(BACKEND, name),
             origin: Instant::now(),
             is_closed: AtomicBool::new(false),
         }))
@@ -117,10 +120,9 @@ impl Memory {
     /// [`Overloaded`](backends::ErrorKind::Overloaded) if the stream is full,
     /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Stream::close).
     pub fn try_append(&self, record: Record) -> Result<EntryId> {
-        self.0.check_open("append")?;
-        let id = self.0.append(record)?;
-        self.0.notifier.notify();
-        Ok(id)
+        let result = self.0.check_open("append").and_then(|()| self.0.append(record));
+        let [result] = self.0.telemetry.begin_append(1).finish([result]);
+        result.inspect(|_| self.0.notifier.notify())
     }
 }
 
@@ -158,15 +160,17 @@ impl Inner {
         Error::new(ErrorKind::Overloaded, BACKEND, op, text)
     }
 
-    /// The index of a group, which is created if it is new.
-    fn find_or_create_group(&self, name: &str) -> usize {
+    /// The index of a group. If it is new, `start` gives its progress in each partition.
+    fn find_or_create_group(&self, name: &str, start: fn(&Log) -> Progress) -> usize {
         let mut groups = self.groups.lock();
         if let Some(index) = group_index(&groups, name) {
             return index;
         }
 
         for log in &self.partitions {
-            log.lock().add_cursor();
+            let mut log = log.lock();
+            let progress = start(&log);
+            log.add_cursor(progress);
         }
 
         let assignor = Assignor::new(self.partitions.len() as u32);
@@ -179,17 +183,23 @@ impl Inner {
         groups.len() - 1
     }
 
-    /// How many records a group has not handled; all records if there is no group.
-    fn count_pending(&self, group: Option<usize>) -> u64 {
-        let mut count = 0;
-        for log in &self.partitions {
+    /// The records that a group has not handled; all records if there is no group.
+    fn backlog(&self, group: Option<usize>) -> Backlog {
+        let Some(group) = group else {
+            return Backlog::of(self.partitions.iter().map(|log| log.lock().len() as u64).sum());
+        };
+
+        let mut backlog = Backlog::default();
+        for (partition, log) in (0..).zip(&self.partitions) {
             let log = log.lock();
-            count += match group {
-                Some(group) => log.cursors[group].progress.count_pending(log.end()),
-                None => log.len() as u64,
-            };
+            let progress = &log.cursors[group].progress;
+            backlog.add(
+                partition,
+                progress.count_pending(log.end()),
+                progress.low_watermark()..log.end(),
+            );
         }
-        count
+        backlog
     }
 
     /// The nanoseconds since the stream was created.
@@ -206,7 +216,7 @@ impl Inner {
             .map(|(index, GroupMembers { name, assignor, .. })| {
                 Group::new(
                     &**name,
-                    self.count_pending(Some(index)),
+                    self.backlog(Some(index)).records,
                     assignor.count_members(now),
                 )
             })
@@ -257,15 +267,14 @@ impl Stream for Memory {
         }
 
         self.0.notifier.notify();
-        telemetry::appended(BACKEND, &self.0.name, appended.iter().flatten().count());
-        appended
+        self.0.telemetry.begin_append(count).finish(appended)
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
 
         Ok(Box::new(MemoryMember {
-            group: self.0.find_or_create_group(group),
+            group: self.0.find_or_create_group(group, Log::progress_at_start),
             id: self.0.last_member_id.fetch_add(1, Ordering::Relaxed) + 1,
             lease,
             assigned: Vec::new(),
@@ -275,17 +284,16 @@ impl Stream for Memory {
         }))
     }
 
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.0.check_open("join")?;
+        self.0.find_or_create_group(group, |log| Progress::new(log.end()));
+        Ok(())
+    }
+
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
         let index = group_index(&self.0.groups.lock(), group);
-
-        // `waiting` records the count as a metric, and returns it.
-        Ok(telemetry::waiting(
-            BACKEND,
-            &self.0.name,
-            group,
-            self.0.count_pending(index),
-        ))
+        Ok(self.0.telemetry.waiting(group, &self.0.backlog(index)))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {

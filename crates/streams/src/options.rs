@@ -39,6 +39,7 @@ pub struct Options {
     max_buffered_bytes: Option<usize>,
     pub(crate) parallel: usize,
     pub(crate) dead_letters: Option<Arc<dyn DynStream>>,
+    pub(crate) starts_at_end: bool,
 }
 
 impl Default for Options {
@@ -65,6 +66,7 @@ impl Default for Options {
             max_buffered_bytes: None,
             parallel: 1,
             dead_letters: None,
+            starts_at_end: false,
         }
     }
 }
@@ -173,6 +175,18 @@ impl Options {
     pub fn parallel(self, entries: usize) -> Self {
         Self {
             parallel: entries.max(1),
+            ..self
+        }
+    }
+
+    /// Starts a new group with the records that are appended after [`Consumer::join`](crate::Consumer::join),
+    /// instead of the oldest one. A group that exists continues where it stopped.
+    ///
+    /// The skipped records count as handled, so they are deleted unless another group waits for them. On Kafka,
+    /// a group whose offsets have expired counts as new.
+    pub fn start_at_end(self) -> Self {
+        Self {
+            starts_at_end: true,
             ..self
         }
     }

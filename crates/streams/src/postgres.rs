@@ -35,11 +35,12 @@ use crate::{
     BlockedKey, Capability, EntryId, Group, Record, Stream,
     algorithm::progress::Progress,
     backend::{Assignor, Member, Watchlist},
+    backlog::Backlog,
     dead::check_name,
     groups::{CAPACITY, check_backlog, in_use},
     notifier::Notifier,
     store::{closed, fail_all},
-    telemetry,
+    telemetry::StreamTelemetry,
 };
 
 mod append;
@@ -88,6 +89,7 @@ struct Inner {
     appends: Appends,
     notifier: Notifier,
     watchlist: Watchlist,
+    telemetry: StreamTelemetry,
     is_closed: AtomicBool,
 }
 
@@ -160,6 +162,7 @@ impl PostgresStream {
             appends: Appends::default(),
             notifier: Notifier::default(),
             watchlist: Watchlist::default(),
+            telemetry: StreamTelemetry::new(BACKEND, name),
             is_closed: AtomicBool::new(false),
         })))
     }
@@ -264,15 +267,14 @@ impl Inner {
             .collect()
     }
 
-    /// The number of records that each group has not handled, by its name. "Pending" here means unhandled,
-    /// and is not limited to `stream_pending2`.
-    async fn count_pending(&self, op: &'static str) -> Result<BTreeMap<String, u64>> {
+    /// The records that each group has not handled, by its name.
+    async fn backlogs(&self, op: &'static str) -> Result<BTreeMap<String, Backlog>> {
         // The ends are read last, so no group is ahead of them.
         let sql = "SELECT name, partition, low, progress FROM patterns.stream_progress1 WHERE stream = $1";
         let rows = self.query(op, sql, &[]).await.map_err(Error::mark_idempotent)?;
         let ends = self.partition_ends(op).await?;
 
-        let mut counts = BTreeMap::<String, u64>::new();
+        let mut backlogs = BTreeMap::<String, Backlog>::new();
         for row in &rows {
             let group: String = column(op, row, 0)?;
             let partition: i32 = column(op, row, 1)?;
@@ -280,10 +282,15 @@ impl Inner {
             let progress = parse_progress(op, row, 2)?;
 
             let end = ends.get(&partition).copied().unwrap_or(0);
-            *counts.entry(group).or_default() += progress.count_pending(end);
+            let backlog = backlogs.entry(group).or_default();
+            backlog.add(
+                partition.cast_unsigned(),
+                progress.count_pending(end),
+                progress.low_watermark()..end,
+            );
         }
 
-        Ok(counts)
+        Ok(backlogs)
     }
 
     /// Reads the row of a group; `None` if there is no such group.
@@ -344,8 +351,9 @@ impl Stream for PostgresStream {
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let count = records.len();
+        let call = self.0.telemetry.begin_append(count);
         if let Err(error) = self.0.check_open("append") {
-            return fail_all(&error, count);
+            return call.finish(fail_all(&error, count));
         }
 
         if count == 0 {
@@ -357,7 +365,7 @@ impl Stream for PostgresStream {
         self.0
             .watchlist
             .note_append(errors.find(|error| is_disk_full(error)));
-        ids
+        call.finish(ids)
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
@@ -375,27 +383,51 @@ impl Stream for PostgresStream {
         Ok(Box::new(member))
     }
 
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.0.check_open("join")?;
+        if self.0.read_group("join", group).await?.is_some() {
+            return Ok(());
+        }
+
+        // Pending records get their positions first. In a locked partition, the holder of the lock does that.
+        let position_pending = "SELECT patterns.stream_prepare2($1, ARRAY(
+            SELECT partition FROM patterns.stream_partitions1 WHERE stream = $1 FOR NO KEY UPDATE SKIP LOCKED), true)";
+        self.0.query("join", position_pending, &[]).await?;
+
+        let create = "WITH created AS (
+                INSERT INTO patterns.stream_groups1 (stream, name) VALUES ($1, $2) ON CONFLICT DO NOTHING RETURNING name
+            )
+            INSERT INTO patterns.stream_progress1 (stream, name, partition, low)
+            SELECT $1, c.name, p.partition, coalesce((SELECT max(r.position) + 1 FROM patterns.stream_records1 r
+                WHERE r.stream = p.stream AND r.partition = p.partition), 0)
+            FROM created c, patterns.stream_partitions1 p WHERE p.stream = $1";
+        self.0
+            .query("join", create, &[(&group, Type::TEXT)])
+            .await
+            .map(drop)
+    }
+
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let counts = self.0.count_pending("waiting").await?;
+        let mut backlogs = self.0.backlogs("waiting").await?;
 
-        let count = match counts.get(group).filter(|_| group != ALL_GROUPS) {
-            Some(count) => *count,
+        let backlog = match backlogs.remove(group).filter(|_| group != ALL_GROUPS) {
+            Some(backlog) => backlog,
             // A group that does not exist yet would get all records that are kept.
-            None => self.0.count_records("waiting").await?,
+            None => Backlog::of(self.0.count_records("waiting").await?),
         };
-        Ok(telemetry::waiting(BACKEND, &self.0.name, group, count))
+        Ok(self.0.telemetry.waiting(group, &backlog))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
         self.0.check_open("groups")?;
         let mut groups = Vec::new();
         // Names without a group row are left out: `ALL_GROUPS`, and groups that were removed meanwhile.
-        for (name, waiting) in self.0.count_pending("groups").await? {
+        for (name, backlog) in self.0.backlogs("groups").await? {
             if let Some(row) = self.0.read_group("groups", &name).await? {
                 groups.push(Group::new(
                     name,
-                    waiting,
+                    backlog.records,
                     row.assignor.count_members(row.now_millis),
                 ));
             }

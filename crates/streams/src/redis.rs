@@ -17,7 +17,6 @@
 
 use std::{
     collections::BTreeSet,
-    hash::{BuildHasher, RandomState},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -40,7 +39,7 @@ use crate::{
     notifier::Notifier,
     record::NO_KEY_HASH,
     store::{closed, fail_all},
-    telemetry,
+    telemetry::{self, StreamTelemetry},
 };
 
 mod attempts;
@@ -88,6 +87,7 @@ struct Inner {
     /// Wakes the members in this process that wait for records.
     notifier: Arc<Notifier>,
     watchlist: Watchlist,
+    telemetry: StreamTelemetry,
     /// The task that passes the messages of `channel` on to `notifier`.
     listener: AbortHandle,
     /// The earliest time of the next wake-up, in microseconds since `opened_at`.
@@ -106,6 +106,8 @@ struct Scripts {
     trim: Script,
     /// Deletes ranges of handled entries behind it.
     reclaim: Script,
+    /// Creates a group at the end of a partition.
+    create: Script,
     /// Counts the members of a group.
     members: Script,
     /// Reads the eviction policy, and the expiry of a key.
@@ -114,6 +116,9 @@ struct Scripts {
 
 impl RedisStream {
     /// Opens the stream of this name, or creates it with 16 partitions. Needs a Tokio runtime.
+    ///
+    /// The name is not a Redis key. If another program has a Redis stream under that key, its entries are not
+    /// read, and a warning is logged.
     ///
     /// # Errors
     ///
@@ -158,6 +163,10 @@ impl RedisStream {
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
         }
 
+        if cfg!(feature = "tracing") && is_redis_stream(&redis, name).await {
+            telemetry::foreign_stream(name);
+        }
+
         let channel = format!("{name}:streams1");
         let notifier = Arc::<Notifier>::default();
         let listener = spawn_listener(&redis, &channel, Arc::clone(&notifier))?;
@@ -171,6 +180,7 @@ impl RedisStream {
             scripts: Scripts::new(),
             notifier,
             watchlist: Watchlist::default(),
+            telemetry: StreamTelemetry::new(backend, name),
             listener,
             next_wakeup_micros: AtomicU64::new(0),
             opened_at: Instant::now(),
@@ -230,13 +240,21 @@ impl RedisStream {
     }
 }
 
+/// The text of a script that uses the functions of `helpers.lua`.
+macro_rules! with_helpers {
+    ($path:literal) => {
+        concat!(include_str!("redis/lua/helpers.lua"), include_str!($path))
+    };
+}
+
 impl Scripts {
     fn new() -> Self {
         // The first argument is the operation that errors of the script name.
         Self {
             assign: Script::new("beat", include_str!("redis/lua/assign.lua")),
-            trim: Script::new("trim", include_str!("redis/lua/trim.lua")),
-            reclaim: Script::new("trim", include_str!("redis/lua/reclaim.lua")),
+            trim: Script::new("trim", with_helpers!("redis/lua/trim.lua")),
+            reclaim: Script::new("trim", with_helpers!("redis/lua/reclaim.lua")),
+            create: Script::new("join", with_helpers!("redis/lua/create.lua")),
             members: Script::new("groups", include_str!("redis/lua/members.lua")),
             eviction: Script::new("health", include_str!("redis/lua/eviction.lua")),
         }
@@ -373,8 +391,9 @@ impl Stream for RedisStream {
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         let shared = &*self.0;
+        let call = shared.telemetry.begin_append(records.len());
         if let Err(error) = shared.check_open("append") {
-            return fail_all(&error, records.len());
+            return call.finish(fail_all(&error, records.len()));
         }
 
         let mut batch = Batch::with_capacity(records.len() + 1);
@@ -392,7 +411,7 @@ impl Stream for RedisStream {
         let mut replies = match shared.send("append", &batch).await {
             Ok(replies) => replies,
             // Only a closed connection fails a batch as a whole.
-            Err(_) => return fail_all(&closed(shared.backend(), "append"), records.len()),
+            Err(_) => return call.finish(fail_all(&closed(shared.backend(), "append"), records.len())),
         };
 
         // The reply to the wake-up message is not needed.
@@ -408,25 +427,27 @@ impl Stream for RedisStream {
         shared
             .watchlist
             .note_append(errors.find(|error| is_out_of_memory(error)));
-        telemetry::appended(shared.backend(), &shared.name, ids.iter().flatten().count());
-        ids
+        call.finish(ids)
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
         self.0.create_group(group).await?;
+        Ok(Box::new(RedisMember::new(Arc::clone(&self.0), group, lease)))
+    }
 
-        // Each `RandomState` has new keys, so this hash is a random number.
-        let member_name = format!("{:016x}", RandomState::new().hash_one(group));
-        let member = RedisMember::new(Arc::clone(&self.0), group, member_name, lease);
-        Ok(Box::new(member))
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.0.check_open("join")?;
+        let create = &self.0.scripts.create;
+        self.0
+            .run_on_each_partition("join", create, group)
+            .await
+            .map(drop)
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.0.check_open("waiting")?;
-        let count = self.0.count_waiting(group).await?;
-        // Records the count in the metrics, and returns it.
-        Ok(telemetry::waiting(self.0.backend(), &self.0.name, group, count))
+        Ok(self.0.telemetry.waiting(group, &self.0.backlog(group).await?))
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
@@ -503,6 +524,15 @@ async fn create_or_read_partition_count(redis: &Redis, stream: &str, partitions:
         Some(count) => Ok(count),
         None => Err(out_of_memory.unwrap_or_else(|| Error::unexpected_reply(redis.backend(), "open"))),
     }
+}
+
+/// Whether this key is a Redis stream with entries. An error, such as a missing permission, counts as no.
+async fn is_redis_stream(redis: &Redis, key: &str) -> bool {
+    let Ok(mut connection) = redis.connection() else {
+        return false;
+    };
+    let length = cmd("XLEN").arg(key).query_async::<u64>(&mut connection).await;
+    length.is_ok_and(|length| length > 0)
 }
 
 /// Spawns a task that notifies `notifier` of each message on `channel`.

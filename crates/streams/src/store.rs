@@ -71,6 +71,24 @@ backends::contract! {
         /// A dropped call may leave a member, which is removed when its lease ends.
         fn join(&self, group: &str, lease: Duration) -> impl Future<Output = Result<Box<dyn Member>>> + Send;
 
+        /// Creates a group that skips the records that were appended so far. A group that exists stays as it
+        /// is. A consumer with [`Options::start_at_end`](crate::Options::start_at_end) calls this before it
+        /// joins. The default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
+        ///
+        /// # Errors
+        ///
+        /// The errors of [`join`](Self::join).
+        ///
+        /// # Cancel safety
+        ///
+        /// A dropped call may have created the group, or a part of it. Call it again.
+        fn create_group_at_end(&self, group: &str) -> impl Future<Output = Result<()>> + Send {
+            async move {
+                let text = format!("this backend cannot start the group {group} at the end of a stream");
+                Err(Error::new(ErrorKind::Unsupported, self.capability().backend, "join", text))
+            }
+        }
+
         /// How many records the group has not handled, including those that its members hold. Cancel safe.
         ///
         /// # Errors

@@ -1,14 +1,30 @@
 //! The metrics and events of streams, behind the features `metrics` and `tracing`.
 //!
-//! The counter `patterns.streams.entries` counts entries by outcome: `appended`, `delivered`, `acked`,
-//! `late`, `failed`, `dead`, `lost`, `dropped`. The gauge `patterns.streams.waiting` has the last result of
-//! [`Stream::waiting`](crate::Stream::waiting). The counter `patterns.streams.hints` counts the hints of a
-//! handoff. Each failed attempt is a warning, and each entry that is given up is an error. Without the
-//! features, this module compiles to nothing; its `let _ = ..` lines then keep the arguments in use.
+//! `describe` lists the metrics. Each failed attempt is a warning, and each entry that is given up is an error.
+//! Without the features, this module compiles to nothing; its `let _ = ..` lines then keep the arguments in use.
 
 use backends::Error;
 
 use crate::EntryId;
+
+#[cfg(feature = "metrics")]
+mod report;
+mod stream;
+
+#[cfg(feature = "metrics")]
+pub use report::report_backlog;
+pub(crate) use stream::StreamTelemetry;
+
+#[cfg(feature = "metrics")]
+const ENTRIES: &str = "patterns.streams.entries";
+#[cfg(feature = "metrics")]
+const FAILED_CLEANUPS: &str = "patterns.streams.failed_cleanups";
+#[cfg(feature = "metrics")]
+const HINTS: &str = "patterns.streams.hints";
+#[cfg(feature = "metrics")]
+const DEAD_NOW: &str = "patterns.streams.dead_now";
+const WAITING: &str = "patterns.streams.waiting";
+const OLDEST_WAITING: &str = "patterns.streams.oldest_waiting_seconds";
 
 /// How an entry fared in a group. `Late` is an acknowledgement that came too late, `Dead` a move to the dead
 /// letters, `Lost` a deletion before the entry was handled, and `Dropped` one by an operator.
@@ -39,6 +55,7 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     pub(crate) fn new(backend: &'static str, stream: &str, group: &str) -> Self {
         let _ = (backend, stream, group);
+        describe();
         Self {
             #[cfg(feature = "tracing")]
             stream: stream.into(),
@@ -65,14 +82,14 @@ impl Telemetry {
                     (NAME, stream),
                     ("group", group),
                 ];
-                Counter::new("patterns.streams.entries", &labels)
+                Counter::new(ENTRIES, &labels)
             }),
             #[cfg(feature = "metrics")]
             failed_cleanups: {
                 use backends::telemetry::{BACKEND, NAME, kit::Counter};
 
                 let labels = [(BACKEND, backend), (NAME, stream), ("group", group)];
-                Counter::new("patterns.streams.failed_cleanups", &labels)
+                Counter::new(FAILED_CLEANUPS, &labels)
             },
         }
     }
@@ -170,45 +187,16 @@ impl Telemetry {
     }
 }
 
-/// Counts appended entries.
-pub(crate) fn appended(backend: &'static str, stream: &str, entries: usize) {
-    #[cfg(feature = "metrics")]
-    if entries > 0 {
-        use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
-
-        let labels = [
-            (BACKEND, backend),
-            (OP, "append"),
-            (OUTCOME, "appended"),
-            (NAME, stream),
-        ];
-        count("patterns.streams.entries", &labels, entries as u64);
+/// Registers the counters of a handoff at zero.
+pub(crate) fn register_hints(stream: &str) {
+    for outcome in ["hinted", "replayed", "expired", "refused", "rejected"] {
+        count_hints(stream, outcome, 0);
     }
-
-    let _ = (backend, stream, entries);
-}
-
-/// Sets the gauge of the entries that a group has not handled yet, and returns that number.
-pub(crate) fn waiting(backend: &'static str, stream: &str, group: &str, entries: u64) -> u64 {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::telemetry::{BACKEND, NAME, kit::gauge};
-        let labels = [(BACKEND, backend), (NAME, stream), ("group", group)];
-        gauge("patterns.streams.waiting", &labels, entries as f64);
-    }
-
-    let _ = (backend, stream, group);
-    entries
 }
 
 /// Counts a *hint*: a message that a handoff keeps for a target that is unavailable.
 pub(crate) fn hint(stream: &str, outcome: &'static str) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::telemetry::{NAME, OUTCOME, kit::count};
-        count("patterns.streams.hints", &[(OUTCOME, outcome), (NAME, stream)], 1);
-    }
-    let _ = (stream, outcome);
+    count_hints(stream, outcome, 1);
 }
 
 /// Reports a hint that is given up.
@@ -228,4 +216,58 @@ pub(crate) fn starts_from_oldest(group: &str, partitions: &[i32]) {
         "no progress of the group is known: it is new, or its offsets have expired, and begins with the oldest records"
     );
     let _ = (group, partitions);
+}
+
+/// Reports a Redis stream of another program, whose key is the name of a stream that was opened.
+#[cfg(feature = "redis")]
+pub(crate) fn foreign_stream(stream: &str) {
+    #[cfg(feature = "tracing")]
+    tracing::warn!(
+        target: "patterns.streams", stream,
+        "a Redis stream with this key exists, but is not read: the records of this stream are in the keys {{{stream}:0}}:streams1 and up"
+    );
+    let _ = stream;
+}
+
+/// Gives all metrics their help texts.
+fn describe() {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::kit::{describe_counter, describe_gauge};
+
+        describe_counter(
+            ENTRIES,
+            "Records of a stream, by the outcome of their append or delivery",
+        );
+        describe_counter(FAILED_CLEANUPS, "Failures to delete handled records");
+        describe_counter(HINTS, "Hints of a handoff, by outcome");
+        describe_gauge(WAITING, "Records that a group has not handled");
+        describe_gauge(
+            OLDEST_WAITING,
+            "Age of the oldest record that a group has not handled",
+        );
+        describe_gauge(DEAD_NOW, "Dead letters that wait for an operator");
+    }
+}
+
+fn set_gauge(metric: &'static str, backend: &'static str, stream: &str, group: &str, value: f64) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{BACKEND, NAME, kit::gauge};
+        gauge(
+            metric,
+            &[(BACKEND, backend), (NAME, stream), ("group", group)],
+            value,
+        );
+    }
+    let _ = (metric, backend, stream, group, value);
+}
+
+fn count_hints(stream: &str, outcome: &'static str, hints: u64) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{NAME, OUTCOME, kit::count};
+        count(HINTS, &[(OUTCOME, outcome), (NAME, stream)], hints);
+    }
+    let _ = (stream, outcome, hints);
 }

@@ -11,6 +11,7 @@ pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         what_was_appended_comes_whole,
         a_group_gets_what_came_before_it,
+        only_a_new_group_starts_at_the_end,
         each_group_gets_everything_and_each_member_a_part,
         each_key_has_one_entry_out_and_keeps_its_order,
         what_is_handled_is_counted_and_stays_handled,
@@ -19,6 +20,25 @@ pub(super) fn cases() -> Vec<Case> {
         names_that_cannot_be_kept_are_refused,
         a_closed_stream_says_so,
     ]
+}
+
+async fn only_a_new_group_starts_at_the_end(fixture: Fixture) {
+    fixture.append(keys(3, 3)).await;
+    let at_end = || options().start_at_end();
+    let late = match Consumer::join(&fixture.stream, "late", at_end()).await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => return,
+        joined => expect_ok(joined),
+    };
+
+    // The start is fixed when `join` returns, also in partitions that were empty or were not read yet.
+    expect_ok(late.close().await);
+    assert_eq!(expect_ok(fixture.other.waiting("late").await), 0);
+    fixture.append(keys(20, 10)).await;
+    assert_eq!(expect_ok(fixture.other.waiting("late").await), 20);
+
+    let late = expect_ok(Consumer::join(&fixture.other, "late", at_end()).await);
+    assert_eq!(handle(&late, 20).await, expected(20, 10));
+    expect_nothing(&late).await;
 }
 
 async fn what_was_appended_comes_whole(fixture: Fixture) {

@@ -13,7 +13,7 @@ use backends::{
 };
 use clock::{Clock as _, WallClock};
 
-use super::{BACKEND, MIGRATIONS};
+use super::{BACKEND, MIGRATIONS, timer};
 use crate::{
     dead::check_name,
     inbox::{
@@ -216,6 +216,10 @@ impl InboxStore for DiskLedger {
         });
 
         write.await.map(drop)
+    }
+
+    async fn pause(&self, duration: Duration) {
+        timer::sleep(duration).await;
     }
 }
 

@@ -18,10 +18,9 @@ use rustix::fs::statvfs;
 
 use crate::Record;
 
-/// The space that appends leave free, for the journal of acknowledgements and deletions.
-const RESERVE_BYTES: u64 = 4 << 20;
-/// The free space is measured again once appends may have used this much.
-const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+/// The space that appends leave free, for the journal of acknowledgements and deletions. On a small file system,
+/// it is a quarter of the size.
+const MAX_RESERVE_BYTES: u64 = 4 << 20;
 /// What a record takes beyond its size, roughly.
 const ROW_BYTES: u64 = 64;
 
@@ -43,13 +42,8 @@ impl Space {
 
         let left = match self.unchecked_bytes.load(Ordering::Relaxed).checked_sub(bytes) {
             Some(left) => left,
-            None if has_space(connection, bytes)? => CHECK_INTERVAL_BYTES,
-            None => {
-                return Err(rusqlite::Error::SqliteFailure(
-                    ffi::Error::new(ffi::SQLITE_FULL),
-                    None,
-                ));
-            }
+            // The free space is measured again once appends may have used a quarter of the reserve.
+            None => check_reserve(connection, bytes)? / 4,
         };
 
         self.unchecked_bytes.store(left, Ordering::Relaxed);
@@ -71,16 +65,18 @@ pub(super) fn truncate_journal(connection: &Connection) -> rusqlite::Result<()> 
     connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))
 }
 
-/// Whether the reserve is left after `bytes` were written to the journal, and the next checkpoint was made.
-fn has_space(connection: &Connection, bytes: u64) -> rusqlite::Result<bool> {
+/// Checks that the reserve is left after `bytes` were written to the journal, and the next checkpoint was made.
+/// Returns the size of the reserve.
+fn check_reserve(connection: &Connection, bytes: u64) -> rusqlite::Result<u64> {
     // If the file system does not tell, the write itself will.
     let Some((Ok(file), Ok(system))) = connection.path().map(|path| (fs::metadata(path), statvfs(path)))
     else {
-        return Ok(true);
+        return Ok(MAX_RESERVE_BYTES);
     };
     if system.f_blocks == 0 {
-        return Ok(true);
+        return Ok(MAX_RESERVE_BYTES);
     }
+    let reserve = MAX_RESERVE_BYTES.min(system.f_blocks.saturating_mul(system.f_frsize) / 4);
 
     let page_bytes = pragma(connection, "page_size")?;
     let used_pages = pragma(connection, "page_count")?.saturating_sub(pragma(connection, "freelist_count")?);
@@ -88,12 +84,14 @@ fn has_space(connection: &Connection, bytes: u64) -> rusqlite::Result<bool> {
 
     // The file keeps its size when records are deleted. Appends that reuse its pages need only a part of the
     // reserve, or a disk that was full once would take no record again.
-    let reserve = if growth > 0 {
-        RESERVE_BYTES
-    } else {
-        RESERVE_BYTES / 4
-    };
-    Ok(system.f_bavail.saturating_mul(system.f_frsize) >= growth + bytes + reserve)
+    let needed = growth + bytes + if growth > 0 { reserve } else { reserve / 4 };
+    if system.f_bavail.saturating_mul(system.f_frsize) < needed {
+        return Err(rusqlite::Error::SqliteFailure(
+            ffi::Error::new(ffi::SQLITE_FULL),
+            None,
+        ));
+    }
+    Ok(reserve)
 }
 
 fn pragma(connection: &Connection, name: &str) -> rusqlite::Result<u64> {

@@ -109,6 +109,10 @@ impl InboxStore for SharedInboxStore {
         forward!(self.release(id, owner))
     }
 
+    async fn pause(&self, duration: Duration) {
+        forward!(self.pause(duration));
+    }
+
     async fn health(&self) -> Result<()> {
         forward!(self.health())
     }

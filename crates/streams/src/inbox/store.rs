@@ -105,6 +105,12 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         async { Ok(()) }
     }
 
+    /// Waits for `duration` by the clock that ends the claims of this store. An inbox calls this between
+    /// renewals and retries. The default uses Tokio's timer. Cancel safe.
+    fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(duration)
+    }
+
     /// Checks that the store works. The default looks up a message. Cancel safe.
     ///
     /// # Errors

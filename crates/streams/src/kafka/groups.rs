@@ -11,53 +11,88 @@ use backends::{
 };
 use rdkafka::{
     Offset, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer as _},
+    consumer::{BaseConsumer, CommitMode, Consumer as _},
     error::{KafkaError, KafkaResult},
     types::RDKafkaErrorCode as Code,
 };
 
-use super::{BACKEND, Inner, committed_progress};
-use crate::{Group, groups::in_use};
+use super::{BACKEND, Inner, committed_progress, member::is_fenced, takeover::partition_list};
+use crate::{Group, backlog::Backlog, groups::in_use};
 
-/// What a group has left to do in a topic.
-pub(super) struct Backlog {
-    /// The number of records that it has not handled.
-    pub(super) records: u64,
+/// How far a group is in a topic.
+#[derive(Default)]
+pub(super) struct GroupState {
+    pub(super) backlog: Backlog,
     /// Whether it has committed any offset for the topic.
     has_commits: bool,
 }
 
 impl Inner {
-    /// Reads the backlog of a group from the brokers. Blocks.
-    pub(super) fn backlog(&self, group: &str) -> KafkaResult<Backlog> {
+    /// The id by which the brokers know a group.
+    pub(super) fn group_id(&self, group: &str) -> String {
+        let chosen = self.group_ids.get(group).cloned();
+        chosen.unwrap_or_else(|| format!("{}.{group}", self.name))
+    }
+
+    /// Reads the state of a group from the brokers. Blocks.
+    pub(super) fn group_state(&self, group: &str) -> KafkaResult<GroupState> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
         let timeout = self.kafka.request_timeout();
-        let mut list = TopicPartitionList::new();
-        for partition in 0..self.partitions {
-            list.add_partition(&self.name, partition as i32);
-        }
+        let mut state = GroupState::default();
 
-        let committed = consumer.committed_offsets(list, timeout)?;
-        let mut backlog = Backlog {
-            records: 0,
-            has_commits: false,
-        };
-
-        for commit in committed.elements() {
+        for commit in self.commits(&consumer)?.elements() {
             let (first, end) = consumer.fetch_watermarks(&self.name, commit.partition(), timeout)?;
             let first = first.max(0) as u64;
             let end = end.max(0) as u64;
-            let retained = end - first;
+            let retained = end.saturating_sub(first);
 
             // Records that the brokers have deleted no longer wait, so the count is at most `retained`.
-            backlog.records += match committed_progress(commit.offset(), commit.metadata()) {
-                Some(progress) => progress.count_pending(end).min(retained),
-                None => retained,
+            let (records, oldest) = match committed_progress(commit.offset(), commit.metadata()) {
+                Some(progress) => (
+                    progress.count_pending(end).min(retained),
+                    progress.low_watermark().max(first),
+                ),
+                None => (retained, first),
             };
-            backlog.has_commits |= matches!(commit.offset(), Offset::Offset(_));
+            state
+                .backlog
+                .add(commit.partition().cast_unsigned(), records, oldest..end);
+            state.has_commits |= matches!(commit.offset(), Offset::Offset(_));
         }
 
-        Ok(backlog)
+        Ok(state)
+    }
+
+    /// Commits the end of each partition for a group that has neither offsets nor members. Blocks.
+    pub(super) fn create_group_at_end(&self, group: &str) -> KafkaResult<()> {
+        let consumer: BaseConsumer = self.consumer_config(group).create()?;
+
+        // The ends are read before the commits. So if two calls race, neither skips a record that was appended
+        // after the other has returned.
+        let mut ends = TopicPartitionList::new();
+        for partition in 0..self.partitions.cast_signed() {
+            let (_, end) = consumer.fetch_watermarks(&self.name, partition, self.kafka.request_timeout())?;
+            ends.add_partition_offset(&self.name, partition, Offset::Offset(end))?;
+        }
+
+        for commit in self.commits(&consumer)?.elements() {
+            commit.error()?;
+            if matches!(commit.offset(), Offset::Offset(_)) {
+                return Ok(());
+            }
+        }
+
+        match consumer.commit(&ends, CommitMode::Sync) {
+            // The brokers refuse a commit from outside while the group has members.
+            Err(error) if is_fenced(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// What the group of `consumer` has committed in each partition. Blocks.
+    fn commits(&self, consumer: &BaseConsumer) -> KafkaResult<TopicPartitionList> {
+        let numbers: Vec<i32> = (0..self.partitions.cast_signed()).collect();
+        consumer.committed_offsets(partition_list(&self.name, &numbers), self.kafka.request_timeout())
     }
 
     /// All groups, sorted by name.
@@ -67,19 +102,24 @@ impl Inner {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
             let cluster_groups = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
             let mut groups = Vec::new();
-            // On the brokers, a group is named `STREAM.GROUP`.
+            // On the brokers, a group is named `STREAM.GROUP`, unless it has an id of its own.
             let prefix = format!("{}.", shared.name);
 
             for group in cluster_groups.groups() {
-                let Some(name) = group.name().strip_prefix(&prefix) else {
+                let mut names = shared
+                    .group_ids
+                    .keys()
+                    .map(String::as_str)
+                    .chain(group.name().strip_prefix(&prefix));
+                let Some(name) = names.find(|name| shared.group_id(name) == group.name()) else {
                     continue;
                 };
 
                 // The prefix is ambiguous: `orders.dead.doctor` may be the group `doctor` of the stream
                 // `orders.dead`. A group belongs to this stream only if it has committed an offset for it.
-                let backlog = shared.backlog(name)?;
-                if backlog.has_commits {
-                    groups.push(Group::new(name, backlog.records, group.members().len()));
+                let state = shared.group_state(name)?;
+                if state.has_commits {
+                    groups.push(Group::new(name, state.backlog.records, group.members().len()));
                 }
             }
 
@@ -95,16 +135,16 @@ impl Inner {
         let shared = Arc::clone(self);
         let group = name.to_owned();
 
-        let backlog = blocking("remove_group", move || shared.backlog(&group)).await?;
+        let state = blocking("remove_group", move || shared.group_state(&group)).await?;
         // Without a commit for this topic, a group of that name may belong to another stream; see `groups`.
-        if !backlog.has_commits {
+        if !state.has_commits {
             return Ok(false);
         }
 
         let to_error = |error| kafka_error("remove_group", error);
         let (admin, options) = admin(&self.kafka, "remove_group")?;
 
-        let id = format!("{}.{name}", self.name);
+        let id = self.group_id(name);
         // There is one result for each group, and only one group.
         match admin
             .delete_groups(&[&id], &options)

@@ -629,7 +629,7 @@ fn send_commits(
 }
 
 /// Whether the brokers have refused a commit because the group has changed, or is changing.
-fn is_fenced(error: &KafkaError) -> bool {
+pub(super) fn is_fenced(error: &KafkaError) -> bool {
     matches!(
         error.rdkafka_error_code(),
         Some(

@@ -58,8 +58,8 @@ impl Log {
         self.stragglers.len() + self.records.len()
     }
 
-    /// Adds the cursor of a new group, which has to handle the stored records.
-    pub(super) fn add_cursor(&mut self) {
+    /// The progress of a new group that has to handle the stored records.
+    pub(super) fn progress_at_start(&self) -> Progress {
         let oldest = self
             .stragglers
             .keys()
@@ -71,7 +71,11 @@ impl Log {
         for gap in reclaim::gaps(oldest..self.first_offset, stragglers) {
             progress.mark_range_done(gap);
         }
+        progress
+    }
 
+    /// Adds the cursor of a new group.
+    pub(super) fn add_cursor(&mut self, progress: Progress) {
         self.cursors.push(Cursor {
             progress,
             // This is set when a member gets the partition.

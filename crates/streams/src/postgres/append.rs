@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{BACKEND, Inner, from_sql_int};
-use crate::{EntryId, Record, record::headers, store::fail_all, telemetry};
+use crate::{EntryId, Record, record::headers, store::fail_all};
 
 /// The maximum number of appends that wait in one queue.
 const MAX_WAITING: usize = 16_384;
@@ -236,7 +236,7 @@ impl Inner {
                 }
             };
 
-            self.report_appended(ids.iter().flatten().count());
+            self.notifier.notify();
 
             for (index, id) in indexes.into_iter().zip(ids) {
                 match id {
@@ -330,17 +330,11 @@ impl Inner {
             .and_then(|rows| batch.all_ids(&rows))
         {
             Ok(ids) => {
-                self.report_appended(ids.len());
+                self.notifier.notify();
                 ids.into_iter().map(Ok).collect()
             }
             Err(error) => fail_all(&error, batch.partitions.len()),
         }
-    }
-
-    /// Wakes the members in this process, and counts the appended records.
-    fn report_appended(&self, appended: usize) {
-        self.notifier.notify();
-        telemetry::appended(BACKEND, &self.name, appended);
     }
 
     /// The partitions whose queue still has a task. Forgets the others.

@@ -17,7 +17,7 @@ use super::{
     reclaim::{Sweep, Usage},
     reply,
 };
-use crate::{Group, groups::in_use};
+use crate::{Group, Position, backlog::Backlog, groups::in_use};
 
 /// How long the removal of a group deletes records behind pending ones. Consumers delete the rest.
 const MAX_SWEEP_TIME: Duration = Duration::from_secs(5);
@@ -29,25 +29,63 @@ const KEEP_GROUP: &str = "";
 const DELETE_IF_EMPTY: &str = "forget";
 
 impl Inner {
-    /// How many records a group has not handled.
-    pub(super) async fn count_waiting(&self, group: &str) -> Result<u64> {
+    /// The records that a group has not handled.
+    pub(super) async fn backlog(&self, group: &str) -> Result<Backlog> {
         let mut replies = self
             .send("waiting", &self.lengths_and_groups_batch())
             .await?
             .into_iter();
-        let mut count = 0;
+        let mut backlog = Backlog::default();
+        // The last entry that the group has read, in each partition with a backlog.
+        let mut last_reads = Vec::new();
 
-        while let (Some(length), Some(groups)) = (replies.next(), replies.next()) {
-            let Value::Int(length) = length? else { continue };
-            count += match groups {
-                // If the group is unknown, or the server does not know its lag, all entries count.
-                Ok(groups) => reply::waiting(&groups, group).unwrap_or(length),
-                // The Redis stream does not exist.
-                Err(_) => length,
+        for partition in 0.. {
+            let (Some(length), Some(groups)) = (replies.next(), replies.next()) else {
+                break;
             };
+            let Value::Int(length) = length? else { continue };
+            // The command fails if the Redis stream does not exist.
+            let groups = groups.unwrap_or(Value::Nil);
+
+            // If the group is unknown, or the server does not know its lag, all entries count.
+            let records = reply::waiting(&groups, group).unwrap_or(length);
+            backlog.records += u64::try_from(records).unwrap_or(0);
+            if let Some(last_read) = reply::last_read(&groups, group).filter(|_| records > 0) {
+                last_reads.push((partition, last_read));
+            }
         }
 
-        Ok(u64::try_from(count).unwrap_or(0))
+        if cfg!(feature = "metrics") && !last_reads.is_empty() {
+            self.add_spans(&mut backlog, group, &last_reads).await?;
+        }
+        Ok(backlog)
+    }
+
+    /// Adds where the backlog lies in these partitions. Only its age needs that, so a partition whose commands
+    /// fail is left out.
+    async fn add_spans(
+        &self,
+        backlog: &mut Backlog,
+        group: &str,
+        last_reads: &[(u32, Position)],
+    ) -> Result<()> {
+        let mut batch = Batch::with_capacity(2 * last_reads.len());
+        for (partition, _) in last_reads {
+            let key = &self.partition_keys[*partition as usize];
+            batch.push(cmd("XPENDING").arg(key).arg(group));
+            batch.push(cmd("XINFO").arg("STREAM").arg(key));
+        }
+        let replies = self.send("waiting", &batch).await?;
+
+        for ((partition, last_read), replies) in last_reads.iter().zip(replies.chunks(2)) {
+            if let [Ok(pending), Ok(stream)] = replies
+                && let Some(last) = reply::last_generated(stream)
+            {
+                let first = reply::first_pending(pending).unwrap_or(last_read.next());
+                backlog.spans.insert(*partition, first..last.next());
+            }
+        }
+        Ok(())
     }
 
     /// All groups, sorted by name.
@@ -199,7 +237,7 @@ impl Inner {
     }
 
     /// Runs a script on each partition.
-    async fn run_on_each_partition(
+    pub(super) async fn run_on_each_partition(
         &self,
         op: &'static str,
         script: &Script,

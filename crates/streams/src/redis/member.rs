@@ -10,7 +10,12 @@
 //! The *attempts* of an entry say how often its handling was tried. They are stored for each partition, so
 //! that its next owner continues the count. The *notifier* signals that there may be new entries.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use ::redis::{Cmd, cmd};
 use backends::{
@@ -24,7 +29,7 @@ use tokio::{
 
 use super::{Inner, partition::AssignedPartition};
 use crate::{
-    EntryId, Position,
+    EntryId, Options, Position,
     backend::{Assignment, Attempts, BoxFuture, FetchRequest, FetchResponse, Member, Reread, Watchlist},
 };
 
@@ -46,6 +51,8 @@ pub(super) struct RedisMember {
     /// Its consumer name in the group.
     name: String,
     lease: Duration,
+    /// How long a worker of another program may hold an entry before this member claims it.
+    ack_timeout: Duration,
     /// When it joined, by the server's clock. A change shows that its lease had ended.
     joined_at: Option<u64>,
     assigned: Vec<AssignedPartition>,
@@ -69,14 +76,16 @@ pub(super) struct RedisMember {
 }
 
 impl RedisMember {
-    pub(super) fn new(shared: Arc<Inner>, group: &str, name: String, lease: Duration) -> Self {
+    pub(super) fn new(shared: Arc<Inner>, group: &str, lease: Duration) -> Self {
         let now = Instant::now();
 
         Self {
             shared,
             group: group.into(),
-            name,
+            // Each `RandomState` has new keys, so this hash is a random number.
+            name: format!("{:016x}", RandomState::new().hash_one(group)),
             lease,
+            ack_timeout: Options::new().rules.ack_timeout,
             joined_at: None,
             assigned: Vec::new(),
             claiming: Vec::new(),
@@ -296,6 +305,10 @@ impl Member for RedisMember {
         self.partition(id.partition)?.attempts.get(id.position)
     }
 
+    fn set_ack_timeout(&mut self, timeout: Duration) {
+        self.ack_timeout = timeout;
+    }
+
     fn take_cleanup_error(&mut self) -> Option<Error> {
         self.cleanup_error.take()
     }
@@ -310,6 +323,14 @@ impl Member for RedisMember {
 }
 
 backends::impl_debug!(RedisMember { name, assigned });
+
+/// Whether a consumer name is one that members of any release have: 16 hexadecimal digits.
+fn is_member_name(name: &[u8]) -> bool {
+    name.len() == 16
+        && name
+            .iter()
+            .all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+}
 
 /// Reads the reply of `assign.lua`: when the member joined, the number of its partitions, these partitions,
 /// and the revoked ones among them.

@@ -95,6 +95,8 @@ fn entry(entry: Value) -> Option<(Position, Record)> {
 pub(super) struct PendingEntry {
     pub(super) position: Position,
     pub(super) consumer: Vec<u8>,
+    /// The time since its last delivery.
+    pub(super) idle_millis: u64,
     pub(super) deliveries: u32,
 }
 
@@ -109,7 +111,7 @@ fn pending_entry(entry: &Value) -> Option<PendingEntry> {
     let [
         id,
         Value::BulkString(consumer),
-        _idle_millis,
+        Value::Int(idle_millis),
         Value::Int(deliveries),
     ] = &parts[..]
     else {
@@ -119,6 +121,7 @@ fn pending_entry(entry: &Value) -> Option<PendingEntry> {
     Some(PendingEntry {
         position: position(id)?,
         consumer: consumer.clone(),
+        idle_millis: u64::try_from(*idle_millis).unwrap_or(0),
         deliveries: u32::try_from(*deliveries).unwrap_or(u32::MAX),
     })
 }
@@ -167,6 +170,17 @@ pub(super) fn waiting(reply: &Value, group: &str) -> Option<i64> {
     }
 }
 
+/// The last entry that the group has read, from the same reply.
+pub(super) fn last_read(reply: &Value, group: &str) -> Option<Position> {
+    let fields = groups(reply).find(|fields| name(fields).as_deref() == Some(group))?;
+    position(field(fields, "last-delivered-id")?)
+}
+
+/// The last entry that was appended, from a reply to `XINFO STREAM`.
+pub(super) fn last_generated(reply: &Value) -> Option<Position> {
+    position(field(as_array(reply)?, "last-generated-id")?)
+}
+
 /// What the server tells about a group in a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GroupInfo {
@@ -177,7 +191,7 @@ pub(super) struct GroupInfo {
     pub(super) lag: Option<i64>,
 }
 
-/// All groups, from the same reply.
+/// All groups, from a reply to `XINFO GROUPS`.
 pub(super) fn group_infos(reply: &Value) -> Option<Vec<GroupInfo>> {
     as_array(reply)?.iter().map(group_info).collect()
 }

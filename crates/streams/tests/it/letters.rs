@@ -242,3 +242,23 @@ impl Member for Slow<Box<dyn Member>> {
         self.0.leave()
     }
 }
+
+/// `Letters` has only the methods that a backend must have.
+#[tokio::test]
+async fn a_backend_that_cannot_start_at_the_end_says_so() {
+    let stream: Arc<dyn streams::DynStream> = Arc::new(Letters {
+        letters: Memory::new("orders"),
+        refusals: Arc::new(Semaphore::new(0)),
+    });
+
+    let error = Consumer::join(&stream, "billing", Options::new().start_at_end())
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    assert!(
+        error
+            .to_string()
+            .contains("cannot start the group billing at the end"),
+        "{error}"
+    );
+}

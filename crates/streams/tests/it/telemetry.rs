@@ -1,9 +1,10 @@
 //! What operators see of entries that cannot be handled.
 
-use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs, future::pending, sync::Arc, time::Duration};
 
 use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use streams::{Consumer, Memory, Options, Record, Stream, metrics};
+use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream, metrics};
+use tokio::time::timeout;
 
 /// Fails an entry, and does not finish its second attempt, after which it is a dead letter.
 async fn fail_twice() {
@@ -81,6 +82,10 @@ fn entries_are_counted_by_stream_and_group() {
 
     metrics::with_local_recorder(&recorder, || runtime.block_on(fail_twice()));
     let snapshot = snapshotter.snapshot().into_vec();
+    assert!(
+        snapshot.iter().all(|(_, _, help, _)| help.is_some()),
+        "{snapshot:?}"
+    );
     let orders = snapshot
         .iter()
         .filter(|(key, ..)| key.key().labels().any(|label| label.value() == "orders"));
@@ -88,12 +93,13 @@ fn entries_are_counted_by_stream_and_group() {
     let values: BTreeMap<String, &DebugValue> = orders
         .map(|(key, _, _, value)| {
             let labels = key.key().labels().skip(1).map(metrics::Label::value);
-            // This counter has the same labels as the gauge.
+            // The other metrics all have the same labels.
             let suffix = key
                 .key()
                 .name()
-                .ends_with("failed_cleanups")
-                .then_some("cleanups");
+                .rsplit('.')
+                .next()
+                .filter(|name| *name != "entries");
             (labels.chain(suffix).collect::<Vec<_>>().join(" "), value)
         })
         .collect();
@@ -106,12 +112,18 @@ fn entries_are_counted_by_stream_and_group() {
     let expected = [
         ("ack acked orders billing", &none),
         ("ack late orders billing", &none),
+        ("append append_cancelled orders", &none),
+        ("append append_failed orders", &none),
         ("append appended orders", &one),
         ("drop dropped orders billing", &none),
         ("fail dead orders billing", &one),
         ("fail failed orders billing", &two),
-        ("orders billing", &DebugValue::Gauge(1.0.into())),
-        ("orders billing cleanups", &none),
+        ("orders billing failed_cleanups", &none),
+        (
+            "orders billing oldest_waiting_seconds",
+            &DebugValue::Gauge(0.0.into()),
+        ),
+        ("orders billing waiting", &DebugValue::Gauge(1.0.into())),
         ("take delivered orders billing", &two),
         ("take lost orders billing", &none),
     ];
@@ -122,22 +134,85 @@ fn entries_are_counted_by_stream_and_group() {
     );
 }
 
-#[test]
-fn a_record_that_was_refused_is_not_counted_as_appended() {
-    let recorder = DebuggingRecorder::new();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let orders = Memory::with_capacity("orders", 1, 2);
-    let append = orders.append(vec![Record::new("paid"); 3]);
-    let places = metrics::with_local_recorder(&recorder, || runtime.block_on(append));
+/// The changes of the metrics of the stream `orders` since the last call, by outcome or else by name.
+fn read(recorder: &DebuggingRecorder) -> BTreeMap<String, u64> {
+    let mut values = BTreeMap::new();
+    for (key, _, _, value) in recorder.snapshotter().snapshot().into_vec() {
+        let label = |name| {
+            key.key()
+                .labels()
+                .find(|label| label.key() == name)
+                .map(metrics::Label::value)
+        };
+        let value = match value {
+            DebugValue::Counter(count) => count,
+            DebugValue::Gauge(value) => value.0 as u64,
+            DebugValue::Histogram(_) => continue,
+        };
 
+        if label("name") == Some("orders") {
+            let name = key.key().name().trim_start_matches("patterns.streams.");
+            values.insert(label("outcome").unwrap_or(name).to_owned(), value);
+        }
+    }
+    values
+}
+
+#[tokio::test]
+async fn a_record_that_was_refused_is_counted_as_failed() {
+    let recorder = DebuggingRecorder::new();
+    let _guard = metrics::set_default_local_recorder(&recorder);
+    let orders = Memory::with_capacity("orders", 1, 3);
+
+    orders.try_append(Record::new("paid")).unwrap();
+    let places = orders.append(vec![Record::new("paid"); 3]).await;
     assert_eq!(
         places.iter().map(Result::is_ok).collect::<Vec<_>>(),
         [true, true, false]
     );
+    orders.try_append(Record::new("paid")).unwrap_err();
 
-    let snapshot = recorder.snapshotter().snapshot().into_vec();
+    let counts = read(&recorder);
     assert_eq!(
-        snapshot.iter().map(|(.., value)| value).collect::<Vec<_>>(),
-        [&DebugValue::Counter(2)]
+        ["appended", "append_failed", "append_cancelled"].map(|outcome| counts[outcome]),
+        [3, 2, 0]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_gauges_follow_waiting_and_dead_records() {
+    let recorder = DebuggingRecorder::new();
+    let _guard = metrics::set_default_local_recorder(&recorder);
+    let gauges_after = async |seconds| {
+        let _ = timeout(Duration::from_secs(seconds), pending::<()>()).await;
+        let values = read(&recorder);
+        ["waiting", "oldest_waiting_seconds", "dead_now"].map(|name| values[name])
+    };
+
+    let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+    let options = Options::new()
+        .ack_timeout(Duration::from_secs(3_600))
+        .dead_letters(dead.clone());
+    let billing = Consumer::join(&orders, "billing", options.clone()).await.unwrap();
+    let report = tokio::spawn(streams::report_backlog(orders.clone(), "billing", options));
+    assert_eq!(gauges_after(5).await, [0, 0, 0]);
+
+    // The reports at 10 s and at 70 s are the first to see these records.
+    orders.append_one(Record::new("old")).await.unwrap();
+    assert_eq!(gauges_after(60).await, [1, 50, 0]);
+    orders.append_one(Record::new("young")).await.unwrap();
+    assert_eq!(gauges_after(30).await, [2, 80, 0]);
+
+    let mut taken = billing.take(2).await.unwrap();
+    taken.sort_by(|one, other| one.payload().cmp(other.payload()));
+    assert!(billing.reject(&taken[0], "no such customer"));
+    assert_eq!(gauges_after(10).await, [1, 30, 1]);
+
+    // A group without consumers goes on ageing.
+    billing.abandon();
+    DeadLetters::new(&dead, &orders).discard(|_| true).await.unwrap();
+    assert_eq!(gauges_after(10).await, [1, 40, 0]);
+
+    orders.close().await.unwrap();
+    timeout(Duration::from_secs(60), report).await.unwrap().unwrap();
 }

@@ -16,17 +16,26 @@ use tokio::{runtime::Builder, task::yield_now, time::timeout};
 /// Tells the child process its directory.
 const DIRECTORY: &str = "STREAMS_SMALL_DISK";
 const RECORD_BYTES: usize = 16 << 10;
-const DISK_BYTES: usize = 16 << 20;
+/// Tells the child process the size of its file system.
+const SIZE: &str = "STREAMS_SMALL_DISK_BYTES";
+/// Each case, with the size of its file system in bytes.
+const CASES: [(&str, usize); 2] = [
+    ("a_stream_on_a_full_disk_drains_by_itself", 16 << 20),
+    (
+        "a_stream_works_on_a_disk_no_larger_than_the_usual_reserve",
+        4 << 20,
+    ),
+];
 
 pub(crate) fn trials() -> Trials {
     let directory = env!("CARGO_TARGET_TMPDIR");
-    let found = match on_small_disk(directory, Path::new("true")).output() {
+    let found = match on_small_disk(directory, 1 << 20, Path::new("true")).output() {
         Ok(output) if output.status.success() => Ok(directory.to_owned()),
         _ => Err("`unshare` and the right to create user namespaces".to_owned()),
     };
 
-    let setup = Setup::compiled(|_, directory| {
-        let output = on_small_disk(directory, &env::current_exe()?).output()?;
+    let setup = Setup::compiled(|&(_, size): &(&str, usize), directory| {
+        let output = on_small_disk(directory, size, &env::current_exe()?).output()?;
         if output.status.success() {
             Ok(())
         } else {
@@ -34,7 +43,7 @@ pub(crate) fn trials() -> Trials {
         }
     });
 
-    Suite::new(vec!["a_stream_on_a_full_disk_drains_by_itself"], |name| name)
+    Suite::new(CASES.to_vec(), |case| case.0)
         .on(testkit::Backend::Disk, setup.at(found))
         .into()
 }
@@ -43,8 +52,9 @@ pub(crate) fn trials() -> Trials {
 pub(crate) fn child() -> Option<ExitCode> {
     let directory = env::var(DIRECTORY).ok()?;
     let run = || -> Result<(), Failed> {
+        let size = env::var(SIZE)?.parse()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { timeout(Duration::from_secs(60), fill_and_drain(&directory)).await? })
+        runtime.block_on(async { timeout(Duration::from_secs(60), fill_and_drain(&directory, size)).await? })
     };
 
     run().expect("the stream drains");
@@ -52,17 +62,18 @@ pub(crate) fn child() -> Option<ExitCode> {
 }
 
 /// A command that runs `program` with a small file system at `directory`.
-fn on_small_disk(directory: &str, program: &Path) -> Command {
-    let script = format!(r#"mount -t tmpfs -o size={DISK_BYTES} small "${DIRECTORY}" && exec "$0""#);
+fn on_small_disk(directory: &str, size: usize, program: &Path) -> Command {
+    let script = format!(r#"mount -t tmpfs -o size={size} small "${DIRECTORY}" && exec "$0""#);
     let mut command = Command::new("unshare");
     command
         .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
         .arg(program)
-        .env(DIRECTORY, directory);
+        .env(DIRECTORY, directory)
+        .env(SIZE, size.to_string());
     command
 }
 
-async fn fill_and_drain(directory: &str) -> Result<(), Failed> {
+async fn fill_and_drain(directory: &str, size: usize) -> Result<(), Failed> {
     let backend = Backend::open(&format!("{directory}/data")).await?;
     let stream = streams::open(&backend, "uploads").await?;
 
@@ -71,10 +82,7 @@ async fn fill_and_drain(directory: &str) -> Result<(), Failed> {
         let (accepted, refusal) = fill(&stream).await;
         assert!(refusal.to_string().contains("the disk is full"), "{refusal}");
         assert_eq!(refusal.retry(), Retry::Safe);
-        assert!(
-            accepted * RECORD_BYTES > DISK_BYTES / 4,
-            "only {accepted} records fit"
-        );
+        assert!(accepted * RECORD_BYTES > size / 4, "only {accepted} records fit");
 
         let health = stream.health().await.expect_err("the disk is full");
         assert!(health.to_string().contains("lack of space"), "{health}");

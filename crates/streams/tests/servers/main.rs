@@ -6,11 +6,26 @@ use testkit::Trials;
 
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod faults;
+#[cfg(all(
+    feature = "kafka",
+    feature = "postgres",
+    feature = "redis",
+    feature = "tracing"
+))]
+mod foreign;
 #[cfg(all(feature = "disk", target_os = "linux"))]
 mod full_disk;
 #[cfg(feature = "conformance")]
 mod inbox;
 mod kills;
+#[cfg(all(
+    feature = "disk",
+    feature = "kafka",
+    feature = "metrics",
+    feature = "postgres",
+    feature = "redis"
+))]
+mod metrics;
 #[cfg(all(feature = "disk", feature = "redis"))]
 mod open;
 mod operations;
@@ -30,12 +45,27 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("faults", faults::trials());
+    #[cfg(all(
+        feature = "kafka",
+        feature = "postgres",
+        feature = "redis",
+        feature = "tracing"
+    ))]
+    trials.add("foreign", foreign::trials());
     #[cfg(all(feature = "disk", target_os = "linux"))]
     trials.add("full_disk", full_disk::trials());
     #[cfg(feature = "conformance")]
     trials.add("inbox", inbox::trials());
     trials.add("operations", operations::trials());
     trials.add("kills", kills::trials());
+    #[cfg(all(
+        feature = "disk",
+        feature = "kafka",
+        feature = "metrics",
+        feature = "postgres",
+        feature = "redis"
+    ))]
+    trials.add("metrics", metrics::trials());
     #[cfg(feature = "tokio-postgres-0_7")]
     trials.add("postgres", postgres::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]

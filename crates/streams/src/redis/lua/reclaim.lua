@@ -1,18 +1,6 @@
 -- Deletes the entries in ranges that every group has acknowledged, and returns their number. KEYS: the partition.
 -- ARGV: the number of groups that have acknowledged them; the last id that all these groups have read; the maximum number of entries to
 -- delete; and for each range its first id and the id after it.
-local function is_before(id, other)
-    local time, number = string.match(id, '^(%d+)-(%d+)$')
-    local other_time, other_number = string.match(other, '^(%d+)-(%d+)$')
-    return tonumber(time) < tonumber(other_time) or time == other_time and tonumber(number) < tonumber(other_number)
-end
-local function field(fields, name)
-    for i = 1, #fields, 2 do
-        if fields[i] == name then
-            return fields[i + 1]
-        end
-    end
-end
 
 -- A group that was created or set back since the ranges were computed may need their entries.
 local groups, last_read, limit = redis.call('XINFO', 'GROUPS', KEYS[1]), ARGV[2], tonumber(ARGV[3])

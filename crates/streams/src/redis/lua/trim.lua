@@ -1,35 +1,32 @@
 -- Deletes the entries that every group has acknowledged. Also removes consumers without pending entries that were idle for more
 -- than ARGV[1] milliseconds. Returns the number of deleted entries.
 -- KEYS: the partition.
-local function parse_id(id)
-    local time, number = string.match(id, '^(%d+)-(%d+)$')
-    return tonumber(time), tonumber(number)
+
+-- Adds 1 to the second part of an id, digit by digit. At its maximum, the id stays, and its entry is deleted with the next one.
+local function next_id(id)
+    if string.find(id, '%-18446744073709551615$') then
+        return id
+    end
+    local head, digit, nines = string.match(id, '^(.-)([0-8]?)(9*)$')
+    return head .. ((tonumber(digit) or 0) + 1) .. string.rep('0', #nines)
 end
-local min_time, min_number
-for _, fields in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
-    local group = {}
-    for i = 1, #fields, 2 do
-        group[fields[i]] = fields[i + 1]
+
+local first_needed
+for _, group in ipairs(redis.call('XINFO', 'GROUPS', KEYS[1])) do
+    local name, needed = field(group, 'name'), next_id(field(group, 'last-delivered-id'))
+    if field(group, 'pending') > 0 then
+        needed = redis.call('XPENDING', KEYS[1], name)[2]
     end
-    local time, number = parse_id(group['last-delivered-id'])
-    number = number + 1
-    if group['pending'] > 0 then
-        time, number = parse_id(redis.call('XPENDING', KEYS[1], group['name'])[2])
+    if not first_needed or is_before(needed, first_needed) then
+        first_needed = needed
     end
-    if not min_time or time < min_time or time == min_time and number < min_number then
-        min_time, min_number = time, number
-    end
-    for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', KEYS[1], group['name'])) do
-        local consumer = {}
-        for i = 1, #info, 2 do
-            consumer[info[i]] = info[i + 1]
-        end
-        if consumer['pending'] == 0 and consumer['idle'] > tonumber(ARGV[1]) then
-            redis.call('XGROUP', 'DELCONSUMER', KEYS[1], group['name'], consumer['name'])
+    for _, consumer in ipairs(redis.call('XINFO', 'CONSUMERS', KEYS[1], name)) do
+        if field(consumer, 'pending') == 0 and field(consumer, 'idle') > tonumber(ARGV[1]) then
+            redis.call('XGROUP', 'DELCONSUMER', KEYS[1], name, field(consumer, 'name'))
         end
     end
 end
-if not min_time then
+if not first_needed then
     return 0
 end
-return redis.call('XTRIM', KEYS[1], 'MINID', string.format('%.0f-%.0f', min_time, min_number))
+return redis.call('XTRIM', KEYS[1], 'MINID', first_needed)

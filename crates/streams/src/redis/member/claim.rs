@@ -4,13 +4,18 @@
 //! needs its own. It lists them page by page (`XPENDING`), takes them over (`XCLAIM`), and reads their
 //! records (`XRANGE`). On a cluster, partitions whose server fails are left for a later exchange.
 //!
+//! Workers of other programs have no lease that would tell whether they are alive. Their entries are claimed
+//! only after the ack timeout, by one of the clean-ups that look for them again.
+//!
 //! In a [`FetchRequest`], `room` is the number of entries to fetch, and `leaving` has the partitions that the
 //! member is about to give up.
 
-use ::redis::cmd;
+use std::time::Duration;
+
+use ::redis::{Value, cmd};
 use backends::{Error, Result, redis_1::Batch};
 
-use super::RedisMember;
+use super::{RedisMember, is_member_name};
 use crate::{
     EntryId, Position, Record,
     backend::{Entry, FetchRequest},
@@ -34,6 +39,9 @@ struct EntryToClaim {
     id: EntryId,
     /// How often it may have been delivered.
     tries: u32,
+    /// For an entry of another program, its idle time when it was listed. The claim fails if that program has
+    /// renewed or acknowledged the entry since.
+    foreign_idle_millis: Option<u64>,
 }
 
 /// Where the claiming continues in a partition.
@@ -208,12 +216,21 @@ impl RedisMember {
             page.cursors.push(Cursor { partition, next_page });
 
             for entry in entries {
+                let foreign_idle_millis = (!is_member_name(&entry.consumer)).then_some(entry.idle_millis);
+                if foreign_idle_millis.is_some_and(|idle| Duration::from_millis(idle) < self.ack_timeout) {
+                    continue;
+                }
+
                 let id = EntryId {
                     partition,
                     position: entry.position,
                 };
                 if let Some(tries) = self.adopt_pending(id, &entry) {
-                    page.entries.push(EntryToClaim { id, tries });
+                    page.entries.push(EntryToClaim {
+                        id,
+                        tries,
+                        foreign_idle_millis,
+                    });
                 }
             }
         }
@@ -257,20 +274,23 @@ impl RedisMember {
         entries: Vec<EntryToClaim>,
         failed: &mut FailedPartitions,
     ) -> Result<Vec<ClaimedEntry>> {
-        // This member owns the partition, so it claims entries however recently they were delivered.
-        const MIN_IDLE_MILLIS: u32 = 0;
-
         let mut batch = Batch::with_capacity(2 * entries.len());
-        for EntryToClaim { id, .. } in &entries {
+        for EntryToClaim {
+            id,
+            foreign_idle_millis,
+            ..
+        } in &entries
+        {
             let key = &self.shared.partition_keys[id.partition as usize];
             let position = id.position.to_string();
 
-            // `JUSTID` leaves the server's count of deliveries as it is.
+            // This member owns the partition, so it claims the entries of other members however recently they
+            // were delivered. `JUSTID` leaves the server's count of deliveries as it is.
             let mut claim = self.command("XCLAIM", id.partition);
             batch.push(
                 claim
                     .arg(&self.name)
-                    .arg(MIN_IDLE_MILLIS)
+                    .arg(foreign_idle_millis.unwrap_or(0))
                     .arg(&position)
                     .arg("JUSTID"),
             );
@@ -282,14 +302,23 @@ impl RedisMember {
         let mut replies = self.shared.send("take", &batch).await?.into_iter();
 
         let mut claimed = Vec::with_capacity(entries.len());
-        for EntryToClaim { id, tries } in entries {
+        for EntryToClaim {
+            id,
+            tries,
+            foreign_idle_millis,
+        } in entries
+        {
             // The replies to `XCLAIM` and `XRANGE`. The range has one record, or none if the entry was
             // deleted.
             let (Some(claim), Some(range)) = (replies.next(), replies.next()) else {
                 break;
             };
 
+            let is_refused = matches!(&claim, Ok(Value::Array(ids)) if ids.is_empty());
             match claim.and(range).map(reply::range) {
+                Ok(Some(range)) if is_refused && foreign_idle_millis.is_some() && !range.is_empty() => {
+                    self.forget_attempts(&[id]);
+                }
                 Ok(Some(mut range)) => {
                     let record = range.pop().map(|(_, record)| record);
                     claimed.push(ClaimedEntry { id, tries, record });

@@ -9,7 +9,10 @@ use streams::{
     inbox::{Id, InboxStore as _},
 };
 use testkit::{Backend, Scratch, Test, Trials, block_on, tests};
-use tokio::time::{Instant, interval};
+use tokio::{
+    runtime::Builder,
+    time::{Instant, interval},
+};
 
 use super::ID;
 
@@ -19,7 +22,51 @@ pub(super) fn trials() -> Trials {
         rows_without_a_time_are_known_and_forgotten_in_the_end,
     ]
     .on(Backend::Disk, Test::setup())
+    .and(
+        tests![|test, _| test(); claims_are_renewed_and_awaited_on_a_runtime_without_timers]
+            .on(Backend::Disk, Test::setup()),
+    )
     .into()
+}
+
+fn claims_are_renewed_and_awaited_on_a_runtime_without_timers() {
+    let scratch = Scratch::new().unwrap();
+
+    Builder::new_current_thread().build().unwrap().block_on(async {
+        let disk = Disk::open(scratch.path()).await.unwrap();
+        let open = async || {
+            let ledger = DiskLedger::open(disk.clone(), "billing").await.unwrap();
+            Inbox::open(Plan::for_rate(100, 0.001).unwrap(), ledger)
+                .await
+                .unwrap()
+        };
+        let (first, second) = (open().await, open().await);
+
+        let end_of_claim = async || {
+            let query = "SELECT expires_at FROM streams_claim";
+            let read = disk.read("test", |connection| {
+                connection.query_row(query, [], |row| row.get::<_, i64>(0))
+            });
+            read.await.unwrap()
+        };
+
+        // The handler lasts until its claim was renewed, and a copy of the message arrives meanwhile.
+        let (begun, has_begun) = tokio::sync::oneshot::channel();
+        let handler = async {
+            let first_end = end_of_claim().await;
+            begun.send(()).unwrap();
+            while end_of_claim().await == first_end {}
+            Ok("first")
+        };
+        let copy = async {
+            has_begun.await.unwrap();
+            second.once(ID, async { Ok("second") }).await
+        };
+
+        let first = first.lease(Duration::from_secs(3));
+        let results = tokio::join!(first.once(ID, handler), copy);
+        assert_eq!((results.0.unwrap(), results.1.unwrap()), (Some("first"), None));
+    });
 }
 
 async fn an_inbox_knows_what_another_handled_after_both_were_opened() {

@@ -92,6 +92,10 @@ impl Stream for InTransaction {
         self.stream.join(group, lease).await
     }
 
+    async fn create_group_at_end(&self, group: &str) -> Result<()> {
+        self.stream.create_group_at_end(group).await
+    }
+
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.stream.waiting(group).await
     }

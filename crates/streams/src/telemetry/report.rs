@@ -1,0 +1,76 @@
+//! [`report_backlog`]: the task that keeps the gauges of a group current. Feature `metrics`.
+
+use std::time::Duration;
+
+use backends::{ErrorKind, Result};
+use tokio::time::sleep;
+
+use super::{DEAD_NOW, describe, set_gauge};
+use crate::{Options, Stream, dead};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Updates the gauges of a group every 10 s, until the stream is closed. Feature `metrics`.
+///
+/// Spawn it in any process, because it needs no consumer. Pass the options of the group's consumers, from which
+/// it takes the stream for dead letters. While a backend fails, the gauges keep their last values. Cancel safe.
+///
+/// | gauge | value |
+/// |---|---|
+/// | `patterns.streams.waiting` | the records that the group has not handled |
+/// | `patterns.streams.oldest_waiting_seconds` | the age of the oldest of them, since this handle of the stream first saw it |
+/// | `patterns.streams.dead_now` | the letters in the stream for dead letters, including those of other groups that share it |
+///
+/// ```
+/// use streams::{Consumer, Memory, Options};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> streams::Result<()> {
+/// let orders = Memory::new("orders");
+/// let options = Options::new().dead_letters(Memory::new("orders.dead"));
+///
+/// tokio::spawn(streams::report_backlog(orders.clone(), "billing", options.clone()));
+/// let billing = Consumer::join(&orders, "billing", options).await?;
+/// # Ok(())
+/// # }
+/// ```
+pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, options: Options) {
+    let group = group.into();
+    describe();
+
+    loop {
+        // The stream sets the gauges of its backlog itself.
+        let waiting = stream.waiting(&group).await;
+        if waiting
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Closed)
+        {
+            return;
+        }
+        let dead = report_dead(&stream, &group, &options).await;
+
+        if let Err(error) = waiting.and(dead) {
+            #[cfg(feature = "tracing")]
+            tracing::warn!(
+                target: "patterns.streams", stream = stream.name(), group, %error,
+                "the backlog of a group cannot be measured"
+            );
+            drop(error);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn report_dead(stream: &impl Stream, group: &str, options: &Options) -> Result<()> {
+    if let Some(letters) = &options.dead_letters {
+        let count = letters.waiting(dead::GROUP).await?;
+        set_gauge(
+            DEAD_NOW,
+            stream.capability().backend,
+            stream.name(),
+            group,
+            count as f64,
+        );
+    }
+    Ok(())
+}
