@@ -308,7 +308,7 @@ impl<Store: InboxStore> Inbox<Store> {
                 // The claim has ended before its reply came, so another inbox may have the message. One more
                 // request tells. With a store that is always slower than the lease, no further one would.
                 Claim::Acquired if Instant::now() >= usable_until(sent_at, self.lease) && !was_late => {
-                    was_late = true
+                    was_late = true;
                 }
                 claim => return Ok(claim),
             }

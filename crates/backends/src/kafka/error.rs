@@ -72,6 +72,11 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
             )
         }
         Code::TopicAlreadyExists => (Kind::Conflict, Retry::Never, "the topic exists"),
+        Code::InconsistentGroupProtocol => (
+            Kind::Conflict,
+            Retry::Never,
+            "the group has consumers with another assignor: stop them",
+        ),
         Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => {
             (Kind::Conflict, Retry::Never, "a newer producer took over")
         }

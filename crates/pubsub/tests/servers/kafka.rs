@@ -49,6 +49,7 @@ pub(crate) fn trials() -> Trials {
         topics::what_is_no_longer_kept_is_told,
         records::a_few_under_way_are_enough,
         members::a_group_begins_once,
+        members::a_group_with_another_assignor_fails_health_until_it_is_free,
         members::an_existing_group_is_taken_over_by_its_id,
         members::a_group_has_offsets_from_its_first_message_on,
         members::a_group_that_was_away_misses_nothing,

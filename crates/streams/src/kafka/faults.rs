@@ -42,10 +42,13 @@ impl Faults {
         }
     }
 
-    /// Clears an error of the group: the member has received partitions.
-    pub(super) fn clear_group_error(&self) {
-        let mut fault = self.0.lock();
-        fault.take_if(|fault| fault.location.is_none());
+    /// Clears an error of the group after an assignment. One without partitions shows only that the group has
+    /// admitted the member, because a member without the permission to read gets that too.
+    pub(super) fn clear_group_error(&self, has_partitions: bool) {
+        let is_over = |code| has_partitions || code == Code::InconsistentGroupProtocol;
+        self.0
+            .lock()
+            .take_if(|fault| fault.location.is_none() && is_over(fault.code));
     }
 }
 

@@ -236,9 +236,7 @@ impl KafkaMember {
         }
 
         // An assignment shows that the group works again.
-        if !self.assigned.is_empty() {
-            self.faults.clear_group_error();
-        }
+        self.faults.clear_group_error(!self.assigned.is_empty());
         Ok(())
     }
 

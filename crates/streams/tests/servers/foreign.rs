@@ -11,8 +11,10 @@ use streams::{
     Consumer, Delivery, ErrorKind, KafkaStream, Options, PostgresStream, Record, RedisStream, Stream,
     backend::FetchRequest,
 };
-use testkit::{Backend, Failed, RedisServer, Scratch, Test, Trials, block_on_cores, tests, unique};
-use tokio::{task::block_in_place, time::timeout};
+use testkit::{
+    Backend, Failed, RedisServer, Scratch, Test, Trials, block_on_cores, eventually, tests, unique,
+};
+use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 use tracing::instrument::WithSubscriber as _;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -220,9 +222,26 @@ async fn an_existing_group_is_taken_over_by_its_id(url: &str) -> Result<(), Fail
         (1, 2)
     );
 
+    // While a consumer with another assignor is in the group, ours is refused, and says so.
+    let mut config = kafka.client_config();
+    config.set("group.id", &id).set("enable.auto.commit", "false");
+    let running: BaseConsumer = config.set("partition.assignment.strategy", "range").create()?;
+    running.subscribe(&[&name])?;
+    let has_read = || matches!(running.poll(Duration::from_millis(100)), Some(Ok(_)));
+    block_in_place(|| eventually(TIMEOUT, "the former consumer reads", has_read));
+
     let consumer = Consumer::join(&stream, "billing", Options::new().start_at_end()).await?;
+    block_in_place(|| {
+        eventually(TIMEOUT, "the refusal", || {
+            let health = Handle::current().block_on(stream.health());
+            health.is_err_and(|error| error.to_string().contains("another assignor"))
+        });
+        drop(running);
+    });
+
     let delivery = take_one(&consumer).await?;
     assert_eq!(delivery.payload(), "waiting");
+    stream.health().await?;
     consumer.try_ack(&delivery)?;
     consumer.close().await?;
 

@@ -88,6 +88,11 @@ impl Poller {
 
     /// Reports a gap to the selected subscriptions, if they may match messages of the faulty topic.
     fn report_fault(&self, fault: &Fault, is_selected: impl Fn(&Pattern) -> bool) {
+        // A member that its group does not admit yet misses nothing, because the other members get the messages.
+        if fault.code == Code::InconsistentGroupProtocol {
+            return;
+        }
+
         // The stem is the tokens with which all messages of the Kafka topic begin. Without one, any pattern
         // may be affected.
         let stem = self.names.stem(&fault.topic);

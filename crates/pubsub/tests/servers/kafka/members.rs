@@ -23,7 +23,7 @@ use rdkafka::{
     consumer::{BaseConsumer, CommitMode, Consumer as _},
 };
 use testkit::{Failed, eventually, unique};
-use tokio::{task::block_in_place, time::timeout};
+use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 
 use super::{
     brokers::{TIMEOUT, connect},
@@ -421,5 +421,42 @@ pub(crate) async fn a_member_that_joins_takes_over_without_repeating(url: &str) 
     assert!(numbers.into_iter().eq(0..COUNT), "some came twice");
     bus.close().await?;
     other.close().await?;
+    clean(url, &prefix).await
+}
+
+/// No message is lost while the member waits, so it gets no gap.
+pub(crate) async fn a_group_with_another_assignor_fails_health_until_it_is_free(
+    url: &str,
+) -> Result<(), Failed> {
+    let prefix = format!("{}.", unique("members"));
+    let bus = connect(url, builder(&prefix).partitions(1)).await?;
+    publish(&bus, 0).await?;
+
+    let id = unique("billing");
+    let topic = format!("{prefix}numbers");
+    let mut config = client(url);
+    config.set("group.id", &id).set("enable.auto.commit", "false");
+    let former: BaseConsumer = config.set("partition.assignment.strategy", "range").create()?;
+    let mut offsets = TopicPartitionList::new();
+    offsets.add_partition_offset(&topic, 0, Offset::Offset(0))?;
+    block_in_place(|| former.commit(&offsets, CommitMode::Sync))?;
+    former.subscribe(&[&topic])?;
+    let has_read = || matches!(former.poll(Duration::from_millis(100)), Some(Ok(_)));
+    block_in_place(|| eventually(TIMEOUT, "the former consumer reads", has_read));
+
+    let mut member = bus
+        .subscribe(&"numbers.*".parse()?, Options::new().group_id(&*id))
+        .await?;
+    block_in_place(|| {
+        eventually(TIMEOUT, "the refusal", || {
+            let health = Handle::current().block_on(bus.health());
+            health.is_err_and(|error| error.kind() == pubsub::ErrorKind::Conflict)
+        });
+        drop(former);
+    });
+
+    assert_eq!(receive(&mut member).await?.payload(), "0");
+    drop(member);
+    bus.close().await?;
     clean(url, &prefix).await
 }
