@@ -23,7 +23,10 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 async fn only_a_new_group_starts_at_the_end(fixture: Fixture) {
+    // Another group keeps the first records.
+    expect_ok(fixture.join("early").await.close().await);
     fixture.append(keys(3, 3)).await;
+
     let at_end = || options().start_at_end();
     let late = match Consumer::join(&fixture.stream, "late", at_end()).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => return,
@@ -35,6 +38,7 @@ async fn only_a_new_group_starts_at_the_end(fixture: Fixture) {
     assert_eq!(expect_ok(fixture.other.waiting("late").await), 0);
     fixture.append(keys(20, 10)).await;
     assert_eq!(expect_ok(fixture.other.waiting("late").await), 20);
+    assert_eq!(expect_ok(fixture.other.waiting("early").await), 23);
 
     let late = expect_ok(Consumer::join(&fixture.other, "late", at_end()).await);
     assert_eq!(handle(&late, 20).await, expected(20, 10));
