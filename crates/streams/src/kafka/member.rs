@@ -236,9 +236,7 @@ impl KafkaMember {
         }
 
         // An assignment shows that the group works again.
-        if !self.assigned.is_empty() {
-            self.faults.clear_group_error();
-        }
+        self.faults.clear_group_error(!self.assigned.is_empty());
         Ok(())
     }
 
@@ -629,7 +627,7 @@ fn send_commits(
 }
 
 /// Whether the brokers have refused a commit because the group has changed, or is changing.
-fn is_fenced(error: &KafkaError) -> bool {
+pub(super) fn is_fenced(error: &KafkaError) -> bool {
     matches!(
         error.rdkafka_error_code(),
         Some(
