@@ -35,6 +35,8 @@ impl Telemetry {
     /// For a new circuit, which is closed. `name` is empty if it has none.
     pub(crate) fn new(name: &std::sync::Arc<str>) -> Self {
         #[cfg(feature = "metrics")]
+        register(name);
+        #[cfg(feature = "metrics")]
         states::move_circuit(name, None, Some(crate::State::Closed));
         let _ = name;
 
@@ -66,15 +68,7 @@ impl Telemetry {
 
     #[cfg(feature = "metrics")]
     fn count_change(&self, event: &Event) {
-        use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
-
-        let labels = [
-            (BACKEND, "memory"),
-            (OP, "change"),
-            (OUTCOME, states::label(event.to)),
-            (NAME, &*self.name),
-        ];
-        count("patterns.circuit_breaker.changes", &labels, 1);
+        count_changes(&self.name, event.to, 1);
         states::move_circuit(&self.name, Some(event.from), Some(event.to));
     }
 
@@ -109,6 +103,41 @@ impl Telemetry {
     pub(crate) fn dropped(&self, state: crate::State) {
         states::move_circuit(&self.name, Some(state), None);
     }
+}
+
+/// Describes the metrics, and starts the changes at zero so that an alert sees the first time a circuit opens.
+#[cfg(feature = "metrics")]
+fn register(name: &str) {
+    use backends::telemetry::kit::{describe_counter, describe_gauge};
+
+    use crate::State;
+
+    describe_counter(
+        "patterns.circuit_breaker.calls",
+        "Calls through a circuit, by their outcome",
+    );
+    describe_counter(
+        "patterns.circuit_breaker.changes",
+        "Changes of a circuit, by its new state",
+    );
+    describe_gauge("patterns.circuit_breaker.circuits", "Circuits in each state");
+
+    for state in [State::Closed, State::Open, State::HalfOpen] {
+        count_changes(name, state, 0);
+    }
+}
+
+#[cfg(feature = "metrics")]
+fn count_changes(name: &str, to: crate::State, changes: u64) {
+    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
+
+    let labels = [
+        (BACKEND, "memory"),
+        (OP, "change"),
+        (OUTCOME, states::label(to)),
+        (NAME, name),
+    ];
+    count("patterns.circuit_breaker.changes", &labels, changes);
 }
 
 /// The counter of the calls with this outcome through the circuits called `name`.

@@ -224,3 +224,18 @@ fn callers_say_what_counts() {
 
     assert_eq!(breaker.stats().ignored, 3);
 }
+
+#[cfg(feature = "tokio")]
+#[tokio::test(start_paused = true)]
+async fn a_circuit_on_the_clock_of_tokio_follows_paused_time() {
+    let builder = CircuitBreaker::builder().consecutive_failures(1);
+    let breaker = builder.build_with(circuit_breaker::TokioClock::new()).unwrap();
+    breaker.call(|| Err::<(), _>("down")).unwrap_err();
+
+    let interval = breaker.try_acquire().unwrap_err().retry_after;
+    tokio::time::advance(interval / 2).await;
+    assert!(breaker.try_acquire().is_err());
+
+    tokio::time::advance(interval).await;
+    assert_eq!(breaker.call(|| Ok::<_, ()>(42)), Ok(42));
+}

@@ -88,3 +88,19 @@ fn the_state_of_each_circuit_is_a_gauge() {
         assert_eq!(circuits(), gauges(0., 0.));
     });
 }
+
+#[test]
+fn a_new_circuit_has_described_counters_at_zero() {
+    let recorder = DebuggingRecorder::new();
+    let snapshotter = recorder.snapshotter();
+    let _circuit = metrics::with_local_recorder(&recorder, || build(CircuitBreaker::builder().name("new")));
+
+    let snapshot = snapshotter.snapshot().into_vec();
+    assert!(
+        snapshot.iter().all(|(_, _, help, _)| help.is_some()),
+        "{snapshot:?}"
+    );
+
+    let changes = values(&snapshotter, "patterns.circuit_breaker.changes");
+    assert_eq!(changes.get("change open new"), Some(&DebugValue::Counter(0)));
+}
