@@ -33,6 +33,9 @@ pub struct Direct<C = PreciseClock> {
     limit: Limit,
     clock: C,
     cell: StateCell,
+    /// Has one permit, which the first of the waiting callers holds.
+    #[cfg(feature = "wait")]
+    pub(crate) turn: tokio::sync::Semaphore,
 }
 
 enum StateCell {
@@ -56,7 +59,13 @@ impl<C: Clock> Direct<C> {
             Some(bucket) => StateCell::Word(bucket, AtomicU64::new(0)),
             None => StateCell::Locked(Mutex::default()),
         };
-        Self { limit, clock, cell }
+        Self {
+            limit,
+            clock,
+            cell,
+            #[cfg(feature = "wait")]
+            turn: tokio::sync::Semaphore::new(1),
+        }
     }
 
     /// Whether a request of cost 1 may go ahead. Under a leaky bucket as a queue it may have to wait first:
@@ -155,6 +164,38 @@ impl<C: Clock> Direct<C> {
     #[inline(always)]
     fn now(&self) -> u64 {
         self.clock.now().as_micros()
+    }
+}
+
+#[cfg(feature = "wait")]
+impl<C: Clock> Direct<C> {
+    /// Decides on a peek, or takes the whole cost of any other request.
+    pub(crate) fn decide(&self, request: crate::Request) -> Result<crate::Response> {
+        let at = self.now();
+        let (decision, cost) = match request {
+            crate::Request::Peek(cost) if cost > 0 => (self.peek(at, cost), 0),
+            _ => (self.try_acquire(request.cost())?, request.cost()),
+        };
+
+        let taken = if decision.is_allowed() { cost } else { 0 };
+        Ok(crate::Response { decision, taken, at })
+    }
+
+    /// Gives back the position of a request in a leaky bucket as a queue, whose state is never a word.
+    pub(crate) fn leave_queue(&self, cost: u32, taken_at: u64) {
+        if let StateCell::Locked(state) = &self.cell {
+            self.limit.refund(&mut state.lock(), self.now(), taken_at, cost);
+        }
+    }
+
+    fn peek(&self, now: u64, cost: u32) -> Decision {
+        match &self.cell {
+            // Taking from a copy gives the decision, and leaves the state unchanged.
+            StateCell::Word(bucket, word) => {
+                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), now, cost)
+            }
+            StateCell::Locked(state) => self.limit.peek(&state.lock(), now, cost),
+        }
     }
 }
 

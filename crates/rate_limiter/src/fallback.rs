@@ -15,12 +15,11 @@ use std::{
 
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
-use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use self::deadline::Deadline;
 use crate::{
-    Capability, Decision, Limit, Memory, Quota, QuotaError, Request, Response, Store, rule::capped_micros,
+    Capability, Decision, Limit, Memory, Request, Response, Store, rule::capped_micros, store::Remaining,
     telemetry,
 };
 
@@ -50,12 +49,27 @@ pub enum OnStoreError {
     },
 }
 
+impl OnStoreError {
+    /// The label `policy` in metrics.
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Deny => "deny",
+            Self::Local { .. } => "local",
+        }
+    }
+}
+
 /// A store that responds even while the store behind it does not.
 ///
 /// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A
 /// key that has used a third of its local share is refused a third of its quota, until the local tokens have
 /// flowed in again. Other keys have their whole quota. With several parts, the one with the fewest tokens
 /// left counts.
+///
+/// **Tolerance.** While the store responds and no outage counts any more, the decisions are those of the store.
+/// An outage can add at most the local share to what a key gets in each process. During it, refunds fail, and a
+/// reset refills only the local share and returns an error.
 ///
 /// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s.
 /// [`health`](Store::health) fails until the store decides again, or until 5 s after the last of them.
@@ -76,8 +90,6 @@ pub struct Fallback<S, C = PreciseClock> {
     deadline: Deadline,
     /// The tokens that each key has taken from its share during outages.
     local: Memory<Vec<u8>, Limit, C>,
-    /// A cache of limits, each with its share: the fraction of it that this process enforces.
-    shares: Mutex<Vec<(Limit, Limit)>>,
     /// When the store is tried again, in microseconds; 0 while the store responds.
     next_attempt: AtomicU64,
     /// Pause between attempts, in microseconds.
@@ -90,6 +102,14 @@ pub struct Fallback<S, C = PreciseClock> {
     next_warning: AtomicU64,
     /// Whether a warning was logged since the store last responded.
     has_warned: AtomicBool,
+}
+
+/// The permission to call the store.
+#[derive(Clone, Copy)]
+struct Attempt {
+    deadline: Duration,
+    /// Whether the store was already down.
+    is_probe: bool,
 }
 
 /// Settings of a [`Fallback`].
@@ -177,6 +197,10 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
 
+        let backend = store.capability().backend;
+        telemetry::count_store_errors(backend, 0);
+        telemetry::count_local_decisions(backend, self.on_error.label(), 0);
+
         Ok(Fallback {
             store,
             on_error: self.on_error,
@@ -186,7 +210,6 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
                 .max_keys(self.max_keys)
                 .build()?,
             clock: self.clock,
-            shares: Mutex::default(),
             next_attempt: AtomicU64::new(0),
             pause: AtomicU64::new(capped_micros(FIRST_PAUSE.as_micros())),
             last_down: AtomicU64::new(0),
@@ -219,12 +242,15 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         self.clock.now().as_micros() + 1
     }
 
-    /// How long a request may wait for the store; `None` if it is decided locally. While the store is down, only
-    /// the first request after each pause probes it.
-    fn claim_attempt(&self) -> Option<Duration> {
+    /// Returns `None` if a request is decided locally. While the store is down, only the first request after
+    /// each pause probes it.
+    fn claim_attempt(&self) -> Option<Attempt> {
         let next_attempt = self.next_attempt.load(Ordering::Relaxed);
         if next_attempt == 0 {
-            return Some(self.deadline.current());
+            return Some(Attempt {
+                deadline: self.deadline.current(),
+                is_probe: false,
+            });
         }
 
         let now = self.now();
@@ -238,7 +264,10 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         self.next_attempt
             .compare_exchange(next_attempt, now + pause, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
-            .then_some(deadline)
+            .then_some(Attempt {
+                deadline,
+                is_probe: true,
+            })
     }
 
     /// The share of `limit`, if what was granted under it during an outage still counts.
@@ -253,24 +282,30 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         if last_down == 0 || self.now() > last_down.saturating_add(refill_micros(limit)) {
             return Ok(None);
         }
-        self.share(limit, fraction).map(Some)
+        share(limit, fraction).map(Some)
     }
 
     /// Sends the request to the store. `None` if the store is down or too slow.
-    async fn try_store(&self, key: &[u8], limit: &Limit, request: Request) -> Option<Result<Response>> {
-        let deadline = self.claim_attempt()?;
+    async fn try_store(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Option<Result<Response>> {
+        let Attempt { deadline, is_probe } = self.claim_attempt()?;
         let started = Instant::now();
 
-        match timeout(deadline, self.store.ask(key, limit, request)).await {
+        match timeout(deadline, self.store.ask_by_part(key, limit, request, parts)).await {
             Ok(Ok(response)) => {
                 self.record_response(started.elapsed());
                 return Some(Ok(response));
             }
             Ok(Err(error)) if !is_outage(&error) => return Some(Err(error)),
-            Ok(Err(error)) => self.record_failure(&error),
+            Ok(Err(error)) => self.record_failure(&error, is_probe),
             Err(_) => {
                 self.deadline.record_timeout(deadline, self.now());
-                self.record_failure(&format_args!("no response within {deadline:?}"));
+                self.record_failure(&format_args!("no response within {deadline:?}"), is_probe);
             }
         }
         None
@@ -301,28 +336,23 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             .unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, BACKEND, op, "no response in time")))
     }
 
-    /// Marks the store as down, and doubles the pause before the next attempt.
-    fn record_failure(&self, cause: &dyn fmt::Display) {
+    /// Marks the store as down. Only a failed probe doubles the pause, because all requests that are in flight
+    /// during one stall fail together.
+    fn record_failure(&self, cause: &dyn fmt::Display, is_probe: bool) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        #[cfg(feature = "metrics")]
-        {
-            use backends::telemetry::{self, metrics};
-
-            let backend = self.store.capability().backend;
-            metrics::counter!("patterns.rate_limiter.store_errors", telemetry::BACKEND => backend)
-                .increment(1);
-        }
+        telemetry::count_store_errors(self.store.capability().backend, 1);
 
         let now = self.now();
-        let pause = self.pause.load(Ordering::Relaxed);
         self.last_down.fetch_max(now, Ordering::Relaxed);
+
+        let mut pause = self.pause.load(Ordering::Relaxed);
+        if is_probe {
+            pause = (2 * pause).min(capped_micros(MAX_PAUSE.as_micros()));
+            self.pause.store(pause, Ordering::Relaxed);
+        }
         if self.next_attempt.swap(now + pause, Ordering::Relaxed) == 0 {
             self.deadline.record_outage(now);
         }
-        self.pause.store(
-            (2 * pause).min(capped_micros(MAX_PAUSE.as_micros())),
-            Ordering::Relaxed,
-        );
 
         self.warn_if_due(cause, now);
     }
@@ -345,9 +375,16 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     }
 
     /// Decides without the store, as `on_error` says.
-    fn decide_locally(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+    fn decide_locally(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         let now = self.now();
-        self.count_local_decision();
+        self.decided_here.fetch_add(1, Ordering::Relaxed);
+        telemetry::count_local_decisions(self.store.capability().backend, self.on_error.label(), 1);
         self.last_down.fetch_max(now, Ordering::Relaxed);
 
         // A peek only asks, and takes no tokens.
@@ -363,28 +400,33 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                 taken,
                 at: now,
             }),
-            OnStoreError::Deny => {
-                let next_attempt = self.next_attempt.load(Ordering::Relaxed);
-                // The caller may try again when the store is probed next.
-                let retry_after = Duration::from_micros(next_attempt.saturating_sub(now).max(1));
-                Ok(Response::denied(retry_after, now))
-            }
+            OnStoreError::Deny => Ok(self.denial_until_probe(now)),
             OnStoreError::Local { fraction } => {
-                self.local.try_decide(key, &self.share(limit, fraction)?, request)
+                let share = share(limit, fraction)?;
+                let mut response = self.local.try_decide(key, &share, request)?;
+                if let Some(parts) = parts {
+                    *parts = self.local.remaining(key, &share);
+                }
+
+                // A cost that exceeds only the share fits again when the store is back.
+                if let Decision::NeverFits { burst: max_cost } = &mut response.decision {
+                    *max_cost = burst(limit);
+                    if u64::from(request.cost()) <= *max_cost {
+                        return Ok(self.denial_until_probe(now));
+                    }
+                }
+                Ok(response)
             }
         }
     }
 
-    fn count_local_decision(&self) {
-        self.decided_here.fetch_add(1, Ordering::Relaxed);
-
-        let policy = match self.on_error {
-            OnStoreError::Allow => "allow",
-            OnStoreError::Deny => "deny",
-            OnStoreError::Local { .. } => "local",
-        };
-
-        telemetry::count_local_decision(self.store.capability().backend, policy);
+    /// Tells the caller to try again when the store is probed next.
+    fn denial_until_probe(&self, now: u64) -> Response {
+        let next_attempt = self.next_attempt.load(Ordering::Relaxed);
+        Response::denied(
+            Duration::from_micros(next_attempt.saturating_sub(now).max(1)),
+            now,
+        )
     }
 
     /// Corrects a response of the store, which does not know what was granted while it was down. If `key` has
@@ -460,35 +502,6 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             },
         )
     }
-
-    /// The *share* of `limit`: the fraction of it that this process enforces. It has the name of `limit`.
-    fn share(&self, limit: &Limit, fraction: f64) -> Result<Limit> {
-        /// A service usually has a few limits. With more than this, the oldest share is dropped from the
-        /// cache.
-        const MAX_CACHED: usize = 64;
-
-        let mut shares = self.shares.lock();
-        if let Some((_, share)) = shares.iter().find(|(cached, _)| cached == limit) {
-            // The cache has shares without names, so the name is added each time.
-            return Ok(share.clone().or_named_as(Some(limit)));
-        }
-
-        let share = scale_limit(limit, fraction).map_err(|error| {
-            Error::new(
-                ErrorKind::Config,
-                BACKEND,
-                "acquire",
-                format!("no such part of the limit: {error}"),
-            )
-        })?;
-
-        if shares.len() >= MAX_CACHED {
-            shares.remove(0);
-        }
-
-        shares.push((limit.clone(), share.clone()));
-        Ok(share.or_named_as(Some(limit)))
-    }
 }
 
 impl<S: Store, C: Clock> Store for Fallback<S, C> {
@@ -497,15 +510,34 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        let Some(response) = self.try_store(key, limit, request).await else {
+        self.ask_by_part(key, limit, request, None).await
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        mut parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        let Some(result) = self.try_store(key, limit, request, parts.as_deref_mut()).await else {
             // The store is known to be down, or has just failed.
-            return self.decide_locally(key, limit, request);
+            return self.decide_locally(key, limit, request, parts);
         };
 
-        match self.share_after_outage(limit)? {
-            Some(share) => self.hold_back(key, limit, &share, request, response?).await,
-            None => response,
+        let response = result?;
+        let Some(share) = self.share_after_outage(limit)? else {
+            return Ok(response);
+        };
+
+        let corrected = self.hold_back(key, limit, &share, request, response).await?;
+        if corrected != response
+            && let Some(parts) = parts
+        {
+            // They include the tokens that are held back.
+            parts.clear();
         }
+        Ok(corrected)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -540,21 +572,14 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 }
 
-/// `limit` with a fraction of the tokens and of the burst of each part, and at least one.
-fn scale_limit(limit: &Limit, fraction: f64) -> Result<Limit, QuotaError> {
-    let scale = |tokens: u64| ((tokens as f64 * fraction) as u64).max(1);
-
-    let mut parts = Vec::new();
-    for part in limit.parts() {
-        let quota = part.quota();
-        let scaled = Quota::new(scale(quota.tokens()), quota.period())?.with_burst(scale(quota.burst()))?;
-        parts.push(Limit::new(part.algorithm(), scaled)?);
-    }
-
-    match parts.len() {
-        1 => Ok(parts.remove(0)),
-        _ => Limit::all_of(parts),
-    }
+/// The *share* of `limit`: a fraction of the tokens and of the burst of each part, and at least one. It has the
+/// name of `limit`.
+fn share(limit: &Limit, fraction: f64) -> Result<Limit> {
+    let share = limit.scaled(|tokens| ((tokens as f64 * fraction) as u64).max(1));
+    share.map_err(|error| {
+        let message = format!("no such part of the limit: {error}");
+        Error::new(ErrorKind::Config, BACKEND, "acquire", message)
+    })
 }
 
 /// The burst of `limit`, times the fraction of its local `share` that a key has used, rounded up.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use backends::{Backend, Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 
-use crate::{DynStore, Limit, Memory, ParseQuotaError, RateLimiter};
+use crate::{DynStore, Limit, Memory, ParseQuotaError, RateLimiter, telemetry};
 
 /// A limiter in the memory of this process, as [`RateLimiter::keyed`] returns it.
 pub type KeyedLimiter<K = String, C = PreciseClock> = RateLimiter<Memory<K, Limit, C>>;
@@ -73,7 +73,10 @@ impl SharedLimiter {
     /// A dropped call may have created the table.
     pub async fn open(backend: &Backend, name: &str, limit: &str) -> Result<Self> {
         let limit = parse(limit)?.named(name);
-        Ok(Self::new(crate::open(backend, name).await?, limit))
+        let limiter = Self::new(crate::open(backend, name).await?, limit);
+
+        telemetry::register_failures(limiter.capability().backend, limiter.limit());
+        Ok(limiter)
     }
 }
 

@@ -18,7 +18,10 @@ use self::{
     fetch::Fetch,
     leases::{Leases, Lookup, MAX_BATCH_WAITS},
 };
-use crate::{Capability, Decision, Limit, Request, Response, Store, store::no_cost};
+use crate::{
+    Capability, Decision, Limit, Request, Response, Store,
+    store::{Remaining, no_cost},
+};
 
 mod fetch;
 mod leases;
@@ -39,6 +42,19 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
     ///
     /// A dropped call may have taken permits. They are replaced as the quota refills.
     fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> impl Future<Output = Result<Response>> + Send;
+
+    /// Leases as [`lease`](PermitSource::lease) does. `parts` is that of [`Store::ask_by_part`].
+    #[doc(hidden)]
+    fn lease_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        max: u32,
+        parts: &mut Vec<Remaining>,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        let _ = parts;
+        self.lease(key, limit, max)
+    }
 
     /// Gives back `permits` that were taken at `taken_at`, which is [`Response::at`].
     ///
@@ -63,6 +79,17 @@ impl<S: Store> PermitSource for S {
         self.ask(key, limit, Request::TakeUpTo(max)).await
     }
 
+    async fn lease_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        max: u32,
+        parts: &mut Vec<Remaining>,
+    ) -> Result<Response> {
+        self.ask_by_part(key, limit, Request::TakeUpTo(max), Some(parts))
+            .await
+    }
+
     async fn give_back(&self, key: &[u8], limit: &Limit, permits: u32, taken_at: u64) -> Result<()> {
         self.refund(key, limit, permits, taken_at).await
     }
@@ -73,9 +100,12 @@ impl<S: Store> PermitSource for S {
 /// Needs a Tokio runtime: requests to the source run in background tasks, so that a dropped request loses no
 /// permits.
 ///
-/// A request that costs more than a batch goes to the source directly. Once the source has no permits left,
-/// requests are denied locally for the time in which a batch refills, so a token may wait for that long
-/// before it is granted. [`Decision::Allowed`] reports what remains of the lease, not of the quota.
+/// A request that costs more than a batch goes to the source directly. [`Decision::Allowed`] reports what
+/// remains of the lease, not of the quota, and `acquire_up_to` gets at most that.
+///
+/// **Tolerance.** A process is at most one [lease](LeaseBuilder::lease_duration) late. For that long, it may
+/// repeat a denial, grant permits of its batch, and send the header fields of its last batch, although a new
+/// period has begun, the limit was edited, or another process has reset the key or given tokens back.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter, Store, lease::Leased};
@@ -274,6 +304,16 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        self.ask_by_part(key, limit, request, None).await
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         // A request that costs more than a batch goes to the source. A batch is at least one permit, so the
         // usual cost of 1 needs no check.
         let is_too_large = match request {
@@ -286,13 +326,19 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
         let max_waits = if is_too_large { 0 } else { MAX_BATCH_WAITS };
         for _ in 0..max_waits {
             match self.lookup(key, limit, request)? {
-                Lookup::Decided(response) => return Ok(response),
+                Lookup::Decided(response) => {
+                    if let Some(parts) = parts {
+                        *parts =
+                            with_lease_key(key, limit, |lease_key| self.shared.leases.remaining(lease_key));
+                    }
+                    return Ok(response);
+                }
                 Lookup::Miss => break,
                 Lookup::InProgress(wait) => wait.finished().await?,
             }
         }
 
-        let response = self.shared.source.ask(key, limit, request).await?;
+        let response = self.shared.source.ask_by_part(key, limit, request, parts).await?;
         self.shared.leases.count_direct(response.taken);
         Ok(response)
     }
@@ -300,16 +346,26 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         let now = self.shared.clock.now().as_micros();
         let leases = &self.shared.leases;
-        let is_back_in_lease = with_lease_key(key, limit, |lease_key| leases.put_back(lease_key, now, cost))?;
-        if is_back_in_lease {
-            return Ok(());
+
+        // More than a batch has come from the source directly, where the next such request looks for it.
+        let is_back_in_lease = cost <= self.shared.batch_limit(limit)
+            && with_lease_key(key, limit, |lease_key| {
+                leases.put_back(lease_key, now, cost, taken_at)
+            })?;
+        if !is_back_in_lease {
+            self.shared.source.refund(key, limit, cost, taken_at).await?;
+            with_lease_key(key, limit, |lease_key| leases.end_denial(lease_key));
         }
-        self.shared.source.refund(key, limit, cost, taken_at).await
+        Ok(())
     }
 
     async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
         self.shared.leases.check_open("reset")?;
-        self.shared.source.reset_key(key, limit).await?;
+
+        // A reset that fails may still have had an effect, such as on the local share of a fallback.
+        let result = self.shared.source.reset_key(key, limit).await;
+        with_lease_key(key, limit, |lease_key| self.shared.leases.end_denial(lease_key));
+        result?;
 
         // The leases of other processes end by themselves.
         with_lease_key(key, limit, |lease_key| self.shared.leases.reset(lease_key));
@@ -376,15 +432,15 @@ fn with_lease_key<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T
     f(&buffer[..len])
 }
 
-/// The name of a limit, or a hash of its quotas.
+/// The name of a limit, or a hash with its quotas if these have separate states.
 #[inline]
 fn limit_id(limit: &Limit) -> u64 {
     // `name` is the hash of the name, or 0 if there is none.
-    if limit.name() != 0 {
+    if limit.name() != 0 && !limit.is_sized() {
         return limit.name();
     }
 
-    let mut limit_id = 0_u64;
+    let mut limit_id = limit.name();
     for part in limit.parts() {
         let quota = part.quota();
         let algorithm = part.algorithm() as u64;

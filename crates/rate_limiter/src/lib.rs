@@ -12,6 +12,7 @@
 //! [`fixed_window.rs`]: ../src/rate_limiter/fixed_window.rs.html
 //! [`leaky_bucket.rs`]: ../src/rate_limiter/leaky_bucket.rs.html
 //! [`Limit`]: crate::Limit
+//! [`Plan`]: crate::Plan
 //! [`RateLimiter`]: crate::RateLimiter
 //! [`sliding_window_counter.lua`]: #files-in-the-repository
 //! [`sliding_window_counter.rs`]: ../src/rate_limiter/sliding_window_counter.rs.html
@@ -24,7 +25,7 @@
 //! [`token_bucket.lua`]: #files-in-the-repository
 //!
 // The examples of the README need these features.
-#![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower")), doc = include_str!("../README.md"))]
+#![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower", feature = "wait")), doc = include_str!("../README.md"))]
 //!
 //! ## How a request travels
 //!
@@ -70,7 +71,7 @@ mod limit;
 mod limiter;
 mod memory;
 mod open;
-#[cfg(any(feature = "conformance", feature = "tower"))]
+mod plan;
 mod plans;
 #[cfg(feature = "postgres")]
 mod postgres;
@@ -117,6 +118,7 @@ pub use limit::{Limit, Part};
 pub use limiter::RateLimiter;
 pub use memory::{Memory, MemoryBuilder, OnFull, Stats};
 pub use open::open;
+pub use plan::Plan;
 pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
 pub use reservation::{Refusal, Reservation};
@@ -124,3 +126,5 @@ pub use reservation::{Refusal, Reservation};
 #[doc(hidden)]
 pub use store::{BatchStore, Capability};
 pub use store::{DynStore, Request, Response, Store};
+#[cfg(feature = "wait")]
+pub use wait::KeyedWait;

@@ -15,12 +15,14 @@ use crate::{
     rule::{into_allowed, take_unpacked},
     sliding_window_counter::SlidingWindowCounter,
     sliding_window_log::SlidingWindowLog,
+    store::Remaining,
     token_bucket::TokenBucket,
     window::Period,
 };
 
-#[cfg(any(feature = "conformance", feature = "tower"))]
 mod plan;
+#[cfg(feature = "fallback")]
+mod share;
 mod state;
 pub(crate) mod stored;
 mod text;
@@ -57,7 +59,6 @@ pub struct Limit {
     #[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only metrics show it"))]
     label: Option<Arc<str>>,
     /// `Some` for the limit of a plan.
-    #[cfg(any(feature = "conformance", feature = "tower"))]
     plan: Option<Arc<plan::PlanLimits>>,
 }
 
@@ -113,10 +114,6 @@ enum Parts {
     One(Part),
     All(Box<[Part]>),
     /// A named limit whose rule keeps the slots that are otherwise kept by a server.
-    #[cfg_attr(
-        not(any(feature = "conformance", feature = "tower")),
-        expect(dead_code, reason = "only plans have it")
-    )]
     Slotted(Box<Limit>),
 }
 
@@ -125,8 +122,15 @@ enum Parts {
 pub struct Part {
     quota: Quota,
     rule: AnyRule,
-    /// Whether this part only marks the tokens of a plan; see `limit/plan.rs`.
-    is_marker: bool,
+    role: Role,
+}
+
+/// What a part does in the state of a plan; see `limit/plan.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Plain,
+    Sized,
+    Marker,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +143,20 @@ enum AnyRule {
     SlidingWindowLog(SlidingWindowLog),
 }
 
+impl AnyRule {
+    fn new(algorithm: Algorithm, quota: &Quota) -> Result<Self, QuotaError> {
+        Ok(match algorithm {
+            Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => {
+                Self::Bucket(algorithm, TokenBucket::new(quota)?)
+            }
+            Algorithm::LeakyBucketQueue => Self::LeakyBucketQueue(LeakyBucketQueue::new(quota)?),
+            Algorithm::FixedWindow => Self::FixedWindow(FixedWindow::new(quota)?),
+            Algorithm::SlidingWindowCounter => Self::SlidingWindowCounter(SlidingWindowCounter::new(quota)?),
+            Algorithm::SlidingWindowLog => Self::SlidingWindowLog(SlidingWindowLog::new(quota)?),
+        })
+    }
+}
+
 impl Limit {
     /// Enforces `quota` by `algorithm`.
     ///
@@ -147,19 +165,7 @@ impl Limit {
     /// [`QuotaError::Uncountable`] if the algorithm cannot count this quota within 1 ppm, and
     /// [`QuotaError::BurstInWindow`] if it counts in windows and the burst differs from the tokens of one.
     pub fn new(algorithm: Algorithm, quota: Quota) -> Result<Self, QuotaError> {
-        let rule = match algorithm {
-            Algorithm::TokenBucket | Algorithm::Gcra | Algorithm::LeakyBucket => {
-                AnyRule::Bucket(algorithm, TokenBucket::new(&quota)?)
-            }
-            Algorithm::LeakyBucketQueue => AnyRule::LeakyBucketQueue(LeakyBucketQueue::new(&quota)?),
-            Algorithm::FixedWindow => AnyRule::FixedWindow(FixedWindow::new(&quota)?),
-            Algorithm::SlidingWindowCounter => {
-                AnyRule::SlidingWindowCounter(SlidingWindowCounter::new(&quota)?)
-            }
-            Algorithm::SlidingWindowLog => AnyRule::SlidingWindowLog(SlidingWindowLog::new(&quota)?),
-        };
-
-        Ok(Self::of_rule(quota, rule))
+        Ok(Self::of_rule(quota, AnyRule::new(algorithm, &quota)?))
     }
 
     /// Allows `tokens` in each calendar month, which begins at midnight in UTC by the clock of the store.
@@ -182,7 +188,7 @@ impl Limit {
         Self::unnamed(Parts::One(Part {
             quota,
             rule,
-            is_marker: false,
+            role: Role::Plain,
         }))
     }
 
@@ -218,7 +224,6 @@ impl Limit {
             parts,
             name: None,
             label: None,
-            #[cfg(any(feature = "conformance", feature = "tower"))]
             plan: None,
         }
     }
@@ -258,10 +263,11 @@ impl Limit {
         }
     }
 
-    /// Sets a name if there is none: that of `other`, or one derived from the quotas.
+    /// Sets a name if there is none: that of `other`, or one derived from the quotas. The result is never
+    /// the limit of a plan, even if it was cloned from one.
     pub(crate) fn or_named_as(self, other: Option<&Self>) -> Self {
         if self.name.is_some() {
-            return self;
+            return Self { plan: None, ..self };
         }
 
         let (name, label) = match other {
@@ -356,6 +362,26 @@ impl Limit {
     /// The quotas with their algorithms.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &Part> {
         self.part_slice().iter()
+    }
+
+    /// The number of parts without the markers of a plan, which come last.
+    pub(crate) fn quota_count(&self) -> usize {
+        self.parts().filter(|part| part.role != Role::Marker).count()
+    }
+
+    /// What remains of each part in `state`. Empty if there is only one, which the decision describes.
+    pub(crate) fn remaining(&self, state: &LimitState, now: u64) -> Vec<Remaining> {
+        match (&self.parts, &state.0) {
+            _ if self.quota_count() == 1 => Vec::new(),
+            (Parts::Slotted(limit), _) => {
+                limit.change_stored(&mut state.clone(), now, |state| limit.remaining(state, now))
+            }
+            (Parts::All(parts), AnyState::All(states)) if parts.len() == states.len() => {
+                let quotas = parts.iter().zip(states).take(self.quota_count());
+                quotas.map(|(part, state)| part.remaining(state, now)).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn part_slice(&self) -> &[Part] {
@@ -484,6 +510,19 @@ impl Part {
                 with_state!(self, state, |rule, typed_state| rule.available(typed_state, now))
             }
         }
+    }
+
+    fn remaining(&self, state: &AnyState, now: u64) -> Remaining {
+        let (tokens, reset_after) = match self.peek(state, now, 1) {
+            // The peek counts its own token as taken.
+            Decision::Allowed {
+                remaining,
+                reset_after,
+                ..
+            } => (remaining + 1, reset_after),
+            denial => (0, denial.retry_after().unwrap_or_default()),
+        };
+        Remaining { tokens, reset_after }
     }
 
     fn refund(&self, state: &mut AnyState, now: u64, taken_at: u64, cost: u32) {

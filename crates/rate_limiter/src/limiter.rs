@@ -15,12 +15,14 @@ use std::{
     time::Duration,
 };
 
-use backends::Result;
-use clock::{Clock, PreciseClock};
+use backends::{ErrorKind, Result, health::Refusal};
+use clock::{Clock, PreciseClock, Time, WallClock};
 
 use crate::{
-    BatchStore, Capability, Decision, Limit, Memory, Request, Response, Store,
+    BatchStore, Capability, Decision, Limit, Memory, Plan, Request, Response, Store,
     memory::BACKEND,
+    plans,
+    store::Remaining,
     telemetry::{self, Decisions},
 };
 
@@ -44,7 +46,7 @@ use crate::{
 /// ```
 ///
 /// A limiter can be cloned if its store can, as that of a [`SharedLimiter`](crate::SharedLimiter). Clones
-/// share the store, the queues of `wait`, and the count of shadow mode.
+/// share the store, their health, the queues of `wait`, and the count of shadow mode.
 #[derive(Clone, Debug)]
 pub struct RateLimiter<S = Memory> {
     store: S,
@@ -53,6 +55,8 @@ pub struct RateLimiter<S = Memory> {
     shadow: Option<Arc<Shadow>>,
     /// Counts the decisions in the metrics.
     decisions: Decisions,
+    /// Set while the store refuses decisions, for example for lack of a permission.
+    refusal: Arc<Refusal>,
     /// The callers that wait for tokens.
     #[cfg(feature = "wait")]
     queues: Arc<crate::wait::WaitQueues>,
@@ -74,6 +78,7 @@ impl<S> RateLimiter<S> {
             limit: limit.or_named_as(None),
             shadow: None,
             decisions: Decisions::default(),
+            refusal: Arc::default(),
             #[cfg(feature = "wait")]
             queues: Arc::default(),
         }
@@ -108,6 +113,12 @@ impl<S> RateLimiter<S> {
     #[cfg(feature = "wait")]
     pub(crate) fn queues(&self) -> &crate::wait::WaitQueues {
         &self.queues
+    }
+
+    /// Counts a response of a store in memory in the metrics.
+    #[cfg(feature = "wait")]
+    pub(crate) fn count_in_memory(&self, response: &Response) {
+        self.decisions.count(BACKEND, &self.limit, response.decision);
     }
 
     /// In shadow mode, counts a denial and turns it into a grant.
@@ -187,6 +198,24 @@ impl<S: Store> RateLimiter<S> {
         }
     }
 
+    /// Takes `cost` tokens from `key` under `plan` instead of the limiter's own limit, or nothing.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`acquire`](RateLimiter::acquire).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may or may not have taken its cost, never part of it.
+    pub fn acquire_under(
+        &self,
+        key: impl AsRef<[u8]> + Send,
+        plan: &Plan,
+        cost: u32,
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        async move { self.take_under(key.as_ref(), plan.limit(), cost, None).await }
+    }
+
     /// Takes as many tokens from `key` as are available, at most `max`. [`Response::taken`] is their number.
     ///
     /// # Errors
@@ -251,22 +280,44 @@ impl<S: Store> RateLimiter<S> {
         async move { self.store.reset_key(key.as_ref(), &self.limit).await }
     }
 
-    /// Sends `request` to the store, and records the result in the metrics.
+    /// Sends `request` to the store, and records the result.
     pub(crate) async fn decide(&self, key: &[u8], request: Request) -> Result<Response> {
         let backend = self.store.capability().backend;
         let result = telemetry::in_span(backend, self.store.ask(key, &self.limit, request)).await;
-        self.decisions.count_result(backend, &self.limit, &result);
+        self.record(backend, key, request.cost(), &result);
         result
     }
 
-    /// Takes `cost` tokens under `limit` instead of the limiter's own. The metrics still count the decision
-    /// under the limiter's own limit.
-    #[cfg(feature = "tower")]
-    pub(crate) async fn acquire_under(&self, key: &[u8], limit: &Limit, cost: u32) -> Result<Decision> {
+    /// Takes `cost` tokens under `limit`, which may be that of a plan. The metrics still count the decision
+    /// under the limiter's own limit. `parts` is that of [`Store::ask_by_part`].
+    pub(crate) async fn take_under(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Decision> {
         let backend = self.store.capability().backend;
-        let result = telemetry::in_span(backend, crate::plans::take(&self.store, key, limit, cost)).await;
-        self.decisions.count_result(backend, &self.limit, &result);
+        let result = telemetry::in_span(backend, plans::take(&self.store, key, limit, cost, parts)).await;
+        self.record(backend, key, cost, &result);
         Ok(self.apply_shadow(result?.decision))
+    }
+
+    /// Records the result of a request for the metrics and for `health`.
+    fn record(&self, backend: &'static str, key: &[u8], cost: u32, result: &Result<Response>) {
+        self.decisions.count_result(backend, &self.limit, result);
+
+        // The store's own check finds an outage. A request that is invalid by itself says nothing about others.
+        let is_well_formed = cost > 0 && !key.is_empty();
+        match result {
+            Ok(_) => self.refusal.accepted(),
+            Err(error)
+                if is_well_formed && matches!(error.kind(), ErrorKind::Config | ErrorKind::Invalid) =>
+            {
+                self.refusal.refused(WallClock.now().since(Time::ZERO), error);
+            }
+            Err(_) => {}
+        }
     }
 
     /// Properties that differ between backends.
@@ -278,9 +329,13 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// If it cannot serve requests now.
+    /// If it cannot serve requests now. If it has refused the latest decision, for example because the user
+    /// lacks a permission, that error is returned for 30 s or until a decision succeeds.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
-        async move { self.store.health().await }
+        async move {
+            self.store.health().await?;
+            self.refusal.check(WallClock.now().since(Time::ZERO))
+        }
     }
 
     /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Cancel safe.
@@ -317,11 +372,12 @@ impl<S: BatchStore> RateLimiter<S> {
             let responses = self.store.ask_many(&self.limit, &requests).await;
             let backend = self.store.capability().backend;
 
-            let into_decision = |response| {
-                self.decisions.count_result(backend, &self.limit, &response);
-                Ok(self.apply_shadow(response?.decision))
-            };
-            responses.into_iter().map(into_decision).collect()
+            let mut decisions = Vec::with_capacity(keys.len());
+            for (key, response) in keys.iter().zip(responses) {
+                self.record(backend, key.as_ref(), cost, &response);
+                decisions.push(response.map(|response| self.apply_shadow(response.decision)));
+            }
+            decisions
         }
     }
 }
@@ -374,7 +430,20 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        self.try_acquire_under(key, &self.limit, cost)
+        self.try_take_under(key, &self.limit, cost)
+    }
+
+    /// Takes `cost` tokens from `key` under `plan` instead of the limiter's own limit, without `await`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_acquire`](Self::try_acquire).
+    pub fn try_acquire_under<Q>(&self, key: &Q, plan: &Plan, cost: u32) -> Result<Decision>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        self.try_take_under(key, plan.limit().in_memory(), cost)
     }
 
     /// Gives `key` its full quota, as after a successful login, without `await`.
@@ -392,7 +461,7 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
 
     /// Takes `cost` tokens under `limit` instead of the limiter's own, without `await`.
     #[inline(always)]
-    pub(crate) fn try_acquire_under<Q>(&self, key: &Q, limit: &Limit, cost: u32) -> Result<Decision>
+    pub(crate) fn try_take_under<Q>(&self, key: &Q, limit: &Limit, cost: u32) -> Result<Decision>
     where
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,

@@ -21,13 +21,13 @@ use backends::{Error, ErrorKind};
 use clock::{Clock, PreciseClock};
 
 use self::{
-    change::{Allow, Change, Peek, Refund, Reset, Take, TakeUpTo, Timed},
+    change::{Allow, Change, Inspect, Peek, Refund, Reset, Take, TakeUpTo, Timed},
     shard::{Context, Shard, ShardFull},
     slots::{ClockReading, KeyHash, Slots},
 };
 use crate::{
     BatchStore, Capability, Decision, Limit, Request, Response, Rule, Store,
-    store::{closed, no_cost},
+    store::{Remaining, closed, no_cost},
     sync::{AtomicU64, Mutex, Ordering},
 };
 
@@ -501,6 +501,23 @@ impl<K, R: Rule, C> Memory<K, R, C> {
     }
 }
 
+impl<K, C: Clock> Memory<K, Limit, C> {
+    /// What remains of each part of `limit`. Empty if it has only one, or the key is not stored.
+    pub(crate) fn remaining<Q: Hash + ?Sized>(&self, key: &Q, limit: &Limit) -> Vec<Remaining> {
+        if limit.quota_count() == 1 {
+            return Vec::new();
+        }
+
+        let inspect = Inspect {
+            rule: limit,
+            clock: &self.clock,
+            read: Limit::remaining,
+        };
+        self.change_locked(self.location(key, limit), &inspect)
+            .unwrap_or_default()
+    }
+}
+
 impl<C: Clock> Store for Memory<Vec<u8>, Limit, C> {
     fn capability(&self) -> Capability {
         Capability::new(BACKEND).linearizable().max_keys(self.max_keys())
@@ -508,6 +525,20 @@ impl<C: Clock> Store for Memory<Vec<u8>, Limit, C> {
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         self.try_decide(key, limit, request)
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        let response = self.try_decide(key, limit, request)?;
+        if let Some(parts) = parts {
+            *parts = self.remaining(key, limit);
+        }
+        Ok(response)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {

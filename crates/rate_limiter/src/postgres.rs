@@ -43,7 +43,7 @@ use crate::{
     Capability, Decision, Limit, LimitState, Request, Response, Rule, Store, encoding,
     limit::stored::UNNAMED,
     queue::{QueueFull, Queued, submit},
-    store::no_cost,
+    store::{Decided, Remaining, no_cost},
 };
 
 mod exchange;
@@ -191,7 +191,7 @@ impl PostgresStore {
         Self::new(self.0.postgres.clone(), &self.0.name, Some(Box::new(now)))
     }
 
-    async fn submit_change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Response> {
+    async fn submit_change(&self, key: &[u8], limit: &Limit, change: Change) -> Result<Decided> {
         let job = Job {
             key: Key {
                 bytes: key.to_vec(),
@@ -214,10 +214,21 @@ impl Store for PostgresStore {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        self.ask_by_part(key, limit, request, None).await
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         if request.cost() == 0 {
             return Err(no_cost(BACKEND));
         }
-        self.submit_change(key, limit, Change::Decide(request)).await
+        let decided = self.submit_change(key, limit, Change::Decide(request)).await?;
+        Ok(decided.report_to(parts))
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -256,7 +267,7 @@ impl KeyState {
     }
 
     /// Makes the decisions of `jobs` in order, if they can be made.
-    fn apply_all(&mut self, jobs: &[QueuedJob]) -> Vec<Response> {
+    fn apply_all(&mut self, jobs: &[QueuedJob]) -> Vec<Decided> {
         let Some(now) = self.now else { return Vec::new() };
 
         let mut responses = Vec::with_capacity(jobs.len());
@@ -270,7 +281,7 @@ impl KeyState {
 }
 
 impl Change {
-    fn apply(self, limit: &Limit, stored: &mut LimitState, now: u64) -> Response {
+    fn apply(self, limit: &Limit, stored: &mut LimitState, now: u64) -> Decided {
         match self {
             Self::Decide(request) => {
                 return limit.change_stored(stored, now, |state| request.apply(limit, state, now));
@@ -282,10 +293,14 @@ impl Change {
         }
 
         // The caller discards this response. It exists because every job has one.
-        Response {
+        let response = Response {
             decision: Decision::allowed(0, Duration::ZERO),
             taken: 0,
             at: now,
+        };
+        Decided {
+            response,
+            parts: Vec::new(),
         }
     }
 }
@@ -352,7 +367,7 @@ impl Executor for Inner {
 
 /// What a batch has done for a job.
 enum Outcome {
-    Decided(Response),
+    Decided(Decided),
     /// The key had another state than was assumed.
     Repeat(Basis),
     /// Another process has changed the key between its read and its write.

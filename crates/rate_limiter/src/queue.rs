@@ -6,12 +6,12 @@
 use backends::{Error, ErrorKind, Result, Retry};
 use tokio::sync::oneshot;
 
-use crate::Response;
+use crate::store::Decided;
 
 /// A job in a queue, and the channel to the caller that waits for its result.
 pub(crate) struct Queued<T> {
     pub(crate) job: T,
-    pub(crate) reply: oneshot::Sender<Result<Response>>,
+    pub(crate) reply: oneshot::Sender<Result<Decided>>,
 }
 
 /// The error of a bounded queue that cannot take another job.
@@ -22,7 +22,7 @@ pub(crate) async fn submit<T>(
     backend: &'static str,
     job: T,
     push: impl FnOnce(Queued<T>) -> Result<(), QueueFull>,
-) -> Result<Response> {
+) -> Result<Decided> {
     let (reply, result) = oneshot::channel();
     if push(Queued { job, reply }).is_err() {
         return Err(Error::new(

@@ -11,7 +11,7 @@
 //! | a denied request | writes nothing, so nothing is replicated or logged |
 //! | cluster | one key per decision, so one slot, even if the key contains braces |
 //! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its CPU time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |
-//! | concurrent calls | share calls of a script in the same way, once 8 of them are in progress. No call waits for a timer, or for the reply to another one. On a cluster, behind a proxy over several servers and with [`Builder::wait`], each has a call of its own |
+//! | concurrent calls | share calls of a script in the same way, once 8 of them are in progress. No call waits for a timer, or for the reply to another one. On a cluster, behind a proxy over several servers, with [`Builder::wait`], and if the HTTP layer reports several parts of a limit, each has a call of its own |
 //! | a script that the server does not know | is sent again with the request, transparently for callers |
 //! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
 //!
@@ -34,7 +34,7 @@ use self::{
 };
 #[doc(hidden)]
 pub use crate::deprecated::redis::TooFew;
-use crate::{BatchStore, Capability, Limit, Request, Response, Store};
+use crate::{BatchStore, Capability, Limit, Request, Response, Store, store::Remaining};
 
 mod client;
 mod coalesce;
@@ -232,6 +232,24 @@ impl Store for RedisStore {
             coalesce::decide(&guard, &self.client, connection, key, limit, request).await
         } else {
             self.client.decide(&connection, key, limit, request).await
+        }
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        match parts {
+            Some(parts) if limit.quota_count() > 1 && self.replication.is_none() => {
+                let connection = self.redis.connection()?;
+                self.client
+                    .decide_by_part(&connection, key, limit, request, parts)
+                    .await
+            }
+            _ => self.ask(key, limit, request).await,
         }
     }
 

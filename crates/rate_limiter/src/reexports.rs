@@ -11,4 +11,6 @@ pub use backends::Redis;
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Config, Error, ErrorKind, Result, Retry};
+#[cfg(feature = "tokio")]
+pub use clock::TokioClock;
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};

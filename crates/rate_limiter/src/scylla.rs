@@ -31,8 +31,9 @@ use tokio::{
 };
 
 use crate::{
-    Capability, Limit, LimitState, Request, Response, Rule, State, Store, encoding, limit::stored::UNNAMED,
-    store::no_cost,
+    Capability, Limit, LimitState, Request, Response, Rule, State, Store, encoding,
+    limit::stored::UNNAMED,
+    store::{Remaining, no_cost},
 };
 
 const BACKEND: &str = "scylla";
@@ -415,11 +416,21 @@ impl Store for CqlStore {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        self.ask_by_part(key, limit, request, None).await
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         check_request(key, request.cost())?;
-        self.change(key, limit, |stored, now| {
+        let decided = self.change(key, limit, |stored, now| {
             limit.change_stored(stored, now, |state| request.apply(limit, state, now))
-        })
-        .await
+        });
+        Ok(decided.await?.report_to(parts))
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {

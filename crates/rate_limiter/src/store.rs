@@ -3,7 +3,7 @@
 //! A *key* stands for whoever is limited, such as a user. A [`Limit`] says how many *tokens* each key may
 //! take in a period, and by which algorithm. The *cost* of a request is the number of tokens that it takes.
 
-use std::{fmt, future::ready, pin::Pin, sync::Arc};
+use std::{fmt, future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
 
@@ -42,6 +42,24 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         limit: &Limit,
         request: Request,
     ) -> impl Future<Output = Result<Response>> + Send;
+
+    /// Decides as [`ask`](Store::ask) does, with the same cancel safety. After a grant, the store may fill
+    /// `parts` with what remains of each part of `limit`, in their order. The HTTP layer sends that to clients.
+    /// By default, `parts` stays empty.
+    ///
+    /// # Errors
+    ///
+    /// Those of `ask`.
+    fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        let _ = parts;
+        Store::ask(self, key, limit, request)
+    }
 
     /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
     ///
@@ -109,6 +127,18 @@ pub trait DynStore: fmt::Debug + Send + Sync + 'static {
         request: Request,
     ) -> BoxFuture<'a, Result<Response>>;
 
+    /// Calls [`Store::ask_by_part`], whose errors and cancel safety apply.
+    fn ask_by_part<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        request: Request,
+        parts: Option<&'a mut Vec<Remaining>>,
+    ) -> BoxFuture<'a, Result<Response>> {
+        let _ = parts;
+        self.ask(key, limit, request)
+    }
+
     /// Calls [`Store::refund`], whose errors and cancel safety apply.
     fn refund<'a>(
         &'a self,
@@ -145,6 +175,16 @@ impl<S: Store> DynStore for S {
         Box::pin(Store::ask(self, key, limit, request))
     }
 
+    fn ask_by_part<'a>(
+        &'a self,
+        key: &'a [u8],
+        limit: &'a Limit,
+        request: Request,
+        parts: Option<&'a mut Vec<Remaining>>,
+    ) -> BoxFuture<'a, Result<Response>> {
+        Box::pin(Store::ask_by_part(self, key, limit, request, parts))
+    }
+
     fn refund<'a>(
         &'a self,
         key: &'a [u8],
@@ -176,6 +216,16 @@ impl Store for Arc<dyn DynStore> {
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         (**self).ask(key, limit, request).await
+    }
+
+    async fn ask_by_part(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        (**self).ask_by_part(key, limit, request, parts).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -235,7 +285,7 @@ impl Request {
 
     /// Runs the algorithm of `limit` on `state` in this process, for servers that only store the state.
     #[cfg(any(feature = "scylla", feature = "postgres"))]
-    pub(crate) fn apply(self, limit: &Limit, state: &mut crate::LimitState, at: u64) -> Response {
+    pub(crate) fn apply(self, limit: &Limit, state: &mut crate::LimitState, at: u64) -> Decided {
         use crate::{Rule as _, rule::take_up_to};
 
         let (decision, cost) = match self {
@@ -244,12 +294,38 @@ impl Request {
             Self::TakeUpTo(max) => take_up_to(limit, state, at, max),
         };
 
-        Response {
-            decision,
-            taken: if decision.is_allowed() { cost } else { 0 },
-            at,
+        let taken = if decision.is_allowed() { cost } else { 0 };
+        Decided {
+            response: Response { decision, taken, at },
+            parts: limit.remaining(state, at),
         }
     }
+}
+
+/// A response, and what remains of each part of the limit.
+#[cfg(any(feature = "scylla", feature = "postgres"))]
+pub(crate) struct Decided {
+    pub(crate) response: Response,
+    pub(crate) parts: Vec<Remaining>,
+}
+
+#[cfg(any(feature = "scylla", feature = "postgres"))]
+impl Decided {
+    pub(crate) fn report_to(self, parts: Option<&mut Vec<Remaining>>) -> Response {
+        if let Some(parts) = parts {
+            *parts = self.parts;
+        }
+        self.response
+    }
+}
+
+/// What remains of one part of a limit; see [`Store::ask_by_part`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Remaining {
+    /// How many further requests of cost 1 this part would allow now.
+    pub tokens: u64,
+    /// For a window, the time until the taken tokens no longer count.
+    pub reset_after: Duration,
 }
 
 /// The response to a request.
@@ -266,7 +342,7 @@ pub struct Response {
 #[cfg(any(feature = "redis", feature = "lease", feature = "fallback"))]
 impl Response {
     /// A denial at the time `at`.
-    pub(crate) const fn denied(retry_after: std::time::Duration, at: u64) -> Self {
+    pub(crate) const fn denied(retry_after: Duration, at: u64) -> Self {
         Self {
             decision: Decision::Denied { retry_after },
             taken: 0,

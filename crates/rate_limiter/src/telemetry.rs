@@ -31,9 +31,10 @@ impl Decisions {
             use backends::telemetry::kit::Counter;
 
             let new_counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
-            let [allowed, denied, never_fits] = self
-                .counters
-                .get_or_init(|| ["allowed", "denied", "never_fits"].map(new_counter));
+            let [allowed, denied, never_fits] = self.counters.get_or_init(|| {
+                register_failures(backend, limit);
+                ["allowed", "denied", "never_fits"].map(new_counter)
+            });
 
             let counter = match decision {
                 Decision::Allowed { .. } => allowed,
@@ -76,18 +77,75 @@ fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'stati
     ]
 }
 
-/// Counts a request that was decided by `policy`, because the store on `backend` has failed.
-#[cfg(any(feature = "fallback", feature = "tower"))]
-pub(crate) fn count_local_decision(backend: &'static str, policy: &'static str) {
+/// Describes the counter of decisions, and starts its usual errors at zero so that an alert sees the first one.
+pub(crate) fn register_failures(backend: &'static str, limit: &Limit) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, OP, metrics};
-        let labels = [(BACKEND, backend), (OP, "acquire"), ("policy", policy)];
-        metrics::counter!("patterns.rate_limiter.decided_here", &labels).increment(1);
+        use backends::{
+            ErrorKind::{Config, Overloaded, Timeout, Unavailable},
+            telemetry::kit,
+        };
+
+        kit::describe_counter(
+            DECISIONS,
+            "Requests to a rate limiter, by their decision or error",
+        );
+        if backend != crate::memory::BACKEND {
+            for kind in [Unavailable, Timeout, Overloaded, Config] {
+                kit::count(DECISIONS, &labels(backend, limit, kind.as_str()), 0);
+            }
+        }
     }
 
     // Unused without the feature.
-    let _ = (backend, policy);
+    let _ = (backend, limit);
+}
+
+/// Counts requests that were decided by `policy`, because the store on `backend` has failed. A count of zero
+/// registers the counter.
+#[cfg(any(feature = "fallback", feature = "tower"))]
+pub(crate) fn count_local_decisions(backend: &'static str, policy: &'static str, count: u64) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{BACKEND, OP, kit};
+        const METRIC: &str = "patterns.rate_limiter.decided_here";
+
+        if count == 0 {
+            kit::describe_counter(
+                METRIC,
+                "Requests that were decided without the store, because it failed",
+            );
+        }
+        kit::count(
+            METRIC,
+            &[(BACKEND, backend), (OP, "acquire"), ("policy", policy)],
+            count,
+        );
+    }
+
+    // Unused without the feature.
+    let _ = (backend, policy, count);
+}
+
+/// Counts failed calls of the store behind a fallback. A count of zero registers the counter.
+#[cfg(feature = "fallback")]
+pub(crate) fn count_store_errors(backend: &'static str, count: u64) {
+    #[cfg(feature = "metrics")]
+    {
+        use backends::telemetry::{BACKEND, kit};
+        const METRIC: &str = "patterns.rate_limiter.store_errors";
+
+        if count == 0 {
+            kit::describe_counter(
+                METRIC,
+                "Calls of the store behind a fallback that failed or timed out",
+            );
+        }
+        kit::count(METRIC, &[(BACKEND, backend)], count);
+    }
+
+    // Unused without the feature.
+    let _ = (backend, count);
 }
 
 /// Covers a call of `acquire` on `backend` by a span.

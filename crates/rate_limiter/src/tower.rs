@@ -69,11 +69,11 @@
 //! - **`RateLimit-Policy`** has an item for each part of the limit: `q` tokens in `w` seconds. A period that
 //!   is not a whole number of seconds is rounded up, with the tokens that flow in during that time. The burst
 //!   is not sent.
-//! - **`RateLimit`** describes the strictest part. `r` is the number of remaining tokens. `t` is the number
-//!   of seconds in which that many tokens flow in, rounded up, or the rest of the window if that is longer. A
-//!   client that spreads `r` requests over `t` seconds is never denied, as the draft wants the ratio capped.
-//!   With several limits, each figure is the minimum of all. A store does not report which part it comes
-//!   from, so the name is that of the part which explains the figures best.
+//! - **`RateLimit`** has a line for each part, the one with the fewest tokens first. `r` is the number of
+//!   remaining tokens. `t` is the number of seconds in which that many tokens flow in, rounded up, or the rest
+//!   of the window if that is longer. A client that spreads `r` requests over `t` seconds is never denied, as
+//!   the draft wants the ratio capped. If a store does not [report its parts](Store::ask_by_part), each `r` is
+//!   that of the strictest one. A denial has one line, for the part that explains the waiting time best.
 //! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
 //!   with or without `Retry-After`. A [`Refusal`](crate::Refusal) that a handler returns is 429 for such a
 //!   cost.
@@ -84,10 +84,10 @@
 //!
 //! # Asynchronous behaviour
 //!
-//! In memory, nothing is awaited: the future is that of the service plus two header values, without an
-//! allocation. Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue
-//! determines when an admitted request may go ahead; the service is called after that delay, by a tokio
-//! timer, also in a boxed future.
+//! In memory, nothing is awaited: the future is that of the service plus two header values, and is not boxed.
+//! Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue determines when an
+//! admitted request may go ahead; the service is called after that delay, by a tokio timer, also in a boxed
+//! future.
 //!
 //! `poll_ready` is that of the service. A token is taken in `call`, never for a service that is not ready. If
 //! a request is refused, the service stays ready for the next one.
@@ -114,10 +114,10 @@ pub use self::{
     fields::QuotaUnit,
     future::ResponseFuture,
     key::{KeyFn, WithCost, WithPlan, WithTier},
-    plan::Plan,
     service::RateLimit,
 };
 use self::{counts::Counters, fields::Policies};
+pub use crate::Plan;
 use crate::{Limit, Memory, RateLimiter, Store};
 
 mod builder;
@@ -126,11 +126,10 @@ mod client_ip;
 mod counts;
 mod decide;
 mod denial;
-mod fields;
+pub(crate) mod fields;
 mod forwarded;
 mod future;
 mod key;
-mod plan;
 mod service;
 
 /// The version of the specification that the fields follow. They may change with the next version.
@@ -154,6 +153,16 @@ pub enum OnStoreError {
     Allow,
     /// It gets 503, without `Retry-After`, because the duration is unknown.
     Deny,
+}
+
+impl OnStoreError {
+    /// The label `policy` in metrics.
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Deny => "deny",
+        }
+    }
 }
 
 /// Which responses contain the fields `RateLimit-Policy` and `RateLimit`.

@@ -1,9 +1,9 @@
-//! Cases for plans, which are edited while customers use them. Each holds for a plan whose limit has a name,
+//! Cases for plans, which are edited while customers use them. Most hold for a plan whose limit has a name,
 //! and for one without.
 
 use std::time::Duration;
 
-use super::{Case, Fixture, done, releases::rolling_updates};
+use super::{Case, Fixture, done, releases::rolling_updates, retry_after};
 use crate::{Limit, plans};
 
 pub(super) fn cases() -> Vec<Case> {
@@ -11,6 +11,10 @@ pub(super) fn cases() -> Vec<Case> {
         an_edited_plan_keeps_what_a_customer_has_used,
         a_raised_quota_is_granted_at_once_and_only_once,
         a_plan_has_one_quota_beside_an_earlier_release.needs(rolling_updates),
+        an_edit_takes_over_the_highest_count_of_a_window,
+        a_day_does_not_take_over_the_count_of_a_month,
+        two_limits_of_a_plan_have_separate_states,
+        the_slots_of_an_earlier_release_carry_over.needs(rolling_updates),
     ]
 }
 
@@ -41,11 +45,15 @@ impl<'a> Customer<'a> {
 
     /// Makes up to `requests` requests under the limit `text`, and returns how many were allowed.
     async fn call(&self, text: &str, requests: u32) -> u32 {
+        self.call_under(self.limit(text), requests).await
+    }
+
+    async fn call_under(&self, limit: Limit, requests: u32) -> u32 {
         let key = format!("{}{}", self.fixture.prefix, self.key());
-        let limit = self.limit(text).for_plan("pro");
+        let limit = limit.for_plan("pro");
 
         for allowed in 0..requests {
-            let response = done(plans::take(&self.fixture.store, key.as_bytes(), &limit, 1).await);
+            let response = done(plans::take(&self.fixture.store, key.as_bytes(), &limit, 1, None).await);
             if !response.decision.is_allowed() {
                 return allowed;
             }
@@ -100,5 +108,77 @@ async fn a_plan_has_one_quota_beside_an_earlier_release(f: Fixture) {
         assert!(f.allows(key, &earlier, 3).await, "{key}");
         assert_eq!(customer.call("1000/s and 8/day", 9).await, 3, "{key}");
         assert_eq!(f.drain(key, &earlier).await, 0, "{key}");
+    }
+}
+
+async fn an_edit_takes_over_the_highest_count_of_a_window(f: Fixture) {
+    for customer in Customer::both(&f) {
+        for algorithm in ["fixed-window", "sliding-window-counter"] {
+            for (tokens, expected) in [(2, 2), (5, 3), (4, 0), (7, 2), (6, 0)] {
+                let text = format!("{tokens}/day {algorithm}");
+                assert_eq!(
+                    customer.call(&text, 9).await,
+                    expected,
+                    "{}: {text}",
+                    customer.key()
+                );
+            }
+        }
+    }
+}
+
+async fn a_day_does_not_take_over_the_count_of_a_month(f: Fixture) {
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    for customer in Customer::both(&f) {
+        // Go to the last two days of a month, whose end is as near as that of a day can be.
+        let month = customer.limit("1/month");
+        assert!(f.allows("calendar", &month, 1).await);
+        f.advance(retry_after(f.take("calendar", &month, 1).await)).await;
+        assert!(f.allows("calendar", &month, 1).await);
+        let length = retry_after(f.take("calendar", &month, 1).await);
+        f.advance(length - DAY * 3 / 2).await;
+
+        assert_eq!(customer.call("5/month", 4).await, 4);
+        for _ in 0..2 {
+            assert_eq!(
+                customer.call("2/day fixed-window", 9).await,
+                2,
+                "{}",
+                customer.key()
+            );
+            f.advance(DAY).await;
+        }
+    }
+}
+
+async fn two_limits_of_a_plan_have_separate_states(f: Fixture) {
+    let [customer, _] = Customer::both(&f);
+
+    // The tokens of a quota, the number of requests, and how many of them are allowed.
+    let similar = [(30, 1, 1), (3, 9, 2), (30, 40, 29)];
+    let very_different = [(21, 30, 21), (2, 9, 2), (21, 1, 0)];
+
+    for algorithm in ["gcra", "fixed-window", "sliding-window-log"] {
+        for history in [similar, very_different] {
+            for (tokens, requests, expected) in history {
+                let text = format!("{tokens}/day {algorithm}");
+                assert_eq!(customer.call(&text, requests).await, expected, "{text}");
+            }
+            f.advance(Duration::from_secs(2 * 86_400)).await;
+        }
+    }
+}
+
+async fn the_slots_of_an_earlier_release_carry_over(f: Fixture) {
+    let [customer, _] = Customer::both(&f);
+
+    for algorithm in ["gcra", "fixed-window", "sliding-window-log"] {
+        // Version 0.1.2 has the same slots for a limit without a name as for one with this name.
+        let text = format!("8/day {algorithm}");
+        let earlier = customer.limit(&text).named("plan:pro");
+
+        assert_eq!(customer.call_under(earlier, 3).await, 3, "{text}");
+        assert_eq!(customer.call(&text, 9).await, 5, "{text}");
     }
 }

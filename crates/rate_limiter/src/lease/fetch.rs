@@ -7,7 +7,7 @@ use clock::Clock;
 
 use super::{
     Inner, PermitSource,
-    leases::{FetchNotifier, Outcome},
+    leases::{Batch, FetchNotifier, Outcome},
     with_lease_key,
 };
 use crate::Limit;
@@ -63,17 +63,25 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
                 .await;
         }
 
-        let result = shared.source.lease(&self.key, &limit, requested).await;
+        let mut parts = Vec::new();
+        let result = shared
+            .source
+            .lease_by_part(&self.key, &limit, requested, &mut parts)
+            .await;
 
         // From here on, `store_batch` notifies the waiting callers, not `drop`.
         self.notifier = None;
 
         let duration = shared.options.lease_duration;
         // `store_batch` takes a failure, too, and passes it on to the waiting callers.
-        let is_stored =
-            shared
-                .leases
-                .store_batch(&self.lease_key, &limit, now(), duration, &result, requested);
+        let batch = Batch {
+            requested,
+            result: &result,
+            parts,
+        };
+        let is_stored = shared
+            .leases
+            .store_batch(&self.lease_key, &limit, now(), duration, batch);
 
         if !is_stored
             && let Ok(response) = result

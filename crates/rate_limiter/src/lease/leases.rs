@@ -24,7 +24,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{BACKEND, LeaseStats};
-use crate::{Decision, Limit, Request, Response, rule::capped_micros, store::closed};
+use crate::{
+    Decision, Limit, Request, Response,
+    rule::capped_micros,
+    store::{Remaining, closed},
+};
 
 /// How many batches a caller waits for before it calls the source itself.
 pub(super) const MAX_BATCH_WAITS: usize = 3;
@@ -62,14 +66,25 @@ struct Lease {
     limit: Option<Limit>,
     /// The permits are not granted from this time on.
     ends_at: u64,
-    /// The source has no permits before this time.
+    /// Before this time, the source is not asked for more permits. It is never later than `ends_at`.
     denied_until: u64,
+    /// When the source expects to have permits again, which a denial tells its caller.
+    retry_at: u64,
+    /// What each part of the limit had left in the source after the last batch; empty if that is not known.
+    in_source: Vec<Remaining>,
     /// The number of permits in a batch, which adapts to the demand.
     batch_size: u32,
     /// When the last batch arrived.
     leased_at: u64,
     /// Set while a fetch is in progress.
     fetch: Option<FetchNotifier>,
+}
+
+/// What a fetch has brought from the source.
+pub(super) struct Batch<'a> {
+    pub(super) requested: u32,
+    pub(super) result: &'a Result<Response>,
+    pub(super) parts: Vec<Remaining>,
 }
 
 /// Announces the end of a fetch, and whether it failed.
@@ -178,7 +193,7 @@ impl Leases {
         }
 
         if now < lease.denied_until {
-            let retry_after = Duration::from_micros(lease.denied_until - now);
+            let retry_after = Duration::from_micros(lease.retry_at - now);
             return Ok((
                 Lookup::Decided(Response::denied(retry_after, lease.taken_at)),
                 None,
@@ -246,9 +261,13 @@ impl Leases {
         limit: &Limit,
         now: u64,
         lease_duration: Duration,
-        result: &Result<Response>,
-        requested: u32,
+        batch: Batch<'_>,
     ) -> bool {
+        let Batch {
+            requested,
+            result,
+            parts,
+        } = batch;
         if let Ok(response) = result {
             self.leased.fetch_add(response.taken.into(), Ordering::Relaxed);
         }
@@ -270,11 +289,19 @@ impl Leases {
                 lease.leased_at = now;
                 lease.ends_at = now + capped_micros(lease_duration.as_micros());
 
+                lease.in_source = match response.decision {
+                    Decision::Allowed {
+                        remaining: tokens,
+                        reset_after,
+                        ..
+                    } if limit.quota_count() == 1 => {
+                        vec![Remaining { tokens, reset_after }]
+                    }
+                    _ => parts,
+                };
+
                 if response.taken < requested {
-                    // The quota is used up. Do not call the source again for each token that flows in.
-                    let retry_after = response.decision.retry_after().unwrap_or_default();
-                    let batch_refill = refill_micros(limit, lease.batch_size);
-                    lease.denied_until = now + capped_micros(retry_after.as_micros()).max(batch_refill);
+                    lease.deny(limit, now, response.decision);
                 }
 
                 Outcome::Finished
@@ -303,8 +330,30 @@ impl Leases {
     pub(super) fn reset(&self, key: &[u8]) {
         if let Some(lease) = self.shard(key).lock().get_mut(key) {
             lease.permits = 0;
+            lease.ends_at = 0;
             lease.denied_until = 0;
         }
+    }
+
+    /// Lets the next request of `key` ask the source, which has got tokens back.
+    pub(super) fn end_denial(&self, key: &[u8]) {
+        if let Some(lease) = self.shard(key).lock().get_mut(key) {
+            lease.denied_until = 0;
+        }
+    }
+
+    /// What remains of each part for `key`, in the source and in the lease together.
+    pub(super) fn remaining(&self, key: &[u8]) -> Vec<Remaining> {
+        let shard = self.shard(key).lock();
+        let Some(lease) = shard.get(key) else {
+            return Vec::new();
+        };
+
+        let with_permits = |part: &Remaining| Remaining {
+            tokens: part.tokens.saturating_add(lease.permits.into()),
+            ..*part
+        };
+        lease.in_source.iter().map(with_permits).collect()
     }
 
     /// Notes that a fetch is over, including everything that it had to give back.
@@ -322,9 +371,9 @@ impl Leases {
             .await;
     }
 
-    /// Adds `cost` permits back to the lease of `key`. Returns `false` if it has no lease that is still
-    /// valid.
-    pub(super) fn put_back(&self, key: &[u8], now: u64, cost: u32) -> Result<bool> {
+    /// Adds `cost` permits back to the lease of `key`. Returns `false` unless they are from its current
+    /// batch, because only the source knows whether older ones still count.
+    pub(super) fn put_back(&self, key: &[u8], now: u64, cost: u32, taken_at: u64) -> Result<bool> {
         if cost == 0 {
             return Err(Error::new(
                 ErrorKind::Invalid,
@@ -336,7 +385,10 @@ impl Leases {
 
         self.check_open("refund")?;
         let mut shard = self.shard(key).lock();
-        let Some(lease) = shard.get_mut(key).filter(|lease| now < lease.ends_at) else {
+        let Some(lease) = shard
+            .get_mut(key)
+            .filter(|lease| now < lease.ends_at && lease.taken_at == taken_at)
+        else {
             return Ok(false);
         };
 
@@ -401,6 +453,8 @@ impl Lease {
             limit: None,
             ends_at: 0,
             denied_until: 0,
+            retry_at: 0,
+            in_source: Vec::new(),
             batch_size: 1,
             leased_at: 0,
             fetch: None,
@@ -423,6 +477,19 @@ impl Lease {
         })
     }
 
+    /// Denies requests locally, after the source has granted less than a batch.
+    fn deny(&mut self, limit: &Limit, now: u64, decision: Decision) {
+        // Do not call the source again for each token that flows in. If a slower part is the one that is used
+        // up, the source says so in its denial.
+        let batch_refill = refill_micros(limit, self.batch_size).min().unwrap_or(0);
+        let next_batch_at = now.saturating_add(batch_refill).min(self.ends_at);
+
+        let retry_after = decision.retry_after().unwrap_or_default();
+        self.retry_at = next_batch_at.max(now + capped_micros(retry_after.as_micros()));
+        // The source may have permits sooner, after a reset or an edit of the limit.
+        self.denied_until = self.retry_at.min(self.ends_at);
+    }
+
     /// Whether the next batch should be fetched now, before this one is used up.
     #[inline]
     const fn needs_prefetch(&self, now: u64) -> bool {
@@ -439,7 +506,8 @@ impl Lease {
 
         match &self.limit {
             Some(limit) if self.permits > 0 => {
-                now >= self.ends_at.saturating_add(refill_micros(limit, self.permits))
+                let slowest_refill = refill_micros(limit, self.permits).max().unwrap_or(0);
+                now >= self.ends_at.saturating_add(slowest_refill)
             }
             _ => true,
         }
@@ -498,12 +566,12 @@ impl FetchNotifier {
     }
 }
 
-/// Microseconds in which `permits` refill under the slowest quota of `limit`.
-fn refill_micros(limit: &Limit, permits: u32) -> u64 {
-    let of_part = |part: &crate::Part| {
-        part.quota().period().as_micros() * u128::from(permits) / u128::from(part.quota().tokens())
-    };
-    capped_micros(limit.parts().map(of_part).max().unwrap_or(0))
+/// Microseconds in which `permits` refill under each quota of `limit`.
+fn refill_micros(limit: &Limit, permits: u32) -> impl Iterator<Item = u64> {
+    limit.parts().map(move |part| {
+        let quota = part.quota();
+        capped_micros(quota.period().as_micros() * u128::from(permits) / u128::from(quota.tokens()))
+    })
 }
 
 #[cfg(test)]
@@ -515,12 +583,17 @@ mod tests {
     /// Leases 10 permits for a second, at the time 0. Does nothing if the shard of `key` is full.
     fn lease(leases: &Leases, key: &[u8], limit: &Limit) {
         if let (_, Some(_)) = leases.lookup(key, 0, Request::Take(1)).unwrap() {
-            let batch = Response {
+            let response = Response {
                 decision: Decision::allowed(0, Duration::ZERO),
                 taken: 10,
                 at: 0,
             };
-            assert!(leases.store_batch(key, limit, 0, Duration::from_secs(1), &Ok(batch), 10));
+            let batch = Batch {
+                requested: 10,
+                result: &Ok(response),
+                parts: Vec::new(),
+            };
+            assert!(leases.store_batch(key, limit, 0, Duration::from_secs(1), batch));
             leases.end_fetch();
         }
     }

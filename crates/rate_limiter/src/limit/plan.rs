@@ -1,7 +1,12 @@
 //! The state of a *plan*: a limit that is chosen for each request, and edited while customers use it.
 //!
 //! The state belongs to the name of the plan, and has slots as that of any named limit (`stored.rs`), in
-//! memory too. So parts that did not change keep their state, and so does a part that was lowered.
+//! memory too. So parts that did not change keep their state.
+//!
+//! One plan may also have several limits, for example for searches and for exports. Unless the user has named
+//! the limit, its parts are therefore *sized*: their ids contain the size of their quota, so each quota has a
+//! slot of its own. A quota without a slot is either an edit or a second limit. It starts with a copy of
+//! another slot, unless that has a very different size.
 //!
 //! A bucket stores only the time at which it is full, so a raised quota would be as empty as the former one.
 //! To notice a raise, each bucket has a *marker*: an equal part whose id contains the tokens of its quota.
@@ -11,7 +16,7 @@
 
 use std::sync::Arc;
 
-use super::{Limit, Name, Part, Parts};
+use super::{Limit, Name, Part, Parts, Role, stored::are_alike};
 
 /// The limits under which stores keep the state of a plan.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +37,7 @@ impl Limit {
             return limit;
         }
 
-        let mut on_server = Self::unnamed(Parts::All(limit.parts_with_markers().into()));
+        let mut on_server = Self::unnamed(Parts::All(limit.parts_of_plan().into()));
         on_server = if limit.has_slots() {
             on_server.or_named_as(Some(&limit))
         } else {
@@ -56,16 +61,37 @@ impl Limit {
         self.plan.as_deref()
     }
 
-    fn parts_with_markers(&self) -> Vec<Part> {
-        let mut parts: Vec<Part> = self.parts().copied().collect();
+    /// The limit under which a store in memory keeps the state.
+    pub(crate) fn in_memory(&self) -> &Self {
+        self.plan().map_or(self, |plan| &plan.in_memory)
+    }
+
+    /// Whether the parts are sized, so that other limits of this name have separate states.
+    #[cfg(feature = "lease")]
+    #[inline]
+    pub(crate) fn is_sized(&self) -> bool {
+        self.parts().next().is_some_and(|part| part.role == Role::Sized)
+    }
+
+    fn parts_of_plan(&self) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for part in self.parts() {
+            let sized = Part {
+                role: Role::Sized,
+                ..*part
+            };
+            // Only the id of a plain part has room for the index that separates it from an equal one.
+            let stays_plain = self.has_slots() || parts.iter().any(|other| are_alike(other, &sized));
+            parts.push(if stays_plain { *part } else { sized });
+        }
 
         // A window counts tokens, so it has room as soon as its quota is raised.
         for bucket in self.parts().filter(|part| !part.algorithm().is_windowed()) {
             let marker = Part {
-                is_marker: true,
+                role: Role::Marker,
                 ..*bucket
             };
-            if !parts.iter().any(|part| part.has_marker_id_of(&marker)) {
+            if !parts.iter().any(|part| are_alike(part, &marker)) {
                 parts.push(marker);
             }
         }

@@ -20,7 +20,7 @@
 
 use std::mem;
 
-use super::{AnyState, Limit, LimitState, Name, Part, PartId, Parts, Slot};
+use super::{AnyState, Limit, LimitState, Name, Part, PartId, Parts, Role, Slot};
 use crate::Rule as _;
 
 /// The stored name of a limit without a name.
@@ -36,8 +36,15 @@ const INDEX_BITS: u32 = 16;
 /// The highest bit of the index is set for a *marker* of a plan (`plan.rs`). The bits below are its `rank`.
 const MARKER_BIT: u64 = 1 << (INDEX_BITS - 1);
 
+/// Otherwise the next bit is set for a *sized* part of a plan. The bits below are its `size_code`.
+const SIZED_BIT: u64 = 1 << (INDEX_BITS - 2);
+
+/// Quotas of a plan whose sizes differ by more than this factor are taken for two limits, and not for an edit.
+/// If that is wrong, a customer gains less than a tenth of the larger quota.
+const MAX_EDIT_FACTOR: u128 = 10;
+
 impl PartId {
-    /// The id of `part`. Unless it is a marker, its index is 0, and `part_ids` sets it.
+    /// The id of `part`. If it is plain, its index is 0, and `part_ids` sets it.
     fn of(part: &Part) -> Self {
         // The burst as a multiple of the tokens of a period.
         let refill_periods = part
@@ -46,10 +53,10 @@ impl PartId {
             .div_ceil(part.quota.tokens())
             .min(u32::MAX.into());
 
-        let index = if part.is_marker {
-            MARKER_BIT | rank(part.quota.tokens())
-        } else {
-            0
+        let index = match part.role {
+            Role::Plain => 0,
+            Role::Sized => SIZED_BIT | size_code(part.quota.tokens().max(part.quota.burst())),
+            Role::Marker => MARKER_BIT | rank(part.quota.tokens()),
         };
 
         Self {
@@ -61,6 +68,23 @@ impl PartId {
     /// The rank of a marker; `None` for any other part.
     fn marker_rank(self) -> Option<u64> {
         (self.variant & MARKER_BIT != 0).then_some(self.variant % MARKER_BIT)
+    }
+
+    /// The size of a sized part in 256ths of a token; `None` for any other part.
+    fn size(self) -> Option<u128> {
+        let code = self.variant % SIZED_BIT;
+        let is_sized = self.variant & (MARKER_BIT | SIZED_BIT) == SIZED_BIT;
+        is_sized.then(|| u128::from(256 + code % 256) << (code / 256))
+    }
+
+    /// Whether a part with this id may be the successor of the one that has written `slot`.
+    fn may_succeed(self, slot: &Slot) -> bool {
+        // A longer window does not record how much was taken in the shorter one.
+        let is_longer_window = matches!(slot.state, AnyState::Window(_)) && slot.id.period > self.period;
+        let sizes = self.size().zip(slot.id.size());
+        let is_other_limit = sizes.is_some_and(|(a, b)| a.max(b) > MAX_EDIT_FACTOR * a.min(b));
+
+        slot.id.marker_rank().is_none() && !is_longer_window && !is_other_limit
     }
 
     /// Whether the two parts have the same period, and refill in the same number of periods.
@@ -77,14 +101,6 @@ impl PartId {
 
         // A log holds the times of past requests, which any period can use.
         matches!(state, AnyState::Log(_)) || restrictiveness(state) <= horizon
-    }
-}
-
-#[cfg(any(feature = "conformance", feature = "tower"))]
-impl Part {
-    /// Whether this part is a marker that would use the slot of `marker`.
-    pub(super) fn has_marker_id_of(&self, marker: &Self) -> bool {
-        self.is_marker && PartId::of(self) == PartId::of(marker)
     }
 }
 
@@ -128,7 +144,7 @@ impl Limit {
             let index = earlier_parts.filter(|earlier| are_alike(earlier, part)).count();
 
             let mut id = PartId::of(part);
-            id.variant += (index as u64).min(MARKER_BIT - 1);
+            id.variant += (index as u64).min(SIZED_BIT - 1);
             id
         })
     }
@@ -183,19 +199,18 @@ impl Limit {
             AnyState::Slots(slots) => slots,
             _ => &[],
         };
-        let foreign_states = self.foreign_states(stored);
 
         let mut states = Vec::with_capacity(self.parts().len());
         for (part, id) in self.parts().zip(self.part_ids()) {
             let state = match slots.iter().find(|slot| is_slot_of(slot, part, id)) {
                 Some(slot) => Some(&slot.state),
                 // A marker counts only what was taken under its own quota.
-                None if part.is_marker => None,
-                None => foreign_states
-                    .iter()
-                    .copied()
+                None if part.role == Role::Marker => None,
+                None => self
+                    .foreign_states(stored, id)
+                    .into_iter()
                     .filter(|state| state.belongs_to(&part.rule) && id.could_have_written(state, now))
-                    .max_by_key(|state| restrictiveness(state)),
+                    .max_by_key(|state| (restrictiveness(state), counted_tokens(state))),
             };
             states.push(state.cloned().unwrap_or_default());
         }
@@ -206,7 +221,11 @@ impl Limit {
 
     /// Gives each bucket of a plan its full quota if that was raised.
     fn refill_raised_buckets(&self, states: &mut [AnyState], slots: &[Slot], now: u64) {
-        for marker in self.parts().filter(|part| part.is_marker).map(PartId::of) {
+        for marker in self
+            .parts()
+            .filter(|part| part.role == Role::Marker)
+            .map(PartId::of)
+        {
             if slots.iter().any(|slot| slot.id == marker) {
                 continue;
             }
@@ -222,7 +241,7 @@ impl Limit {
             }
 
             for (part, state) in self.parts().zip(&mut *states) {
-                let is_bucket = !part.is_marker && !part.algorithm().is_windowed();
+                let is_bucket = part.role != Role::Marker && !part.algorithm().is_windowed();
                 if is_bucket && PartId::of(part).has_pace_of(marker) {
                     *state = AnyState::Fresh;
                 }
@@ -230,13 +249,13 @@ impl Limit {
         }
     }
 
-    /// The states in `stored` that belong to no part of this limit, and to no marker: those of other releases.
-    fn foreign_states<'a>(&self, stored: &'a AnyState) -> Vec<&'a AnyState> {
+    /// The states in `stored` that belong to no part of this limit, and that the part `id` may succeed.
+    fn foreign_states<'a>(&self, stored: &'a AnyState, id: PartId) -> Vec<&'a AnyState> {
         match stored {
             AnyState::Slots(slots) => {
                 let foreign_slots = slots
                     .iter()
-                    .filter(|slot| slot.id.marker_rank().is_none() && !self.uses_slot(slot));
+                    .filter(|slot| id.may_succeed(slot) && !self.uses_slot(slot));
                 foreign_slots.map(|slot| &slot.state).collect()
             }
             AnyState::All(states) => states.iter().collect(),
@@ -284,7 +303,7 @@ fn is_slot_of(slot: &Slot, part: &Part, id: PartId) -> bool {
 }
 
 /// Whether two parts would use the same slot, if no index separated them.
-fn are_alike(a: &Part, b: &Part) -> bool {
+pub(super) fn are_alike(a: &Part, b: &Part) -> bool {
     // All buckets have the same kind of state.
     let are_buckets = !a.algorithm().is_windowed() && !b.algorithm().is_windowed();
     let has_same_kind_of_state = are_buckets || a.algorithm() == b.algorithm();
@@ -298,6 +317,23 @@ fn rank(tokens: u64) -> u64 {
 
     let dropped_bits = (u64::BITS - tokens.leading_zeros()).saturating_sub(EXACT_BITS);
     (u64::from(dropped_bits) << (EXACT_BITS - 1)) + (tokens >> dropped_bits)
+}
+
+/// A number below `SIZED_BIT`: the position of the highest bit of `size`, and the 8 bits after that one. Sizes
+/// above 512 may have the same code if they differ by less than 0.4 %.
+fn size_code(size: u64) -> u64 {
+    let exponent = size.max(1).ilog2();
+    let fraction = (u128::from(size) << 8 >> exponent) as u64 % 256;
+    u64::from(exponent) * 256 + fraction
+}
+
+/// Orders windows that end at the same time.
+fn counted_tokens(state: &AnyState) -> u64 {
+    match state {
+        AnyState::Window(state) => state.taken,
+        AnyState::Counter(state) => u64::from(state.before) << 32 | u64::from(state.taken),
+        _ => 0,
+    }
 }
 
 /// Orders states of one kind by how much they restrict a key: the tokens of a log, and the time up to which

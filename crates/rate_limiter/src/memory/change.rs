@@ -93,6 +93,13 @@ pub(super) struct Reset<'a, R, C> {
     pub(super) clock: &'a C,
 }
 
+/// Returns what `read` finds in the state, and changes nothing.
+pub(super) struct Inspect<'a, R: Rule, C, T> {
+    pub(super) rule: &'a R,
+    pub(super) clock: &'a C,
+    pub(super) read: fn(&R, &R::State, u64) -> T,
+}
+
 /// A change that also writes the time of its last application to `at`, for the caller to read.
 pub(super) struct Timed<'a, T> {
     pub(super) change: T,
@@ -187,6 +194,16 @@ impl<R: Rule, C: Clock> Change<R> for Reset<'_, R, C> {
 
     fn apply(&self, state: &mut R::State, _now: u64) {
         *state = R::State::default();
+    }
+}
+
+impl<R: Rule, C: Clock, T> Change<R> for Inspect<'_, R, C, T> {
+    type Result = T;
+
+    rule_and_clock!();
+
+    fn apply(&self, state: &mut R::State, now: u64) -> T {
+        (self.read)(self.rule, state, now)
     }
 }
 

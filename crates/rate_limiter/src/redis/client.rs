@@ -1,5 +1,7 @@
 //! Calls the Lua script of a limit on one key: the name of the key in Redis, the arguments, and the reply.
 
+use std::time::Duration;
+
 use ::redis::Value;
 use backends::{
     Error, ErrorKind, Redis, Result,
@@ -10,7 +12,7 @@ use backends::{
 };
 
 use super::script::{self, Operation, Source, Sources};
-use crate::{Limit, Request, Response};
+use crate::{Limit, Request, Response, store::Remaining};
 
 /// The number of hexadecimal digits of the hash of a name.
 const NAME_DIGITS: usize = 16;
@@ -52,6 +54,36 @@ impl Client {
         parse(&reply, script::parse_response)
     }
 
+    /// Decides as `decide` does. A grant also reports what remains of each part.
+    pub(super) async fn decide_by_part(
+        &self,
+        connection: &RedisConnection,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: &mut Vec<Remaining>,
+    ) -> Result<Response> {
+        /// The length of a grant without its parts.
+        const GRANT_LEN: usize = 6;
+
+        let mut arguments = self.arguments(limit, Operation::Ask(request))?;
+        // This argument asks for the parts; see the module `script`.
+        arguments[3] = 1;
+        let reply = self
+            .run_with(connection, "acquire", key, limit, &arguments)
+            .await?;
+
+        parse(&reply, |integers| {
+            let (response, pairs) = integers.split_at(integers.len().min(GRANT_LEN));
+            let pairs = pairs.chunks_exact(2).take(limit.quota_count());
+            parts.extend(pairs.map(|pair| Remaining {
+                tokens: pair[0].unsigned_abs(),
+                reset_after: Duration::from_micros(pair[1].unsigned_abs()),
+            }));
+            script::parse_response(response)
+        })
+    }
+
     /// Runs the script of `limit` on `key`. `op` is used in errors.
     pub(super) async fn run(
         &self,
@@ -61,8 +93,19 @@ impl Client {
         limit: &Limit,
         operation: Operation,
     ) -> Result<Reply> {
+        let arguments = self.arguments(limit, operation)?;
+        self.run_with(connection, op, key, limit, &arguments).await
+    }
+
+    async fn run_with(
+        &self,
+        connection: &RedisConnection,
+        op: &'static str,
+        key: &[u8],
+        limit: &Limit,
+        arguments: &[u64],
+    ) -> Result<Reply> {
         let script = self.scripts.for_one(limit);
-        let arguments = &self.arguments(limit, operation)?;
         let key = &self.redis_key(key, limit);
 
         by_hash_then_text(|eval| async move {
@@ -275,7 +318,7 @@ pub(super) async fn run_and_wait(
 }
 
 /// Applies `parser` to a reply that is a list of integers.
-pub(super) fn parse<T>(reply: &Reply, parser: fn(&[i64]) -> Result<T>) -> Result<T> {
+pub(super) fn parse<T>(reply: &Reply, parser: impl FnOnce(&[i64]) -> Result<T>) -> Result<T> {
     match reply {
         Reply::Integers(integers) => parser(integers),
         // A list that is too long for the compact form.

@@ -8,7 +8,7 @@
 //! | 1 | the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, the digits before the last are the length of the key's prefix plus 1. With that, the script finds the key that the limit had without a name |
 //! | 2 | the cost, in tokens |
 //! | 3 | the time in microseconds, for tests; 0 for the server's |
-//! | 4 | when the tokens were taken, for a refund; otherwise 0 |
+//! | 4 | when the tokens were taken, for a refund; otherwise 0, or 1 to append `remaining` and `reset_after` of each part to the grant of a limit with several |
 //! | 5, .. | for each part of the limit: 1 and the five numbers of a bucket; 2 and the same for a queue; 3 and the two numbers of a fixed window; 4 and the three of a sliding counter; 5 and the two of a log |
 //!
 //! It replies with integers: `{0, 0, at, retry_after}` for a denial,
@@ -142,7 +142,7 @@ macro_rules! multi_part_script {
 const NAMED_FOR_ONE: &str = concat!(
     multi_part_script!("2", "log_entries", "one_named" "set" "reply"),
     "end\n",
-    lua!("parts" "get_named" "all" "set_named" "reply"),
+    lua!("parts" "get_named" "all" "set_named" "reply_parts" "reply"),
 );
 
 /// The script for many keys of a named limit.
@@ -240,7 +240,9 @@ impl Script {
             Self::Window => single_part_script!("12646" "get" "fixed_window" "set" "reply"),
             Self::Counter => single_part_script!("12643" "get" "sliding_window_counter" "set" "reply"),
             Self::Log => lua!("prelude" "log_entries" "get_log" "sliding_window_log" "set_log" "reply"),
-            Self::All => multi_part_script!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply"),
+            Self::All => {
+                multi_part_script!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply_parts" "reply")
+            }
         }
     }
 

@@ -12,9 +12,10 @@ use super::{
     Counters, Inner, OnNoKey, OnStoreError, Plan, RateLimitLayer, SendFields, Tier,
     decide::Limited,
     denial::ProblemJson,
-    fields::{Policies, QuotaUnit, check_name},
+    fields::{Policies, QuotaUnit},
     key::{WithCost, WithPlan, WithTier},
 };
+use crate::{plan::check_name, telemetry};
 
 /// Settings of a [`RateLimitLayer`].
 ///
@@ -152,6 +153,13 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
             if self.tiers[..index].iter().any(|(other, _)| other == name) {
                 let message = format!("two tiers are named {name:?}");
                 return Err(Error::new(ErrorKind::Config, "any", "build", message));
+            }
+        }
+
+        for (_, limiter) in &self.tiers {
+            if let Some(backend) = limiter.backend() {
+                telemetry::register_failures(backend, limiter.limit());
+                telemetry::count_local_decisions(backend, self.on_store_error.label(), 0);
             }
         }
 

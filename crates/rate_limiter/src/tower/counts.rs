@@ -54,13 +54,13 @@ impl Counters {
     }
 
     /// Logs a failure of the store, unless one was logged recently, and adds it to the metric.
-    pub(super) fn report_store_error(&self, error: &Error, on_error: OnStoreError) {
-        let (policy, effect) = match on_error {
-            OnStoreError::Allow => ("allow", "go ahead without a limit"),
-            OnStoreError::Deny => ("deny", "are refused"),
+    pub(super) fn report_store_error(&self, backend: &'static str, error: &Error, on_error: OnStoreError) {
+        let effect = match on_error {
+            OnStoreError::Allow => "go ahead without a limit",
+            OnStoreError::Deny => "are refused",
         };
 
-        telemetry::count_local_decision(error.backend(), policy);
+        telemetry::count_local_decisions(backend, on_error.label(), 1);
 
         if !self.try_claim_warning() {
             return;

@@ -5,7 +5,7 @@ use std::{future::ready, hash::Hash};
 use backends::{Error, ErrorKind, Result};
 use clock::Clock;
 
-use crate::{Decision, Limit, Memory, RateLimiter, Store};
+use crate::{Decision, Limit, Memory, RateLimiter, Store, store::Remaining};
 
 /// Decides on requests: a [`RateLimiter`] in memory, or [`OverStore`] over any [`Store`].
 pub trait Decide<K>: Limited {
@@ -41,12 +41,46 @@ pub trait Decide<K>: Limited {
             "this limiter has only its own limit",
         )))
     }
+
+    /// What remains of each part after a decision that needed no waiting. `plan` is the limit of its plan.
+    #[doc(hidden)]
+    fn remaining_now(&self, key: &K, plan: Option<&Limit>) -> Vec<Remaining> {
+        let _ = (key, plan);
+        Vec::new()
+    }
+
+    /// Decides under the limit of a plan, if there is one. `parts` is that of [`Store::ask_by_part`].
+    #[doc(hidden)]
+    fn decide_by_part(
+        &self,
+        key: K,
+        plan: Option<&Limit>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> impl Future<Output = Result<Decision>> + Send
+    where
+        K: Send,
+    {
+        let _ = parts;
+        async move {
+            match plan {
+                None => self.decide(key, cost).await,
+                Some(limit) => self.decide_under(key, limit, cost).await,
+            }
+        }
+    }
 }
 
 /// A limiter whose [`Limit`] can be read.
 pub trait Limited: Send + Sync + 'static {
     /// The limit on each key.
     fn limit(&self) -> &Limit;
+
+    /// The label `backend` in the metrics of a store that can fail.
+    #[doc(hidden)]
+    fn backend(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// A limiter over any [`Store`], which is called asynchronously with a boxed future for each request.
@@ -72,6 +106,10 @@ impl<S: Store> Limited for OverStore<S> {
     fn limit(&self) -> &Limit {
         self.0.limit()
     }
+
+    fn backend(&self) -> Option<&'static str> {
+        Some(self.0.capability().backend)
+    }
 }
 
 impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
@@ -84,7 +122,18 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
     }
 
     async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
-        self.0.acquire_under(key.as_ref(), limit, cost).await
+        self.0.take_under(key.as_ref(), limit, cost, None).await
+    }
+
+    async fn decide_by_part(
+        &self,
+        key: K,
+        plan: Option<&Limit>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Decision> {
+        let limit = plan.unwrap_or(self.0.limit());
+        self.0.take_under(key.as_ref(), limit, cost, parts).await
     }
 }
 
@@ -105,15 +154,15 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock> Decide<K> for RateLimiter<
     }
 
     fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
-        Some(self.try_acquire_under(key, in_memory(limit), cost))
+        Some(self.try_take_under(key, limit.in_memory(), cost))
     }
 
     async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
-        self.try_acquire_under(&key, in_memory(limit), cost)
+        self.try_take_under(&key, limit.in_memory(), cost)
     }
-}
 
-/// The limit under which a store in memory keeps the state of a plan.
-fn in_memory(limit: &Limit) -> &Limit {
-    limit.plan().map_or(limit, |plan| &plan.in_memory)
+    fn remaining_now(&self, key: &K, plan: Option<&Limit>) -> Vec<Remaining> {
+        self.store()
+            .remaining(key, plan.map_or(Self::limit(self), Limit::in_memory))
+    }
 }

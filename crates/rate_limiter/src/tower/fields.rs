@@ -4,16 +4,15 @@
 //! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5` says that 7 tokens remain for the next 5 seconds.
 //! The first field is prepared once; the second is written for each response.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
-use backends::{Error, ErrorKind, Result};
 use http::HeaderValue;
 
-use crate::{Limit, Quota};
+use super::future::Fields;
+use crate::{Limit, Quota, plan::MAX_NAME_LEN, store::Remaining};
 
 /// The largest integer that a structured field can hold.
 const MAX_INTEGER: u64 = 999_999_999_999_999;
-const MAX_NAME_LEN: usize = 64;
 /// Space for a name with every character escaped, a rate of two integers after it, the integers `r` and `t`,
 /// and punctuation. An integer has at most 20 digits.
 const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
@@ -31,7 +30,7 @@ pub enum QuotaUnit {
 
 /// The policies of a limit, as prepared header values.
 #[derive(Clone, Debug)]
-pub(super) struct Policies {
+pub(crate) struct Policies {
     header: HeaderValue,
     policies: Box<[Policy]>,
 }
@@ -55,20 +54,9 @@ pub(super) struct Exceeded<'a> {
     pub(super) field: HeaderValue,
 }
 
-/// Refuses a name that cannot stand in a header field.
-pub(super) fn check_name(name: &str) -> Result<()> {
-    let is_printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-    if is_printable && (1..=MAX_NAME_LEN).contains(&name.len()) {
-        return Ok(());
-    }
-    let message =
-        format!("{name:?} cannot name a policy: 1 to {MAX_NAME_LEN} printable ASCII characters can");
-    Err(Error::new(ErrorKind::Config, "any", "build", message))
-}
-
 impl Policies {
     /// Prepares the policies of `limit`. `name` must have passed `check_name`.
-    pub(super) fn new(name: &str, unit: QuotaUnit, limit: &Limit) -> Self {
+    pub(crate) fn new(name: &str, unit: QuotaUnit, limit: &Limit) -> Self {
         let has_one_part = limit.parts().len() == 1;
         let mut header = String::new();
 
@@ -113,17 +101,50 @@ impl Policies {
         self.header.clone()
     }
 
-    /// The field `RateLimit` after an allowed request.
     #[inline]
-    pub(super) fn allowed(&self, remaining: u64, reset_after: Duration) -> HeaderValue {
-        let policy = match &*self.policies {
-            [policy] => policy,
-            policies => strictest(policies, remaining, micros(reset_after)),
+    pub(super) const fn has_several(&self) -> bool {
+        self.policies.len() > 1
+    }
+
+    /// The fields after an allowed request. `parts` is empty if the store has not reported them.
+    #[inline]
+    pub(super) fn allowed(&self, of_all: Remaining, parts: &[Remaining]) -> Fields {
+        let [policy] = &*self.policies else {
+            return self.allowed_by_each(of_all.tokens, parts);
         };
-        policy.field(
-            remaining,
-            policy.seconds_to_report(remaining, micros(reset_after)),
-        )
+
+        let Remaining { tokens, reset_after } = parts.first().copied().unwrap_or(of_all);
+        let limit = policy.field(tokens, policy.seconds_to_report(tokens, micros(reset_after)));
+        Fields::with_limit(self.header(), limit)
+    }
+
+    /// A line of `RateLimit` for each policy. The strictest comes first, for clients that read only one.
+    fn allowed_by_each(&self, tokens: u64, parts: &[Remaining]) -> Fields {
+        // Without a report, it is only known that each part has at least the tokens that all of them allow.
+        let at_least = Remaining {
+            tokens,
+            reset_after: Duration::ZERO,
+        };
+
+        let mut items = Vec::with_capacity(self.policies.len());
+        for (index, policy) in self.policies.iter().enumerate() {
+            let Remaining { tokens, reset_after } = parts.get(index).copied().unwrap_or(at_least);
+            items.push((
+                policy,
+                tokens,
+                policy.seconds_to_report(tokens, micros(reset_after)),
+            ));
+        }
+        items.sort_by_key(|&(_, tokens, seconds)| (tokens, Reverse(seconds)));
+
+        let mut lines = items
+            .iter()
+            .map(|&(policy, tokens, seconds)| policy.field(tokens, seconds));
+        Fields {
+            policy: Some(self.header()),
+            limit: lines.next(),
+            further_limits: lines.collect(),
+        }
     }
 
     /// The field `RateLimit` after a denied request of this cost.
@@ -169,24 +190,6 @@ impl Policies {
             .or_else(|| self.policies.first());
         policy.map_or("", |policy| &policy.name)
     }
-}
-
-/// Guesses which policy `remaining` and `reset_micros` describe, because a store reports only the combined
-/// figures of all parts. It chooses the slowest policy that is consistent with them.
-fn strictest(policies: &[Policy], remaining: u64, reset_micros: u64) -> &Policy {
-    let is_candidate = |policy: &&Policy| {
-        // `remaining` is rounded down, so a bucket lacks more than this many tokens. They must be able to
-        // flow in before the reset.
-        let missing = policy.burst.saturating_sub(remaining).saturating_sub(1);
-        let refills_in_time = policy.is_windowed || policy.refill_micros(missing) <= reset_micros;
-        policy.burst >= remaining && refills_in_time
-    };
-
-    let micros_per_token = |policy: &&Policy| policy.refill_micros(1);
-    let found = policies.iter().filter(is_candidate).max_by_key(micros_per_token);
-    found
-        .or_else(|| policies.iter().max_by_key(micros_per_token))
-        .unwrap_or(&policies[0])
 }
 
 impl Policy {

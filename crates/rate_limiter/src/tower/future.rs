@@ -22,6 +22,8 @@ pub(super) struct Fields {
     pub(super) policy: Option<HeaderValue>,
     /// `RateLimit`: what remains of it.
     pub(super) limit: Option<HeaderValue>,
+    /// Further lines of `RateLimit`, for a limit with several parts.
+    pub(super) further_limits: Vec<HeaderValue>,
 }
 
 impl Fields {
@@ -30,6 +32,16 @@ impl Fields {
         Self {
             policy: Some(policy),
             limit: None,
+            further_limits: Vec::new(),
+        }
+    }
+
+    #[inline]
+    pub(super) const fn with_limit(policy: HeaderValue, limit: HeaderValue) -> Self {
+        Self {
+            policy: Some(policy),
+            limit: Some(limit),
+            further_limits: Vec::new(),
         }
     }
 
@@ -42,6 +54,9 @@ impl Fields {
         }
 
         if let Some(limit) = self.limit {
+            headers.append(RATE_LIMIT, limit);
+        }
+        for limit in self.further_limits {
             headers.append(RATE_LIMIT, limit);
         }
     }

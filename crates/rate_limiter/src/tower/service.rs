@@ -18,14 +18,14 @@ use http::{Request, Response, header::RETRY_AFTER};
 use tower_service::Service;
 
 use super::{
-    Inner, OnNoKey, OnStoreError, SendFields,
-    decide::Decide,
+    Inner, OnNoKey, OnStoreError, Plan, SendFields,
+    decide::{Decide, Limited},
     denial::{Denial, OnDenied, ProblemJson},
     fields::Policies,
     future::{Fields, ResponseFuture},
     key::KeyFn,
 };
-use crate::Decision;
+use crate::{Decision, store::Remaining};
 
 /// A service that limits its requests, created by [`RateLimitLayer`](super::RateLimitLayer).
 ///
@@ -103,15 +103,22 @@ where
             let shared = Arc::clone(&self.shared);
             return self.call_later(request, async move {
                 let limiter = &shared.tiers[tier].limiter;
-                let decision = match &plan {
-                    None => limiter.decide(key, cost).await,
-                    Some(plan) => limiter.decide_under(key, plan.limit(), cost).await,
-                };
-                shared.verdict(shared.policies(tier, plan.as_ref()), cost, decision)
+                let mut parts = Vec::new();
+                let wanted = (shared.send_fields == SendFields::Always).then_some(&mut parts);
+                let decision = limiter
+                    .decide_by_part(key, plan.as_ref().map(Plan::limit), cost, wanted)
+                    .await;
+                shared.verdict(tier, shared.policies(tier, plan.as_ref()), cost, decision, &parts)
             });
         };
 
-        match shared.verdict(policies, cost, decision) {
+        let parts = if policies.has_several() && shared.send_fields == SendFields::Always {
+            limiter.remaining_now(&key, plan.as_ref().map(Plan::limit))
+        } else {
+            Vec::new()
+        };
+
+        match shared.verdict(tier, policies, cost, decision, &parts) {
             Verdict::Pass {
                 delay: Duration::ZERO,
                 fields,
@@ -170,10 +177,17 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
     }
 }
 
-impl<L, F, R> Inner<L, F, R> {
+impl<L: Limited, F, R> Inner<L, F, R> {
     /// Turns a decision into the handling of the request. Only the usual case is inlined.
     #[inline]
-    fn verdict<ResBody>(&self, policies: &Policies, cost: u32, decision: Result<Decision>) -> Verdict<ResBody>
+    fn verdict<ResBody>(
+        &self,
+        tier: usize,
+        policies: &Policies,
+        cost: u32,
+        decision: Result<Decision>,
+        parts: &[Remaining],
+    ) -> Verdict<ResBody>
     where
         R: OnDenied<ResBody>,
     {
@@ -183,16 +197,17 @@ impl<L, F, R> Inner<L, F, R> {
                 remaining,
                 reset_after,
             }) => {
+                let of_all = Remaining {
+                    tokens: remaining,
+                    reset_after,
+                };
                 let fields = match self.send_fields {
-                    SendFields::Always => Fields {
-                        policy: Some(policies.header()),
-                        limit: Some(policies.allowed(remaining, reset_after)),
-                    },
+                    SendFields::Always => policies.allowed(of_all, parts),
                     SendFields::WhenRefused => Fields::default(),
                 };
                 Verdict::Pass { delay, fields }
             }
-            other => self.verdict_slow(policies, cost, other),
+            other => self.verdict_slow(tier, policies, cost, other),
         }
     }
 
@@ -208,6 +223,7 @@ impl<L, F, R> Inner<L, F, R> {
     #[cold]
     fn verdict_slow<ResBody>(
         &self,
+        tier: usize,
         policies: &Policies,
         cost: u32,
         decision: Result<Decision>,
@@ -233,15 +249,22 @@ impl<L, F, R> Inner<L, F, R> {
                 };
                 Verdict::Refuse(self.refuse(&denial, Fields::policy_only(policies.header())))
             }
-            Err(error) => self.verdict_after_store_error(policies, &error),
+            Err(error) => self.verdict_after_store_error(tier, policies, &error),
         }
     }
 
-    fn verdict_after_store_error<ResBody>(&self, policies: &Policies, error: &Error) -> Verdict<ResBody>
+    fn verdict_after_store_error<ResBody>(
+        &self,
+        tier: usize,
+        policies: &Policies,
+        error: &Error,
+    ) -> Verdict<ResBody>
     where
         R: OnDenied<ResBody>,
     {
-        self.counts.report_store_error(error, self.on_store_error);
+        let backend = self.tiers[tier].limiter.backend().unwrap_or(error.backend());
+        self.counts
+            .report_store_error(backend, error, self.on_store_error);
 
         match self.on_store_error {
             OnStoreError::Allow => {
@@ -274,10 +297,7 @@ impl<L, F, R> Inner<L, F, R> {
             policy: exceeded.policy,
             retry_after,
         };
-        let fields = Fields {
-            policy: Some(policies.header()),
-            limit: Some(exceeded.field),
-        };
+        let fields = Fields::with_limit(policies.header(), exceeded.field);
         let mut response = self.refuse(&denial, fields);
 
         // `Retry-After` has the same seconds as the parameter `t` of `RateLimit`, unless `on_denied` has set

@@ -10,7 +10,7 @@ use std::{
 
 use clock::ManualClock;
 use rate_limiter::{
-    Capability, DynStore, Error, ErrorKind, Limit, Memory, Request, Response, Result, Store,
+    Capability, DynStore, Error, ErrorKind, Limit, Memory, RateLimiter, Request, Response, Result, Store,
     fallback::{Fallback, OnStoreError},
 };
 
@@ -224,6 +224,23 @@ async fn only_the_decision_that_finds_a_store_mute_waits_and_for_less_than_50_ms
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_failed_probe_lengthens_the_pause() {
+    let clock = ManualClock::new();
+    let fallback = Fallback::builder(OnStoreError::Deny).clock(clock.clone());
+    let limiter = RateLimiter::new(fallback.build(Mute).unwrap(), "1/s".parse().unwrap());
+    let pause = async || limiter.acquire("k", 1).await.unwrap().retry_after().unwrap();
+
+    // These requests time out together.
+    let pauses = tokio::join!(pause(), pause(), pause(), pause());
+    assert_eq!(<[_; 4]>::from(pauses), [Duration::from_millis(100); 4]);
+
+    for millis in [200, 400, 800, 1_000, 1_000] {
+        clock.advance(pause().await);
+        assert_eq!(pause().await, Duration::from_millis(millis));
+    }
+}
+
 #[tokio::test]
 async fn a_reset_refills_the_local_share_and_reports_a_store_that_is_down() {
     let store = Switch {
@@ -241,4 +258,26 @@ async fn a_reset_refills_the_local_share_and_reports_a_store_that_is_down() {
     let error = Store::reset_key(&fallback, b"k", &limit).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(allowed(&fallback, &limit, 9).await, 2);
+}
+
+#[cfg(feature = "tower")]
+#[test]
+fn a_store_that_reports_no_parts_gets_lower_bounds_in_the_fields() {
+    use rate_limiter::tower::{OverStore, RateLimitLayer};
+    use tower_layer::Layer as _;
+
+    use crate::tower::{Mock, call, remaining, request, user};
+
+    let store = Switch {
+        store: Arc::new(Memory::<Vec<u8>>::default()),
+        is_down: Arc::default(),
+    };
+    let limiter = RateLimiter::new(store, "10/s and 24/day fixed-window".parse().unwrap());
+    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user);
+
+    let response = call(&mut layer.build().unwrap().layer(Mock::default()), request("ann"));
+    assert_eq!(
+        remaining(&response),
+        r#""default-24/day";r=9;t=32400, "default-10/s";r=9;t=1"#
+    );
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rate_limiter::{Algorithm, Backend, ErrorKind, KeyedLimiter, Limit, ManualClock, RateLimiter};
+use rate_limiter::{Algorithm, Backend, ErrorKind, KeyedLimiter, Limit, ManualClock, Plan, RateLimiter};
 
 #[test]
 fn every_quota_of_the_text_applies() {
@@ -72,4 +72,17 @@ async fn limiters_of_one_name_share_the_quota() {
     }
 
     assert_eq!(allowed, [true, false, true]);
+}
+
+#[test]
+fn a_plan_replaces_the_limit_of_one_call() {
+    let limiter = RateLimiter::keyed("1/h").unwrap();
+    let allowed = |limit| {
+        let plan = Plan::parse("pro", limit).unwrap();
+        let is_allowed = || limiter.try_acquire_under("ann", &plan, 1).unwrap().is_allowed();
+        (0..9).filter(|_| is_allowed()).count()
+    };
+
+    assert_eq!(["3/h", "100/s and 3/h", "2/h", "5/h"].map(allowed), [3, 0, 0, 5]);
+    assert!(limiter.try_allow("ann").unwrap());
 }

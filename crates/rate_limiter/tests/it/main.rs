@@ -19,6 +19,8 @@ mod names;
 mod overtaken;
 mod reservations;
 mod shadow;
+#[cfg(all(feature = "fallback", feature = "lease", feature = "tower"))]
+mod stacks;
 mod tasks;
 #[cfg(feature = "metrics")]
 mod telemetry;

@@ -184,6 +184,39 @@ mod without_the_store {
         }
     }
 
+    #[cfg(feature = "tower")]
+    #[test]
+    fn failures_are_described_and_at_zero_before_the_first_request() {
+        use rate_limiter::tower::{OverStore, RateLimitLayer};
+
+        let recorder = DebuggingRecorder::new();
+        let snapshotter = recorder.snapshotter();
+        metrics::with_local_recorder(&recorder, || {
+            let store = Fallback::builder(OnStoreError::Deny).build(Fragile::default());
+            let limiter = RateLimiter::new(store.unwrap(), "1/h".parse().unwrap());
+            RateLimitLayer::over_store(OverStore::from(limiter), crate::tower::user)
+                .build()
+                .unwrap();
+        });
+
+        let snapshot = snapshotter.snapshot().into_vec();
+        assert!(
+            snapshot.iter().all(|(_, _, help, _)| help.is_some()),
+            "{snapshot:?}"
+        );
+
+        let counts = counts(&snapshotter);
+        for counter in [
+            "store_errors backend=fragile",
+            "decided_here backend=fragile op=acquire policy=deny",
+            "decided_here backend=fragile op=acquire policy=allow",
+            "decisions backend=fragile op=acquire outcome=unavailable",
+        ] {
+            let count = counts.get(&format!("patterns.rate_limiter.{counter}"));
+            assert_eq!(count, Some(&DebugValue::Counter(0)), "{counter}");
+        }
+    }
+
     #[test]
     fn decisions_without_the_store_are_counted_by_policy() {
         for (policy, name, allowed) in [

@@ -105,6 +105,13 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     Some(headers.get(name)?.to_str().unwrap())
 }
 
+/// The lines of the field `RateLimit`, as one list.
+pub(crate) fn remaining(response: &Response<String>) -> String {
+    let lines = response.headers().get_all("ratelimit").iter();
+    let lines: Vec<_> = lines.map(|line| line.to_str().unwrap()).collect();
+    lines.join(", ")
+}
+
 /// The items of a field, read by a parser of structured fields: the name, and the integer parameters.
 fn items(headers: &HeaderMap, name: &str) -> Vec<(String, Vec<(String, i64)>)> {
     let lines: Vec<_> = headers

@@ -2,24 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use clock::{Clock, Time};
-use rate_limiter::{Algorithm, Decision, Limit, Memory, RateLimiter};
+use rate_limiter::{Algorithm, Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, TokioClock};
 use tokio::{sync::mpsc, time::Instant};
-
-/// The clock that `tokio::time::pause` stops, and that waiting advances.
-#[derive(Debug)]
-struct Paused(Instant);
-
-impl Clock for Paused {
-    fn now(&self) -> Time {
-        Time::ZERO + self.0.elapsed()
-    }
-}
 
 const LONG: Duration = Duration::from_secs(3_600);
 
-fn limiter(quota: &str) -> Arc<RateLimiter<Memory<Vec<u8>, Limit, Paused>>> {
-    let store = Memory::builder().clock(Paused(Instant::now())).build().unwrap();
+fn limiter(quota: &str) -> Arc<RateLimiter<Memory<Vec<u8>, Limit, TokioClock>>> {
+    let store = Memory::builder().clock(TokioClock::new()).build().unwrap();
     Arc::new(RateLimiter::new(
         store,
         Limit::token_bucket(quota.parse().unwrap()).unwrap(),
@@ -148,8 +137,8 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
 }
 
 /// A limiter that spaces out admitted requests: 5 a second.
-fn queue() -> RateLimiter<Memory<Vec<u8>, Limit, Paused>> {
-    let store = Memory::builder().clock(Paused(Instant::now())).build().unwrap();
+fn queue() -> RateLimiter<Memory<Vec<u8>, Limit, TokioClock>> {
+    let store = Memory::builder().clock(TokioClock::new()).build().unwrap();
     let quota = "5/s burst 10".parse().unwrap();
     RateLimiter::new(store, Limit::new(Algorithm::LeakyBucketQueue, quota).unwrap())
 }
@@ -200,5 +189,60 @@ async fn a_request_without_waiting_gets_what_the_queue_grants_now() {
         }
         assert_eq!(allowed, 1);
         tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limiter_in_memory_waits_with_any_type_of_key() {
+    let by_text = KeyedLimiter::<String, _>::keyed_with_clock("1/min", TokioClock::new()).unwrap();
+    let by_number = KeyedLimiter::<u64, _>::keyed_with_clock("1/min", TokioClock::new()).unwrap();
+    let start = Instant::now();
+
+    let task = tokio::spawn(async move {
+        assert!(by_text.try_allow("ann").unwrap());
+        assert!(by_text.wait("ann", 1, LONG).await.unwrap().is_allowed());
+        assert!(by_text.wait("bob", 1, Duration::ZERO).await.unwrap().is_allowed());
+
+        assert!(by_number.wait(&7, 1, LONG).await.unwrap().is_allowed());
+        by_number.wait(&7, 1, Duration::from_secs(59)).await.unwrap()
+    });
+
+    assert_eq!(task.await.unwrap().retry_after(), Some(Duration::from_secs(60)));
+    assert_eq!(start.elapsed(), Duration::from_secs(60));
+}
+
+#[tokio::test]
+async fn the_type_of_the_key_may_be_left_to_inference() {
+    let of_bytes = RateLimiter::keyed("1/h").unwrap();
+    assert!(of_bytes.wait("ann", 1, LONG).await.unwrap().is_allowed());
+
+    let of_text = RateLimiter::keyed("1/h").unwrap();
+    assert!(of_text.try_allow("ann").unwrap());
+    assert!(of_text.wait("bob", 1, LONG).await.unwrap().is_allowed());
+
+    let by_default: KeyedLimiter = RateLimiter::keyed("1/h").unwrap();
+    assert!(by_default.wait("ann", 1, LONG).await.unwrap().is_allowed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limiter_without_keys_serves_waiting_callers_in_order() {
+    const SECOND: Duration = Duration::from_secs(1);
+
+    for text in ["1/s", "1/s sliding-window-log", "1/s burst 9 leaky-bucket-queue"] {
+        let direct = Direct::with_clock(text.parse().unwrap(), TokioClock::new());
+        let start = Instant::now();
+        let served_after = async |max_wait| {
+            let decision = direct.wait(1, max_wait).await.unwrap();
+            decision.is_allowed().then(|| start.elapsed())
+        };
+
+        // The third caller gives up, and so does not delay the fourth.
+        let times = tokio::join!(biased; served_after(LONG), served_after(LONG), served_after(SECOND / 2), served_after(LONG));
+        assert_eq!(
+            times,
+            (Some(Duration::ZERO), Some(SECOND), None, Some(2 * SECOND)),
+            "{text}"
+        );
+        assert!(direct.wait(0, LONG).await.is_err());
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Backend, Storage, conformance::names_separate};
-use rate_limiter::{Limit, Quota, RateLimiter};
+use rate_limiter::{Limit, Quota, RateLimiter, Request, Store};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -28,7 +28,33 @@ pub(crate) fn trials() -> Trials {
         &storages,
         async |text: &str| reset(text).await,
     ))
+    .and(on_storages(
+        "a_grant_reports_each_part",
+        &storages,
+        async |text: &str| {
+            let store = rate_limiter::open(&Backend::open(text).await?, &unique("parts")).await?;
+            reports_each_part(&store).await
+        },
+    ))
     .into()
+}
+
+pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> {
+    let limit: Limit = "10/day and 500/365day fixed-window and 30/day sliding-window-log".parse()?;
+
+    for (key, limit) in [("unnamed", limit.clone()), ("named", limit.named("api"))] {
+        for expected in [[6, 496, 26], [2, 492, 22]] {
+            let mut parts = Vec::new();
+            store
+                .ask_by_part(key.as_bytes(), &limit, Request::Take(4), Some(&mut parts))
+                .await?;
+
+            let tokens: Vec<u64> = parts.iter().map(|part| part.tokens).collect();
+            assert_eq!(tokens, expected, "{key}");
+            assert_eq!(parts[2].reset_after.as_secs().div_ceil(60), 24 * 60, "{key}");
+        }
+    }
+    Ok(())
 }
 
 async fn reset(text: &str) -> Result<(), Failed> {

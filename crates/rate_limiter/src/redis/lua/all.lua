@@ -19,10 +19,15 @@ end
 -- For each part: its own decision and its new state. For a log, also the new ring, or the new entries and their slot.
 local status_of, new_state_of, new_ring_of, new_slot_of, new_entries_of = {}, {}, {}, {}, {}
 local status, left, reset, delay, longest_ttl, changed = ALLOWED, EXACT, 0, 0, 0, false
+-- If the caller asks for it: the remaining tokens and the reset of each part.
+local by_part = ARGV[4] == '1' and {}
 for part = 1, parts do
   local this_status, _, own_left, own_reset, own_delay, state, ttl_micros, new_ring, new_slot, new_entries =
     decide(part, part_op, cost)
   status_of[part] = this_status
+  if by_part then
+    by_part[2 * part - 1], by_part[2 * part] = own_left, own_reset
+  end
   if state ~= nil then
     changed, new_state_of[part] = true, state
     if new_ring then

@@ -68,13 +68,26 @@ for part = 1, parts do
   end
 end
 
--- The lowest 16 bits of the variant of a marker are MARKER plus its rank; see limit/plan.rs.
-local MARKER, is_raised = 32768, {}
+-- The lowest 16 bits of the variant of a marker are MARKER plus its rank, and those of a sized part are SIZED plus the code of its
+-- size; see limit/plan.rs.
+local MARKER, SIZED, is_raised = 32768, 16384, {}
 if unmatched > 0 and slots > 0 then
+  local WINDOW, COUNTER, MAX_EDIT_FACTOR = 102, 99, 10
+
+  local function size_of(variant)
+    local code = (variant or 0) % 65536 - SIZED
+    return code >= 0 and (256 + code % 256) * 2 ^ floor(code / 256)
+  end
+
   -- Returns how much the state in a slot restricts the key, if the part could have left that state itself.
   local function usage(part, slot)
     local has_marker = variant_of[part] % 65536 >= MARKER or (slot.variant or 0) % 65536 >= MARKER
     if has_marker or slot.letter ~= LETTERS[algorithm_of[part]] then
+      return nil
+    end
+    local a, b = size_of(variant_of[part]), size_of(slot.variant)
+    local is_longer_window = slot.letter == WINDOW and (slot.period or 0) > period_of[part]
+    if is_longer_window or a and b and max(a, b) > MAX_EDIT_FACTOR * min(a, b) then
       return nil
     end
     local used = read('>I8', front, slot.first + 2)
@@ -90,11 +103,13 @@ if unmatched > 0 and slots > 0 then
     if same_parts then
       slot_of[part] = stored[part].letter ~= 110 and stored[part] or nil
     elseif not slot_of[part] then
-      local most = -1
+      local most, most_counted = -1, 0
       for n = 1, slots do
-        local used = not stored[n].owner and usage(part, stored[n])
-        if used and used > most then
-          slot_of[part], most = stored[n], used
+        local slot = stored[n]
+        local used = not slot.owner and usage(part, slot)
+        local counted = (slot.letter == WINDOW or slot.letter == COUNTER) and read('>I8', front, slot.first + 10) or 0
+        if used and (used > most or used == most and counted > most_counted) then
+          slot_of[part], most, most_counted = slot, used, counted
         end
       end
     end

@@ -6,7 +6,7 @@
 --          added; the key is then the prefix, the key of releases without names in braces, and 16 digits.
 --        2 the cost in tokens
 --        3 the time, for tests; 0 for the time of the server
---        4 for a refund, the time at which the tokens were taken
+--        4 for a refund, the time at which the tokens were taken; otherwise 1 if a grant is to report each part
 --        5 and following: for each part of the limit, the number of its algorithm and the arguments listed in its file
 -- reply  {0, 0, at, retry_after}                        denied
 --        {1, taken, at, remaining, reset_after, delay}  allowed

@@ -10,7 +10,7 @@ use rate_limiter::{
 };
 use tower_layer::Layer as _;
 
-use super::{Mock, call, items, limit, limiter, request, text, user};
+use super::{Mock, call, items, limit, limiter, remaining, request, text, user};
 
 #[test]
 fn the_fields_follow_this_draft() {
@@ -99,26 +99,23 @@ fn the_policy_is_in_whole_seconds() {
 }
 
 #[test]
-fn every_part_has_a_policy_and_the_strictest_is_told() {
+fn every_part_has_a_policy_and_the_strictest_is_told_first() {
     let all = || Limit::all_of([limit("2/s"), limit("4/h")]).unwrap();
     let responses = responses(all(), &[0, 0, 0, 1_000, 0, 1_000]);
     let policies = text(responses[0].headers(), "ratelimit-policy").unwrap();
     assert_eq!(policies, "\"default-2/s\";q=2;w=1, \"default-4/h\";q=4;w=3600");
     assert_eq!(items(responses[0].headers(), "ratelimit-policy").len(), 2);
 
-    let told: Vec<_> = responses
-        .iter()
-        .map(|response| text(response.headers(), "ratelimit").unwrap())
-        .collect();
+    let told: Vec<_> = responses.iter().map(remaining).collect();
 
     assert_eq!(
         told,
         [
-            "\"default-2/s\";r=1;t=1",
+            "\"default-2/s\";r=1;t=1, \"default-4/h\";r=3;t=2700",
+            "\"default-2/s\";r=0;t=1, \"default-4/h\";r=2;t=1800",
             "\"default-2/s\";r=0;t=1",
-            "\"default-2/s\";r=0;t=1",
-            "\"default-4/h\";r=1;t=900",
-            "\"default-4/h\";r=0;t=900",
+            "\"default-4/h\";r=1;t=900, \"default-2/s\";r=1;t=1",
+            "\"default-4/h\";r=0;t=900, \"default-2/s\";r=0;t=1",
             "\"default-4/h\";r=0;t=898",
         ]
     );
@@ -263,7 +260,12 @@ proptest! {
                 prop_assert!(*tokens >= 1 && *seconds >= 1);
             }
             let told = items(headers, "ratelimit");
-            prop_assert_eq!(told.len(), usize::from(response.status() != 413));
+            let expected_items = match response.status().as_u16() {
+                413 => 0,
+                429 => 1,
+                _ => policies.len(),
+            };
+            prop_assert_eq!(told.len(), expected_items);
             for (policy, parameters) in &told {
                 prop_assert!(policies.iter().any(|(name, _)| name == policy));
                 let [(r, remaining), (t, seconds)] = &parameters[..] else { panic!("{parameters:?}") };

@@ -1,5 +1,7 @@
 //! Limits that are chosen at run time.
 
+use std::sync::Arc;
+
 use http::{Request, Response};
 use rate_limiter::{
     Memory, RateLimiter,
@@ -8,7 +10,7 @@ use rate_limiter::{
 use tower_layer::Layer as _;
 use tower_service::Service;
 
-use super::{Mock, call, limit, limiter, request, text, user};
+use super::{Mock, call, limit, limiter, remaining, request, text, user};
 
 fn plan(request: &Request<()>) -> Option<Plan> {
     request.extensions().get().cloned()
@@ -72,6 +74,24 @@ fn an_edit_refills_only_a_quota_that_it_raises() {
         };
         assert_eq!((0..9).filter(|_| is_allowed()).count(), expected, "{text}");
     }
+}
+
+#[test]
+fn a_layer_and_a_plain_call_share_the_quota_of_a_plan() {
+    let (in_memory, _clock) = limiter::<String>("1/h".parse().unwrap());
+    let in_memory = Arc::new(in_memory);
+    let layer = RateLimitLayer::builder(Arc::clone(&in_memory), user).plan_by(plan);
+    let mut service = layer.build().unwrap().layer(Mock::default());
+
+    let pro = Plan::parse("pro", "10/s and 24/day fixed-window").unwrap();
+    assert!(in_memory.try_acquire_under("ann", &pro, 3).unwrap().is_allowed());
+
+    let mut request = request("ann");
+    request.extensions_mut().insert(pro);
+    assert_eq!(
+        remaining(&call(&mut service, request)),
+        r#""pro-10/s";r=6;t=1, "pro-24/day";r=20;t=86400"#
+    );
 }
 
 #[test]

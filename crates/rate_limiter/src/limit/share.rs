@@ -1,0 +1,40 @@
+//! The fraction of a limit that a [`Fallback`](crate::fallback::Fallback) enforces by itself.
+
+use super::{AnyRule, Limit, Part, Parts};
+use crate::{Quota, QuotaError, fixed_window::FixedWindow};
+
+impl Limit {
+    /// This limit with `scale` applied to the tokens and the burst of each part, for a store in memory. It
+    /// keeps its name.
+    pub(crate) fn scaled(&self, scale: impl Fn(u64) -> u64) -> Result<Self, QuotaError> {
+        let parts = match &self.parts {
+            Parts::One(part) => Parts::One(part.scaled(&scale)?),
+            Parts::All(_) | Parts::Slotted(_) => {
+                let parts = self.parts().map(|part| part.scaled(&scale));
+                Parts::All(parts.collect::<Result<_, _>>()?)
+            }
+        };
+        let scaled = Self::unnamed(parts).or_named_as(Some(self));
+
+        // With slots, the parts keep their state through edits, as they do on the server.
+        if scaled.has_slots() && scaled.only_rule().is_none() {
+            return Ok(Self::unnamed(Parts::Slotted(Box::new(scaled))).or_named_as(Some(self)));
+        }
+        Ok(scaled)
+    }
+}
+
+impl Part {
+    fn scaled(&self, scale: impl Fn(u64) -> u64) -> Result<Self, QuotaError> {
+        let tokens = scale(self.quota.tokens());
+        let quota = Quota::new(tokens, self.quota.period())?.with_burst(scale(self.quota.burst()))?;
+
+        // The quota alone does not tell a calendar month from 31 days.
+        let rule = if self.rule == AnyRule::FixedWindow(FixedWindow::monthly(self.quota.tokens())) {
+            AnyRule::FixedWindow(FixedWindow::monthly(tokens))
+        } else {
+            AnyRule::new(self.algorithm(), &quota)?
+        };
+        Ok(Self { quota, rule, ..*self })
+    }
+}
