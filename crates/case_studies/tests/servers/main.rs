@@ -1,0 +1,16 @@
+//! Tests with servers that concern every pattern. The name of a trial begins with that of its module.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use std::process::ExitCode;
+
+use testkit::Trials;
+
+mod examples;
+mod rights;
+
+fn main() -> ExitCode {
+    let mut trials = Trials::default();
+    trials.add("rights", rights::trials());
+    trials.main()
+}

@@ -1,0 +1,103 @@
+//! Runs the example of each pattern as a Redis user who has only the permissions that `docs/redis.md` lists.
+
+use std::time::Duration;
+
+use backends::Backend;
+use rate_limiter::{ErrorKind, RateLimiter};
+use testkit::{Failed, RedisServer, Test, Trials, block_on, tests};
+use tokio::time::timeout;
+
+use crate::examples;
+
+const PAGE: &str = include_str!("../../../../docs/redis.md");
+/// The name under which each example opens its store.
+pub(crate) const NAME: &str = "shop";
+/// An example that lacks a permission may keep trying.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+pub(crate) fn trials() -> Trials {
+    tests![
+        |test, program| block_on(test(program))?;
+        every_example_runs_with_the_documented_permissions,
+        a_limiter_without_a_permission_is_not_healthy,
+    ]
+    .on_own_redis(Test::setup)
+    .into()
+}
+
+async fn every_example_runs_with_the_documented_permissions(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+
+    for (index, (pattern, rules)) in documented_rules().into_iter().enumerate() {
+        let backend = log_in(&server, &format!("user{index}"), &rules).await?;
+        let result = timeout(DEADLINE, Box::pin(examples::run(pattern, &backend))).await;
+        assert!(matches!(result, Ok(Ok(()))), "{pattern} with {rules}: {result:?}");
+    }
+    Ok(())
+}
+
+async fn a_limiter_without_a_permission_is_not_healthy(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let documented = documented_rules();
+    let (_, rules) = documented
+        .iter()
+        .find(|(pattern, _)| *pattern == "rate limiter")
+        .unwrap();
+
+    // The server refuses a key before it runs the script, and a command while it does.
+    for (user, denied, granted) in [("ann", "resetkeys", "~*"), ("bob", "-set", "+set")] {
+        let backend = log_in(&server, user, &format!("{rules} {denied}")).await?;
+        let limiter = RateLimiter::open(&backend, NAME, "5/min").await?;
+
+        let refusal = limiter.allow(user).await.unwrap_err();
+        assert!(
+            matches!(refusal.kind(), ErrorKind::Config | ErrorKind::Invalid),
+            "{refusal}"
+        );
+        assert_eq!(limiter.health().await.unwrap_err().kind(), refusal.kind());
+
+        server.command(&["ACL", "SETUSER", user, granted])?;
+        assert!(limiter.allow(user).await?);
+        limiter.health().await?;
+    }
+    Ok(())
+}
+
+async fn log_in(server: &RedisServer, user: &str, rules: &str) -> Result<Backend, Failed> {
+    let mut command = vec!["ACL", "SETUSER", user, "on", ">secret", "resetchannels", "+ping"];
+    command.extend(rules.split(' '));
+    server.command(&command)?;
+
+    Ok(Backend::open(&format!("redis://{user}:secret@{}", server.addr())).await?)
+}
+
+/// Each pattern of the table, with the rules that it always needs and those for the options of its example.
+fn documented_rules() -> Vec<(&'static str, String)> {
+    let (_, section) = PAGE.split_once("\n## Rights\n").unwrap();
+    let table = section
+        .lines()
+        .skip_while(|line| !line.starts_with("|---"))
+        .skip(1)
+        .take_while(|line| line.starts_with('|'));
+
+    let mut patterns = Vec::new();
+    for row in table {
+        let cells: Vec<_> = row.trim_matches(['|', ' ']).split(" | ").collect();
+        let [pattern, keys, commands] = cells[..] else {
+            panic!("a row needs three cells: {row}")
+        };
+
+        // Commands after a semicolon are optional. The cache of the example has local copies.
+        let mut groups = commands.split(';');
+        let required = groups.next().unwrap();
+        let options = groups.filter(|group| group.contains("copies in memory"));
+
+        let texts = [keys, required].into_iter().chain(options);
+        let code = texts.flat_map(|text| text.split('`').skip(1).step_by(2));
+        let rules: Vec<_> = code.filter(|code| code.starts_with(['~', '&', '+'])).collect();
+        patterns.push((pattern, rules.join(" ").replace("\\|", "|").replace("NAME", NAME)));
+    }
+
+    assert!(patterns.len() > 10, "the table was not found");
+    patterns
+}
