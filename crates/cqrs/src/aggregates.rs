@@ -182,19 +182,25 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         let inner = &self.inner;
         if self.metadata.is_some() && !inner.store.capability().metadata {
             let text = "this store cannot keep the metadata of events";
-            return Err(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text).into());
+            return inner.fail(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text));
         }
 
         let mut response = if inner.is_immediate {
-            inner.execute_immediately(key, &command, id, self.metadata.as_deref().unwrap_or_default())
+            let metadata = self.metadata.as_deref().unwrap_or_default();
+            let response = inner.execute_immediately(key, &command, id, metadata);
+            telemetry::command(inner.backend, &response);
+            response
         } else {
-            let receiver = inner.enqueue(key, command, id, self.metadata.clone())?;
+            let receiver = match inner.enqueue(key, command, id, self.metadata.clone()) {
+                Ok(receiver) => receiver,
+                Err(error) => return inner.fail(error),
+            };
             match receiver.await {
                 Ok(Ok(response)) => response,
                 // The aggregate has panicked in the task. The panic continues in the caller that sent the
                 // command.
                 Ok(Err(panic)) => resume_unwind(panic),
-                Err(_) => Err(inner.task_has_ended().into()),
+                Err(_) => inner.fail(inner.task_has_ended()),
             }
         };
 
@@ -204,14 +210,6 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         {
             result.events = inner.read_command_with_retries(key, id, result.version).await?;
         }
-
-        let outcome = match &response {
-            Ok(result) if result.repeated => "repeated",
-            Ok(_) => "ok",
-            Err(CommandError::Refused(_)) => "refused",
-            Err(CommandError::Failed(error)) => error.kind().as_str(),
-        };
-        telemetry::command(inner.backend, outcome);
 
         response
     }
@@ -243,6 +241,13 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
 }
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
+    /// Counts a command that has failed without a response from its task.
+    fn fail(&self, error: Error) -> Response<A> {
+        let response = Err(error.into());
+        telemetry::command(self.backend, &response);
+        response
+    }
+
     fn task_has_ended(&self) -> Error {
         let text = "the task that executes the commands of this aggregate has ended";
         Error::new(ErrorKind::Closed, self.backend, "execute", text).with_retry(Retry::Ambiguous)
@@ -380,6 +385,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         } = self;
 
         let capability = store.capability();
+        telemetry::register_aggregates(capability.backend);
+
         let inner = Arc::new(Inner {
             backend: capability.backend,
             is_immediate: capability.immediate,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use crate::{
     Event, Kind, Metadata, Position, Recorded,
@@ -41,6 +41,9 @@ impl CommandId {
 
     /// The id of the command with the number `index` among those that follow from the event at `position`. It
     /// is the same in every attempt. `source` names the sender.
+    ///
+    /// After a restore, a new event can take the position of a lost one, and would get its ids. In a reactor,
+    /// use [`CommandIds`](crate::CommandIds), which tells the two apart.
     #[must_use]
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
@@ -48,6 +51,11 @@ impl CommandId {
         let source = u128::from(xxh3_128(source.as_bytes()) as u32);
         let event = u128::from(position.shard & 0xffff) << 64 | u128::from(position.number);
         Self(source << 96 | u128::from(index) << 80 | event)
+    }
+
+    /// The id for an event with this stamp, which differs from the id for any other event at its position.
+    pub(crate) fn with_stamp(self, stamp: u32) -> Self {
+        Self(xxh3_128_with_seed(&self.0.to_le_bytes(), stamp.into()))
     }
 
     /// A second id, derived from this one, under which the first event of a command with several events is

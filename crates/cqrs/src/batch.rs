@@ -487,8 +487,8 @@ impl<'a> Recorded<'a> {
     }
 
     /// The random number of the append that has stored the event. It tells the event from another one that
-    /// takes its position after a restore. It is 0 if the event was stored without one, and `None` if the
-    /// store keeps no [stamps](crate::Capability::stamps).
+    /// takes its position after a restore. It is 0 if the event was stored without one, and can be `None`
+    /// if the feed does not promise [stamps](crate::Capability::stamps).
     #[must_use]
     pub const fn stamp(&self) -> Option<u64> {
         self.stamp

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     BoxFuture, Checkpoint, CommandIds, CommandResult, Feed, NewEvents, Parked, Position, Reactor, Recorded,
     Result, Retry, StreamId,
-    reactor::handler::{DynHandler, Failure},
+    reactor::handler::{DynHandler, Failure, NextAttempt},
 };
 #[doc(hidden)]
 pub use crate::{CheckpointStore as Registers, DynCheckpointStore as DynRegisters};
@@ -19,7 +19,7 @@ pub type Done<E> = CommandResult<E>;
 pub type Token = Checkpoint;
 
 /// Like [`EventHandler`](crate::EventHandler), with this crate's error. Every error with [`Retry::Never`]
-/// parks the stream of the event.
+/// parks the stream of the event. A replay or a start ends the delay that an error has named.
 #[doc(hidden)]
 pub trait Reaction: Send + Sync + 'static {
     fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> impl Future<Output = Result<()>> + Send;
@@ -36,18 +36,21 @@ impl<R: Reaction> DynHandler for ReactionHandler<R> {
         Box::pin(async move {
             let result = self.0.react(event, ids).await;
             result.map_err(|error| {
-                Failure::new(
-                    error.to_string(),
-                    error.retry_after(),
-                    error.retry() == Retry::Never,
-                )
+                let next_attempt = match error.retry_after() {
+                    _ if error.retry() == Retry::Never => NextAttempt::OnRequest,
+                    Some(delay) => NextAttempt::After(delay),
+                    None => NextAttempt::AfterBackoff,
+                };
+                Failure::new(error, next_attempt)
             })
         })
     }
 }
 
 impl Reactor {
-    /// Like [`ReactorBuilder::start`](crate::ReactorBuilder::start) with the default settings.
+    /// Like [`ReactorBuilder::start`](crate::ReactorBuilder::start) with the default settings. Callers of
+    /// this function need not close the reactor, so a new instance takes over at once if the owner has no
+    /// work in progress. That costs a second write for each batch.
     #[doc(hidden)]
     pub async fn start<R: Reaction>(
         name: &str,
@@ -57,6 +60,7 @@ impl Reactor {
     ) -> Result<Self> {
         let handler = Box::new(ReactionHandler(reaction));
         Self::builder(name)
+            .claim_only_for_work()
             .start_dyn(Arc::new(store.clone()), Arc::new(checkpoints.clone()), handler)
             .await
     }

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, ErrorKind, Result};
+use backends::{Backoff, Error, ErrorKind, Result, health::Refusal};
 use futures_util::future::{Either, join_all, select};
 use parking_lot::Mutex;
 use tokio::{
@@ -38,9 +38,11 @@ use crate::{
     telemetry,
 };
 
+#[cfg(feature = "metrics")]
+mod gauges;
 mod sink;
 
-pub(crate) use sink::{EventSink, Turn};
+pub(crate) use sink::{EventSink, Round, Turn};
 
 /// The maximum number of events that are read and applied together.
 pub(crate) const BATCH_SIZE: usize = 1_024;
@@ -48,8 +50,6 @@ pub(crate) const BATCH_SIZE: usize = 1_024;
 pub(crate) const CONCURRENCY: usize = 16;
 /// How long a reader that is up to date lets events accumulate while no caller waits for it.
 const LINGER: Duration = Duration::from_millis(1);
-/// How long a wait for new events must last before an earlier error counts as over.
-const RECOVERY_TIME: Duration = Duration::from_secs(1);
 /// How often a reader that stands by loads the progress: while a caller waits for it, and otherwise.
 const AWAITED_STANDBY_POLL: Duration = Duration::from_millis(50);
 const STANDBY_POLL: Duration = Duration::from_secs(1);
@@ -75,10 +75,13 @@ struct Inner {
     pause_lock: AsyncMutex<()>,
     /// Notifies callers of the progress of the sink.
     progress_changed: Notifier,
+    /// Notified with `progress_changed`. Waiting for it does not count as a caller that waits.
+    gauges_changed: Notify,
     /// Notified when a caller waits, which ends the pause of `linger`.
     caller_waits: Notify,
-    /// Why the last pass failed, if it did.
-    last_error: Mutex<Option<Arc<str>>>,
+    /// The result of the last pass, with times since `started_at`.
+    refusal: Refusal,
+    started_at: Instant,
     /// The last events that the sink has seen, which reveal a store that has lost events. It is
     /// replaced together with the model of a view.
     history: Mutex<Arc<History>>,
@@ -126,7 +129,7 @@ impl Follower {
         sink: Arc<dyn EventSink>,
         retry_parked_after: Duration,
     ) -> Self {
-        telemetry::register_counters(name);
+        telemetry::register_reader(name);
 
         let shared = Arc::new(Inner {
             name: name.into(),
@@ -134,8 +137,10 @@ impl Follower {
             sink,
             pause_lock: AsyncMutex::new(()),
             progress_changed: Notifier::default(),
+            gauges_changed: Notify::new(),
             caller_waits: Notify::new(),
-            last_error: Mutex::default(),
+            refusal: Refusal::default(),
+            started_at: Instant::now(),
             history: Mutex::default(),
             retry_parked_at: Instant::now() + retry_parked_after,
             has_retried_parked: AtomicBool::new(false),
@@ -143,7 +148,11 @@ impl Follower {
             has_stopped: AtomicBool::new(false),
         });
 
-        let task = tokio::spawn(Arc::clone(&shared).run());
+        let run = Arc::clone(&shared).run();
+        #[cfg(feature = "metrics")]
+        let run = Arc::clone(&shared).report_gauges_during(run);
+
+        let task = tokio::spawn(run);
         Self {
             shared,
             _task: Arc::new(AbortOnDrop(task.abort_handle())),
@@ -218,12 +227,7 @@ impl Follower {
         let last_error = self.shared.last_error();
         self.shared.with_progress(|progress| {
             // The progress also lists streams that a reactor still retries by itself. Those count as waiting.
-            let parked = progress
-                .parked()
-                .values()
-                .filter(|parked| parked.is_given_up())
-                .count();
-
+            let parked = progress.given_up().count();
             let waiting = progress.parked().len() - parked;
             Status {
                 seen: progress.seen().clone(),
@@ -234,9 +238,9 @@ impl Follower {
         })
     }
 
-    /// Checks that this reader makes progress with every stream. One parked stream is enough to fail, so use
-    /// it for alerts, and not to restart the process. A reactor that stands by is healthy if it can take over
-    /// and nothing is parked.
+    /// Checks that this reader can do its work. One parked stream is enough to fail, so use it for alerts,
+    /// and not to restart the process. A reactor that stands by is healthy if it can take over and nothing is
+    /// parked.
     ///
     /// Cancel safe.
     ///
@@ -247,7 +251,8 @@ impl Follower {
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) if a stream is parked, or if the store has lost events that
     ///   the reader has seen.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, store its
-    ///   progress or hold its lease, or if an event of a reactor has not succeeded for 30 s.
+    ///   progress or hold its lease, or if the handler of a reactor has kept failing for 30 s without any
+    ///   success. Postponed events, running calls and a single failing stream among others do not count.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     /// - The errors of [`Feed::health`](crate::Feed::health).
     pub async fn health(&self) -> Result<()> {
@@ -278,7 +283,8 @@ impl Follower {
 
     /// Retries all parked streams, each in order from the event that failed. A read model applies no new
     /// events meanwhile. Returns the number of streams that still wait. Each start of a reader does this
-    /// once, too. An event for which the handler of a reactor has named a delay keeps waiting.
+    /// once, too. An event for which an [`EventHandler`](crate::EventHandler) has named a delay keeps
+    /// waiting.
     ///
     /// Cancel safe: streams that were not retried stay parked.
     ///
@@ -287,12 +293,12 @@ impl Follower {
     /// The errors of the store; [`Unavailable`](crate::ErrorKind::Unavailable) for a reactor that stands by.
     pub async fn replay(&self) -> Result<usize> {
         let shared = &*self.shared;
-        drop(self.pause_in_charge().await?);
+        let paused = self.pause_in_charge().await?;
+        let requested = shared.retry_parked().await?;
+        drop(paused);
 
-        if let Some(round) = shared.sink.request_round() {
+        if let Some(round) = requested {
             shared.progress_changed.until(|| shared.poll_round(round)).await?;
-        } else {
-            shared.offer_parked().await?;
         }
 
         Ok(shared.with_progress(|progress| progress.parked().len()))
@@ -331,12 +337,12 @@ impl Follower {
     pub(crate) fn set_history(&self, history: History) {
         *self.shared.history.lock() = Arc::new(history);
         // The error was about the old history. The reader may be backing off, and would clear it only later.
-        *self.shared.last_error.lock() = None;
+        self.shared.refusal.accepted();
     }
 
     /// Notifies waiting callers that the sink was changed by others than the reader.
     pub(crate) fn notify(&self) {
-        self.shared.progress_changed.notify();
+        self.shared.notify();
     }
 }
 
@@ -412,18 +418,20 @@ impl Inner {
         let mut backoff = BACKOFF;
 
         loop {
+            let had_loss = self.check_history().is_err();
             match self.apply_then_wait().await {
-                Ok(()) => {
-                    backoff = BACKOFF;
-                    *self.last_error.lock() = None;
-                }
+                Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) => {
                     telemetry::held_up(&self.name, &error);
+                    if !had_loss && let Err(loss) = self.check_history() {
+                        telemetry::lost(&self.name, &loss);
+                    }
+
                     // The server may have restarted, or another one may have taken over.
                     self.history.lock().distrust();
-                    *self.last_error.lock() = Some(error.to_string().into());
-                    self.progress_changed.notify();
+                    self.refusal.refused(self.started_at.elapsed(), &error);
+                    self.notify();
                     sleep(backoff.pause()).await;
                 }
             }
@@ -434,17 +442,19 @@ impl Inner {
 
         self.has_stopped.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        self.progress_changed.notify();
+        self.notify();
     }
 
     /// Applies the new events, and waits until there may be more to do.
     async fn apply_then_wait(&self) -> Result<()> {
         if let Turn::StandBy { has_owner } = self.begin_pass().await? {
+            self.refusal.accepted();
             self.stand_by(has_owner).await;
             return Ok(());
         }
 
         let applied = self.pass().await?;
+        self.refusal.accepted();
         if applied > 0 {
             self.linger(applied).await;
             return Ok(());
@@ -465,16 +475,26 @@ impl Inner {
     /// Asks the sink whether to apply events, and adapts to a progress that it has loaded.
     async fn begin_pass(&self) -> Result<Turn> {
         let _paused = self.pause_lock.lock().await;
-        let turn = self.sink.begin_pass(self.check_history().is_err()).await?;
+        let has_loss = self.check_history().is_err();
+        let seen_before = self.with_progress(|progress| progress.seen().clone());
+        let turn = self.sink.begin_pass(has_loss).await?;
 
         if turn != Turn::Continue {
             let seen = self.with_progress(|progress| progress.seen().clone());
-            self.history.lock().rewind(&seen);
+            if !has_loss && !seen.covers(&seen_before) {
+                telemetry::lost(&self.name, &"the stored progress has gone back");
+            }
+
+            let history = Arc::clone(&self.history.lock());
+            history.rewind(&seen);
+            if let Turn::Resume { stamps } = &turn {
+                history.resume(&seen, stamps);
+            }
 
             // The parked streams are retried by whoever becomes the owner.
             let is_final = turn == Turn::StandBy { has_owner: true };
             self.has_retried_parked.store(is_final, Ordering::Release);
-            self.progress_changed.notify();
+            self.notify();
         }
         Ok(turn)
     }
@@ -496,9 +516,7 @@ impl Inner {
 
     /// Returns when a reader without new events has to look at the store again.
     async fn sleep_until_check(&self) {
-        if self.last_error.lock().is_some() {
-            sleep(RECOVERY_TIME).await;
-        } else if self.feed.capability().shared {
+        if self.feed.capability().shared {
             // Other processes may refill a log to its old length after a loss, which looks like no news.
             sleep(CHECK_INTERVAL).await;
         } else {
@@ -514,11 +532,14 @@ impl Inner {
         sleep_until(self.retry_parked_at).await;
     }
 
-    /// Offers the events of parked streams again.
-    async fn offer_parked(&self) -> Result<()> {
-        let _paused = self.pause_lock.lock().await;
+    /// Begins a round, and offers the events of parked streams again. A reactor retries them by itself, and
+    /// the number of its round is returned. The caller holds the pause lock.
+    async fn retry_parked(&self) -> Result<Option<u64>> {
         self.check_history()?;
-        let pass = self.sink.begin_round();
+        let pass = match self.sink.begin_round() {
+            Round::Offer(pass) => pass,
+            Round::Requested(round) => return Ok(Some(round)),
+        };
 
         let (first_parked, seen) = self.with_progress(|progress| {
             (
@@ -539,8 +560,8 @@ impl Inner {
             }
         }
 
-        self.progress_changed.notify();
-        Ok(())
+        self.notify();
+        Ok(None)
     }
 
     /// Works on the parked streams, and then on the new events. Returns the number of events that were read.
@@ -564,24 +585,19 @@ impl Inner {
             && (!has_parked || Instant::now() >= self.retry_parked_at);
 
         // The program may have been upgraded since the streams were parked, and now be able to apply their
-        // events. A reactor retries them by itself; any other sink is offered the events again.
+        // events.
+        let paused = self.pause_lock.lock().await;
         if is_first_round && has_parked {
-            let reactor_round = self.sink.request_round();
-            if reactor_round.is_none() {
-                self.offer_parked().await?;
-            }
+            self.retry_parked().await?;
         }
-
-        let events_read = {
-            let _paused = self.pause_lock.lock().await;
-            self.sink.resume_waiting().await?
-        };
+        let events_read = self.sink.resume_waiting().await?;
+        drop(paused);
 
         if is_first_round {
             self.has_retried_parked.store(true, Ordering::Release);
         }
 
-        self.progress_changed.notify();
+        self.notify();
         Ok(events_read)
     }
 
@@ -616,7 +632,7 @@ impl Inner {
                 let _paused = self.pause_lock.lock().await;
                 self.sink.apply(Pass::New, &batch).await?;
                 applied += batch.len();
-                self.progress_changed.notify();
+                self.notify();
             }
         }
 
@@ -630,7 +646,7 @@ impl Inner {
         if !self.has_caught_up.swap(true, Ordering::AcqRel) {
             // Pairs with the fence in `poll_caught_up`.
             fence(Ordering::SeqCst);
-            self.progress_changed.notify();
+            self.notify();
         }
     }
 
@@ -640,6 +656,12 @@ impl Inner {
             // The pause ends after `LINGER`, or when a caller begins to wait. Neither is an error.
             let _ = timeout(LINGER, self.caller_waits.notified()).await;
         }
+    }
+
+    /// Announces a change of the progress, or of the state of the reader.
+    fn notify(&self) {
+        self.progress_changed.notify();
+        self.gauges_changed.notify_one();
     }
 
     /// Calls `inspect` with the progress of the sink, under its lock.
@@ -705,8 +727,10 @@ impl Inner {
 
     /// The error that delays all streams.
     fn reader_error(&self) -> Option<Arc<str>> {
-        let last_error = self.last_error.lock().clone();
-        last_error.or_else(|| self.sink.trouble().map(Arc::from))
+        match self.refusal.check(self.started_at.elapsed()) {
+            Ok(()) => self.sink.trouble().map(Arc::from),
+            Err(error) => Some(error.to_string().into()),
+        }
     }
 
     /// The error that delays the reader, or one of its streams.
@@ -726,20 +750,12 @@ impl Inner {
         if let Some(error) = self.reader_error() {
             return Some((ErrorKind::Unavailable, error.to_string()));
         }
+        if let Err(error) = self.sink.health() {
+            return Some((error.kind(), error.to_string()));
+        }
 
-        let stalled = self.sink.stalled_stream();
         self.with_progress(|progress| {
-            let stalled = stalled
-                .as_ref()
-                .and_then(|stream| progress.parked().get_key_value(stream));
-            if let Some((stream, parked)) = stalled {
-                return Some((ErrorKind::Unavailable, format!("{stream} {parked}")));
-            }
-
-            let mut given_up = progress
-                .parked()
-                .iter()
-                .filter(|(_, parked)| parked.is_given_up());
+            let mut given_up = progress.given_up();
             let (stream, parked) = given_up.next()?;
             let count = given_up.count() + 1;
             Some((

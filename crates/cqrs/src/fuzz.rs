@@ -22,10 +22,13 @@ pub fn metadata(bytes: &[u8]) {
 
 /// The stored progress of a reader is refused, or is stored again without a change.
 pub fn progress(bytes: &[u8]) {
-    let Some(progress) = Progress::decode(bytes) else {
+    let Some((progress, extension)) = Progress::decode(bytes) else {
         return;
     };
-    assert_eq!(Progress::decode(&progress.encode()), Some(progress));
+    assert_eq!(
+        Progress::decode(&progress.encode(&extension)),
+        Some((progress, extension))
+    );
 }
 
 /// A checkpoint from a client is refused, or is read back from its own text.
@@ -49,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_truncated_or_damaged_progress_is_refused() {
-        assert_eq!(Progress::decode(STORED).unwrap().encode(), STORED);
+        assert_eq!(Progress::decode(STORED).unwrap().0.encode(&[]), STORED);
 
         // Only one prefix is valid: the 21 bytes before the parked stream, which are a progress without any.
         let without_parked = 21;
@@ -71,7 +74,12 @@ mod tests {
 
     #[test]
     fn any_progress_is_refused_or_stored_again_without_a_change() {
-        check_mutations(&[STORED], progress);
+        let (mut postponed, _) = Progress::decode(STORED).unwrap();
+        let position = crate::Position { shard: 0, number: 4 };
+        postponed.record_retry("s-2", position, "busy", std::time::Duration::from_secs(9), 3);
+        let postponed = postponed.encode(&[1, 0, 255]);
+
+        check_mutations(&[STORED, &postponed], progress);
     }
 
     #[test]

@@ -10,7 +10,10 @@ use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{Batch, Checkpoint, DynFeed, Recorded, stamp::Fingerprint};
+use crate::{
+    Batch, Checkpoint, DynFeed, Recorded,
+    stamp::{Fingerprint, short_stamp},
+};
 
 /// How often the last event of a log without new events is looked for.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,6 +31,8 @@ struct Tail {
     number: u64,
     /// `None` if the reader has resumed from a checkpoint, and has not read that event yet.
     event: Option<SeenEvent>,
+    /// The short stamp of the event, which a checkpoint may come with; 0 if it is unknown.
+    stamp: u32,
     /// The server that is known to have the event, if the feed names one.
     server: Option<NonZeroU64>,
     /// When the event was last found; `None` if it has to be looked for now.
@@ -99,6 +104,22 @@ impl History {
             .retain(|shard, tail| tail.number <= seen.at(*shard));
     }
 
+    /// Makes the next reads look for events with these short stamps at `seen`. There is one for each shard,
+    /// or 0 if it is unknown.
+    pub(crate) fn resume(&self, seen: &Checkpoint, stamps: &[u32]) {
+        let mut shards = self.shards.lock();
+        for (shard, &stamp) in (0..).zip(stamps) {
+            let tail = shards.entry(shard).or_default();
+            if stamp != 0 && stamp != tail.stamp {
+                *tail = Tail {
+                    number: seen.at(shard),
+                    stamp,
+                    ..Tail::default()
+                };
+            }
+        }
+    }
+
     /// Makes the next read of each shard look for its last event.
     pub(crate) fn distrust(&self) {
         for tail in self.shards.lock().values_mut() {
@@ -131,7 +152,10 @@ impl Tail {
         }
         // A read of an earlier event may be slow on other feeds, as on Kafka, so it needs a cause.
         if !feed.capability().stamps {
-            return self.loss.is_some() && self.event.is_some();
+            return match self.event {
+                Some(_) => self.loss.is_some(),
+                None => self.stamp != 0,
+            };
         }
 
         // Half of the interval, so that a reader that wakes after the interval does not skip every second
@@ -144,11 +168,20 @@ impl Tail {
 
     /// Fails if the log lacks the last event that was seen.
     async fn check(&mut self, feed: &dyn DynFeed, shard: u32) -> Result<()> {
-        let batch = feed.read_shard(shard, self.number - 1, 1).await?;
-        let found = batch.get(0);
+        // A copy, as on Kafka, may lack the event or its stamp without a loss: the event was deleted, it is
+        // still being copied, or an earlier release has copied it.
+        let may_lack_event = self.event.is_none() && !feed.capability().stamps;
+        let batch = match feed.read_shard(shard, self.number - 1, 1).await {
+            Err(error) if may_lack_event && error.kind() == ErrorKind::Corrupt => Batch::default(),
+            read => read?,
+        };
 
+        let found = batch.get(0);
+        if may_lack_event && found.is_none() {
+            return Ok(());
+        }
         if let Some(found) = found
-            && self.event.as_ref().is_none_or(|seen| seen.matches(&found))
+            && (self.ends_with(&found) || may_lack_event && short_stamp(&found) == 0)
         {
             self.remember(&found);
             return Ok(());
@@ -180,8 +213,17 @@ impl Tail {
         !feed.capability().stamps || stamp.is_some_and(|stamp| stamp != 0)
     }
 
+    /// Returns whether `event` agrees with all that is known of the last event.
+    fn ends_with(&self, event: &Recorded<'_>) -> bool {
+        match &self.event {
+            Some(seen) => seen.matches(event),
+            None => self.stamp == 0 || self.stamp == short_stamp(event),
+        }
+    }
+
     fn remember(&mut self, event: &Recorded<'_>) {
         self.number = event.position().number;
+        self.stamp = short_stamp(event);
         self.event = Some(SeenEvent {
             stream: event.stream().into(),
             version: event.version(),

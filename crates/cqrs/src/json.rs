@@ -24,13 +24,13 @@ pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
     backends::json::from_slice(payload).map_err(EventError::new)
 }
 
-/// Appends an event, and fails if it would not be read back as it is. For [`json_event!`](crate::json_event).
+/// Appends an event, and fails if it could not be read back. For [`json_event!`](crate::json_event).
 #[doc(hidden)]
 pub fn encode_event<E>(event: &E, payload: &mut Vec<u8>) -> Result<(), EventError>
 where
     E: Event + Serialize + DeserializeOwned,
 {
-    backends::json::write_checked(payload, event).map_err(EventError::new)
+    backends::json::write_readable(payload, event).map_err(EventError::new)
 }
 
 /// Decodes an event of the kind `name` and `version`, whatever its variant was called when it was stored.
@@ -58,7 +58,7 @@ where
 ///
 /// The stored name and version decide which variant an event is read as, so a variant can be renamed in Rust.
 /// A renamed field needs `#[serde(alias)]` or an upcast. An event that could not be read back, such as one
-/// with NaN, is refused before it is stored.
+/// with NaN, is refused before it is stored. A `Some` that contains null is read back as `None`.
 ///
 /// ```
 /// use cqrs::{EventError, Upcast};

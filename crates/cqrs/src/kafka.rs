@@ -234,6 +234,10 @@ impl Feed for KafkaFeed {
         inner.tail.notifier.until_true(is_ready).await
     }
 
+    fn known_end(&self, shard: u32) -> Option<u64> {
+        self.0.tail.end(shard)
+    }
+
     async fn health(&self) -> Result<()> {
         self.0.ensure_open("health")?;
         self.0.kafka.health().await

@@ -55,6 +55,7 @@ mod history;
 pub mod json;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod log_ends;
 mod memory;
 mod metadata;
 mod notifier;

@@ -57,6 +57,9 @@ const STAMP_MIGRATIONS: &[&str] = &[
     include_str!("postgres/stamps1.sql"),
     include_str!("postgres/shards1.sql"),
 ];
+/// The form of default stamps. It is counted apart, because release 0.1.2 refuses steps that it does not
+/// know.
+const MARK_MIGRATIONS: &[&str] = &[include_str!("postgres/stamps2.sql")];
 
 /// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what
 /// they know of the logs.
@@ -120,6 +123,7 @@ impl PostgresStore {
         postgres.migrate("cqrs", MIGRATIONS).await?;
         postgres.migrate("cqrs-metadata", METADATA_MIGRATIONS).await?;
         postgres.migrate("cqrs-stamps", STAMP_MIGRATIONS).await?;
+        postgres.migrate("cqrs-marks", MARK_MIGRATIONS).await?;
 
         let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&shards.cast_signed(), Type::INT4)];
         let sql = format!("SELECT store, shards, {SERVER_RUN_ID} FROM patterns.event_store1($1, $2)");
@@ -163,6 +167,7 @@ impl PostgresStore {
         migration(schema, "cqrs", MIGRATIONS)
             + &migration(schema, "cqrs-metadata", METADATA_MIGRATIONS)
             + &migration(schema, "cqrs-stamps", STAMP_MIGRATIONS)
+            + &migration(schema, "cqrs-marks", MARK_MIGRATIONS)
     }
 
     /// Deletes the store with all its events and registers, for all its users. No process may use it

@@ -8,9 +8,24 @@
 //!
 //! - A read model (a view, or SQL tables) calls `park` after a failure. In a round, it is offered the log
 //!   again (`Pass::Round`). Its parked streams are always in the state `ParkedUntil::Replay`.
-//! - A reactor retries single events in tasks, and calls `record_success` or `record_failure`. A round moves
-//!   its streams from `Replay` to `Trial`. After a success, a stream is in `CatchUp`, and gets the events
-//!   that it has missed in `Pass::Missed`.
+//! - A reactor retries single events in tasks, and calls `record_success` or `record_failure`. Its streams go
+//!   through the states of [`ParkedUntil`]:
+//!
+//! ```text
+//! not parked ──► attempt ── takes long ──► Running
+//!    ▲            ▲  │                        │
+//!    │            │  ▼                        │
+//!    │            │ result ◄──────────────────┘
+//!    │            │  ├─ temporary failure, or delay ──► Retry ─── pause ends ─────────────┐
+//!    │            │  ├─ permanent failure ────────────► Replay ── round or retry ─► Trial ┤
+//!    │            │  └─ success, or skip ─────────────► CatchUp ─ missed event ───────────┤
+//!    │            └────────────────────────────────────────┼──────────────────────────────┘
+//!    └──────────────────── no missed event is left ────────┘
+//! ```
+//!
+//! A call that takes more than 5 s counts as `Retry`, although it keeps running. `CatchUp` gets its events in
+//! `Pass::Missed`. A progress that is loaded has `Replay` in place of `Trial`, and `Retry` in place of
+//! `Running` and `CatchUp`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
 //! length (4).
@@ -20,11 +35,16 @@
 //! stream:   name as text, reason as text, shard (4), number of the event (8), round (8)
 //! ```
 //!
-//! If a reactor retries the stream by itself, the reason ends with [`RETRY_MARK`] and the earliest time for
-//! that, in milliseconds since 1970. A field of its own would make the progress unreadable for releases that
-//! know none.
+//! Later additions are placed where earlier releases accept them, because a field of their own would make the
+//! progress unreadable there:
+//!
+//! - If a reactor retries the stream by itself, the reason ends with [`RETRY_MARK`] and the earliest time for
+//!   that, in milliseconds since 1970. Before that come [`POSTPONED_MARK`] and the number of postponements,
+//!   if there were any.
+//! - Each byte of an *extension* follows the checkpoint as `,BYTE:0`. That is the position before the first
+//!   event of a shard, so earlier releases ignore it, and leave it out when they write the progress.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, num::NonZeroU32, sync::Arc, time::Duration};
 
 use crate::{Checkpoint, EventError, Position, Recorded, StreamId, parts::take};
 
@@ -39,6 +59,7 @@ const MAX_SHORT_REASON: usize = 64;
 /// The most bytes that a stored stream takes beside its name and its reason.
 const ENTRY_OVERHEAD: usize = 64;
 const RETRY_MARK: &str = " \u{1f}retried from ";
+const POSTPONED_MARK: char = '\u{1f}';
 
 /// The version of the format, stored in the first byte.
 const FORMAT: u8 = 1;
@@ -50,7 +71,7 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     seen: Checkpoint,
-    /// Shared between copies until one changes it. A reactor copies its progress for every batch.
+    /// Shared between copies until one changes it. A reactor publishes a copy after every batch.
     parked: Arc<BTreeMap<Arc<str>, Parked>>,
     /// The number of the latest round; 0 before the first.
     round: u64,
@@ -67,6 +88,8 @@ pub struct Parked {
     until: ParkedUntil,
     /// The time that the handler has named for the next attempt, in milliseconds since 1970; 0 for none.
     not_before: u64,
+    /// How often the handler has postponed the event.
+    postponements: u32,
 }
 
 /// What a stream waits for.
@@ -121,6 +144,10 @@ impl Parked {
         (self.not_before > 0).then(|| Duration::from_millis(self.not_before))
     }
 
+    pub(crate) const fn postponements(&self) -> u32 {
+        self.postponements
+    }
+
     /// Returns whether an event of this stream with this number is still to be applied.
     const fn holds_back(&self, number: u64) -> bool {
         self.position.number <= number
@@ -135,6 +162,19 @@ impl Parked {
 
     fn is_catching_up_in(&self, shard: u32) -> bool {
         self.until == ParkedUntil::CatchUp && self.position.shard == shard
+    }
+
+    /// The reason, with what else is stored about a stream that is retried.
+    fn stored_reason(&self) -> String {
+        let Self {
+            reason, not_before, ..
+        } = self;
+
+        match self.postponements {
+            _ if self.is_given_up() => reason.to_string(),
+            0 => format!("{reason}{RETRY_MARK}{not_before}"),
+            count => format!("{reason}{POSTPONED_MARK}{count}{RETRY_MARK}{not_before}"),
+        }
     }
 
     /// Returns whether only a replay or another start retries the stream.
@@ -159,6 +199,11 @@ impl Progress {
     /// All streams that wait, for any reason.
     pub(crate) fn parked(&self) -> &BTreeMap<Arc<str>, Parked> {
         &self.parked
+    }
+
+    /// The streams that only a replay or another start retries.
+    pub(crate) fn given_up(&self) -> impl Iterator<Item = (&Arc<str>, &Parked)> {
+        self.parked.iter().filter(|(_, parked)| parked.is_given_up())
     }
 
     pub(crate) const fn round(&self) -> u64 {
@@ -288,21 +333,24 @@ impl Progress {
             round: self.round,
             until,
             not_before: 0,
+            postponements: 0,
         };
         self.parked_mut().insert(stream.into(), parked);
     }
 
-    /// Parks a stream of a reactor until `not_before`, a time since 1970.
-    pub(crate) fn record_postponed(
+    /// Parks a stream of a reactor until another attempt. `not_before` is a time since 1970, or zero.
+    pub(crate) fn record_retry(
         &mut self,
         stream: &str,
         position: Position,
         reason: &str,
         not_before: Duration,
+        postponements: u32,
     ) {
         self.record_failure(stream, position, reason, ParkedUntil::Retry);
         if let Some(parked) = self.parked_mut().get_mut(stream) {
             parked.not_before = u64::try_from(not_before.as_millis()).unwrap_or(u64::MAX);
+            parked.postponements = postponements;
         }
     }
 
@@ -398,6 +446,7 @@ impl Progress {
             round: self.round,
             until: ParkedUntil::Replay,
             not_before: 0,
+            postponements: 0,
         };
 
         self.parked_mut().insert(stream.into(), parked);
@@ -429,22 +478,18 @@ impl Progress {
         }
     }
 
-    /// The stored form.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The stored form, with an extension that may be empty.
+    pub(crate) fn encode(&self, extension: &[u8]) -> Vec<u8> {
+        let mut checkpoint = self.seen.to_string();
+        checkpoint.extend(extension.iter().map(|byte| format!(",{byte}:0")));
+
         let mut bytes = vec![FORMAT];
         bytes.extend(self.round.to_le_bytes());
-        put_text(&mut bytes, &self.seen.to_string());
+        put_text(&mut bytes, &checkpoint);
 
         for (stream, parked) in &*self.parked {
             put_text(&mut bytes, stream);
-            if parked.is_given_up() {
-                put_text(&mut bytes, &parked.reason);
-            } else {
-                put_text(
-                    &mut bytes,
-                    &format!("{}{RETRY_MARK}{}", parked.reason, parked.not_before),
-                );
-            }
+            put_text(&mut bytes, &parked.stored_reason());
             bytes.extend(parked.position.shard.to_le_bytes());
             bytes.extend(parked.position.number.to_le_bytes());
             bytes.extend(parked.round.to_le_bytes());
@@ -453,16 +498,20 @@ impl Progress {
         bytes
     }
 
-    /// Decodes the stored form.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Decodes the stored form, and returns its extension.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, Vec<u8>)> {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let round = take(&mut bytes).map(u64::from_le_bytes)?;
-        let seen = take_text(&mut bytes)?.parse().ok()?;
+        let checkpoint = take_text(&mut bytes)?;
+        let extension = checkpoint
+            .split(',')
+            .filter_map(|part| part.strip_suffix(":0")?.parse().ok())
+            .collect();
 
         let mut parked = BTreeMap::new();
         while !bytes.is_empty() {
             let stream = take_text(&mut bytes)?.into();
-            let (reason, not_before) = split_reason(take_text(&mut bytes)?);
+            let (reason, not_before, postponements) = split_reason(take_text(&mut bytes)?);
             let shard = take(&mut bytes).map(u32::from_le_bytes)?;
             let number = take(&mut bytes).map(u64::from_le_bytes)?;
             let round = take(&mut bytes).map(u64::from_le_bytes)?;
@@ -476,15 +525,17 @@ impl Progress {
                     round,
                     until: not_before.map_or(ParkedUntil::Replay, |_| ParkedUntil::Retry),
                     not_before: not_before.unwrap_or(0),
+                    postponements,
                 },
             );
         }
 
-        Some(Self {
-            seen,
+        let progress = Self {
+            seen: checkpoint.parse().ok()?,
             parked: Arc::new(parked),
             round,
-        })
+        };
+        Some((progress, extension))
     }
 }
 
@@ -501,20 +552,29 @@ pub(crate) fn first_per_shard<'a>(parked: impl Iterator<Item = &'a Parked>) -> V
     firsts
 }
 
-/// Splits a stored reason into the text and, if the stream is retried, the earliest time for that.
-fn split_reason(stored: &str) -> (&str, Option<u64>) {
-    stored
+/// Splits a stored reason into the text, the earliest time for a retry if the stream is retried, and the
+/// number of postponements.
+fn split_reason(stored: &str) -> (&str, Option<u64>, u32) {
+    let Some((reason, Ok(not_before))) = stored
         .rsplit_once(RETRY_MARK)
-        .and_then(|(reason, time)| Some((reason, Some(time.parse().ok()?))))
-        .unwrap_or((stored, None))
+        .map(|(reason, time)| (reason, time.parse()))
+    else {
+        return (stored, None, 0);
+    };
+
+    let (reason, postponements) = reason
+        .rsplit_once(POSTPONED_MARK)
+        .and_then(|(reason, count)| Some((reason, count.parse::<NonZeroU32>().ok()?.get())))
+        .unwrap_or((reason, 0));
+    (reason, Some(not_before), postponements)
 }
 
-fn put_text(bytes: &mut Vec<u8>, text: &str) {
+pub(crate) fn put_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend((text.len() as u32).to_le_bytes());
     bytes.extend(text.as_bytes());
 }
 
-fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+pub(crate) fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
     let length = take(bytes).map(u32::from_le_bytes)?;
     str::from_utf8(bytes.split_off(..length as usize)?).ok()
 }
@@ -572,7 +632,7 @@ mod tests {
 
                 progress.finish_batch(pass, batch.last().unwrap().position());
                 // As after a restart: the stored form must lose nothing that matters.
-                *progress = Progress::decode(&progress.encode()).unwrap();
+                *progress = Progress::decode(&progress.encode(&[])).unwrap().0;
             }
         };
 

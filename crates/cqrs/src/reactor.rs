@@ -72,11 +72,11 @@ impl Reactor {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if this instance stands by;
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if this instance stands by, or loses its lease
+    /// meanwhile; [`Closed`](crate::ErrorKind::Closed).
     pub async fn retry(&self, stream: &str) -> Result<bool> {
         let _paused = self.follower.pause_in_charge().await?;
-        Ok(self.state.retry(stream))
+        self.state.retry(stream).await
     }
 
     /// Gives up the event at `position`, which holds up `stream`. The later events of the stream are then
@@ -102,12 +102,19 @@ impl Reactor {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the event is skipped or not.
+    /// If the future is dropped, the event is skipped or not, and no other event is affected. It is safe to
+    /// repeat the call.
     pub async fn skip(&self, stream: &str, position: Position) -> Result<bool> {
-        let _paused = self.follower.pause_in_charge().await?;
-        let skipped = self.state.skip(stream, position).await;
+        let paused = self.follower.pause_in_charge().await?;
+        let Some(stored) = self.state.skip(stream, position).await else {
+            return Ok(false);
+        };
+
+        // The follower stores the change, so that no write depends on this future.
+        drop(paused);
         self.follower.notify();
-        skipped
+        stored.await.unwrap_or_else(|_| Err(self.state.standby_error()))?;
+        Ok(true)
     }
 
     /// Stops the reactor: begins no further event, waits for those that are being handled, for up to

@@ -5,11 +5,17 @@
 //! *stamp*, which is stored with its events. An append happens only once, so whoever finds its stamp at the
 //! expected position knows that all earlier events are the same as well.
 //!
-//! The stamp 0 stands for an event that was stored without one.
+//! The stamp 0 stands for an event that was stored without one. The upper half of a stamp is [`MARK`], which
+//! records that the ids derived from the event include its stamp. Release 0.1.2 wrote stamps without the
+//! mark, and their events keep the ids that it derived from the position alone.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{CommandId, Kind, Recorded};
+
+/// The upper half of new stamps. `postgres/stamps2.sql` has it, too. It leaves the sign bit clear, and one in
+/// 2^31 stamps of release 0.1.2 has it by chance.
+const MARK: u64 = 0x7fa5_c3e1;
 
 /// How many bytes of a payload count for its digest.
 const MAX_HASHED: usize = 1_024;
@@ -60,5 +66,16 @@ impl Fingerprint {
 
 /// A random stamp. It is not 0, and fits a signed column of 64 bits.
 pub(crate) fn random_stamp() -> u64 {
-    (xxh3_64(&CommandId::unique().0.to_le_bytes()) >> 1).max(1)
+    (MARK << 32) | (xxh3_64(&CommandId::unique().0.to_le_bytes()) >> 32)
+}
+
+/// The random half of the stamp of an event, if the stamp has the [`MARK`].
+pub(crate) fn marked_stamp(event: &Recorded<'_>) -> Option<u32> {
+    let is_marked = event.stamp()? >> 32 == MARK;
+    is_marked.then(|| short_stamp(event))
+}
+
+/// The lower half of the stamp of an event, which is random in every release. It is 0 without a stamp.
+pub(crate) fn short_stamp(event: &Recorded<'_>) -> u32 {
+    event.stamp().unwrap_or(0) as u32
 }

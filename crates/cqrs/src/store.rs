@@ -45,6 +45,12 @@ backends::contract! {
         #[doc(alias = "wait_for_events")]
         fn news(&self, seen: &Checkpoint) -> impl Future<Output = Result<()>> + Send;
 
+        /// Returns the number of the last event that can be read in a shard, if the feed always knows it
+        /// without a request. With the default, `None`, readers find it by reading single events.
+        fn known_end(&self, _shard: u32) -> Option<u64> {
+            None
+        }
+
         /// Checks that the backend responds. Cancel safe.
         ///
         /// # Errors

@@ -5,51 +5,153 @@
 use std::fmt::Display;
 
 use backends::Error;
+#[cfg(feature = "metrics")]
+use backends::{
+    ErrorKind,
+    telemetry::{BACKEND, OP, OUTCOME, kit},
+};
 
-use crate::{Position, Recorded, StreamId};
+use crate::{CommandError, CommandResult, Position, Recorded, StreamId};
 
-/// Counts a command by its outcome.
-#[inline]
-pub(crate) fn command(backend: &'static str, outcome: &'static str) {
+/// Makes the counters of aggregates visible before their first failure.
+pub(crate) fn register_aggregates(backend: &'static str) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, OP, OUTCOME};
+        use ErrorKind::{Closed, Conflict, Corrupt, Invalid, Overloaded, Timeout, Unavailable};
+
+        kit::describe_counter("patterns.cqrs.commands", "Commands, by how they ended");
+        let failures = [
+            Invalid,
+            Unavailable,
+            Timeout,
+            Conflict,
+            Overloaded,
+            Closed,
+            Corrupt,
+        ]
+        .map(ErrorKind::as_str);
+        for outcome in ["ok", "repeated", "refused"].into_iter().chain(failures) {
+            let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
+            kit::count("patterns.cqrs.commands", &labels, 0);
+        }
+
+        let help = "Cached states and snapshots that included lost events";
+        register("patterns.cqrs.discarded", help, (BACKEND, backend));
+        register_upkeep();
+    }
+    let _ = backend;
+}
+
+/// Makes the metrics of a view, of tables or of a reactor visible before its first failure.
+pub(crate) fn register_reader(reader: &str) {
+    register_relay(reader);
+
+    #[cfg(feature = "metrics")]
+    {
+        let label = ("reader", reader);
+        register("patterns.cqrs.parked", "Events that parked their stream", label);
+        register(
+            "patterns.cqrs.skipped",
+            "Events that an operator has skipped",
+            label,
+        );
+        register_upkeep();
+
+        kit::describe_gauge("patterns.cqrs.parked_now", "Streams that are parked now");
+        kit::describe_gauge(
+            "patterns.cqrs.lag",
+            "Events from the oldest one that is due to the end of its log",
+        );
+        set_gauges(reader, 0, 0);
+    }
+}
+
+/// Makes the counters visible that every reader has. A relay has no others.
+pub(crate) fn register_relay(reader: &str) {
+    #[cfg(feature = "metrics")]
+    {
+        let label = ("reader", reader);
+        register("patterns.cqrs.held_up", "Failed attempts of a reader", label);
+        register(
+            "patterns.cqrs.lost",
+            "Losses of events or of progress that a reader has found",
+            label,
+        );
+    }
+    let _ = reader;
+}
+
+/// Counts a command by its outcome. Call it where the work ends, because the caller may have left.
+#[inline]
+pub(crate) fn command<E, R>(backend: &'static str, response: &Result<CommandResult<E>, CommandError<R>>) {
+    #[cfg(feature = "metrics")]
+    {
+        let outcome = match response {
+            Ok(result) if result.repeated => "repeated",
+            Ok(_) => "ok",
+            Err(CommandError::Refused(_)) => "refused",
+            Err(CommandError::Failed(error)) => error.kind().as_str(),
+        };
         let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
         backends::telemetry::metrics::counter!("patterns.cqrs.commands", &labels).increment(1);
     }
 
-    let _ = (backend, outcome);
+    let _ = (backend, response);
 }
 
 /// Reports a cached state or a snapshot that includes events which the store no longer has.
 pub(crate) fn state_discarded(backend: &'static str, stream: &StreamId, version: u64) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::kit::count(
-        "patterns.cqrs.discarded",
-        &[(backends::telemetry::BACKEND, backend)],
-        1,
-    );
+    kit::count("patterns.cqrs.discarded", &[(BACKEND, backend)], 1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(backend, %stream, version, "the store has lost events of an aggregate, which is loaded anew");
+    tracing::error!(backend, %stream, version, "the store has lost events of an aggregate, which is loaded anew");
     let _ = (backend, stream, version);
 }
 
 /// Reports failed work in the background that no caller waits for. `op` names the work, and `of` its object.
 pub(crate) fn upkeep_failed(op: &'static str, of: &str, error: &Error) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::kit::count("patterns.cqrs.upkeep_failed", &[(backends::telemetry::OP, op)], 1);
+    kit::count("patterns.cqrs.upkeep_failed", &[(OP, op)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(op, of, %error, "work in the background has failed");
     let _ = (op, of, error);
 }
 
-/// Makes the counters of a reader visible before its first failure.
-pub(crate) fn register_counters(reader: &str) {
+/// Reports that a store has lost events or progress that a reader had seen.
+pub(crate) fn lost(reader: &str, cause: &dyn Display) {
     #[cfg(feature = "metrics")]
-    for metric in ["patterns.cqrs.parked", "patterns.cqrs.held_up"] {
-        backends::telemetry::kit::count(metric, &[("reader", reader)], 0);
-    }
-    let _ = reader;
+    kit::count("patterns.cqrs.lost", &[("reader", reader)], 1);
+    #[cfg(feature = "tracing")]
+    tracing::error!(reader, %cause, "the store has lost what a reader had seen");
+    let _ = (reader, cause);
+}
+
+/// Sets the number of streams that a reader has parked, and of the events that it is behind.
+#[cfg(feature = "metrics")]
+pub(crate) fn set_gauges(reader: &str, parked: usize, lag: u64) {
+    kit::gauge("patterns.cqrs.parked_now", &[("reader", reader)], parked as f64);
+    kit::gauge("patterns.cqrs.lag", &[("reader", reader)], lag as f64);
+}
+
+/// Runs a call of a handler in a span, which has the metadata `traceparent` of the event as a field.
+pub(crate) fn in_react_span<F: Future>(
+    reader: &str,
+    event: &Recorded<'_>,
+    call: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    #[cfg(feature = "tracing")]
+    let call = tracing::Instrument::instrument(
+        call,
+        tracing::debug_span!(
+            "patterns.cqrs.react",
+            reader,
+            stream = event.stream(),
+            position = %event.position(),
+            traceparent = event.metadata().unwrap_or_default().get("traceparent"),
+        ),
+    );
+    let _ = (reader, event);
+    call
 }
 
 /// Reports an event that could not be applied, and whose stream is parked.
@@ -79,7 +181,7 @@ pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &s
 /// Reports an event that an operator has given up.
 pub(crate) fn skipped(reader: &str, stream: &str, position: Position) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::kit::count("patterns.cqrs.skipped", &[("reader", reader)], 1);
+    kit::count("patterns.cqrs.skipped", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(reader, stream, %position, "an event was skipped");
     let _ = (reader, stream, position);
@@ -100,4 +202,22 @@ pub(crate) fn held_up(reader: &str, error: &Error) {
     #[cfg(feature = "tracing")]
     tracing::warn!(reader, %error, "a reader has failed, and tries again");
     let _ = (reader, error);
+}
+
+#[cfg(feature = "metrics")]
+fn register_upkeep() {
+    for op in ["snapshot", "lease", "release", "discard"] {
+        register(
+            "patterns.cqrs.upkeep_failed",
+            "Failed work in the background",
+            (OP, op),
+        );
+    }
+}
+
+/// Gives a counter its help text, and makes it visible at zero.
+#[cfg(feature = "metrics")]
+fn register(counter: &'static str, help: &'static str, label: (&'static str, &str)) {
+    kit::describe_counter(counter, help);
+    kit::count(counter, &[label], 0);
 }

@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     Batch, BoxFuture, Checkpoint, DynFeed, EventError, Feed, Follower, Recorded,
-    follower::{BATCH_SIZE, EventSink},
+    follower::{BATCH_SIZE, EventSink, Round},
     history::History,
     progress::{MAX_PARKED, Pass, Progress, TooManyParked},
     telemetry,
@@ -289,8 +289,8 @@ impl<P: Projection> EventSink for Inner<P> {
         Box::pin(ready(self.model.write().apply_batch(&self.name, pass, batch)))
     }
 
-    fn begin_round(&self) -> Pass {
-        self.model.write().progress.begin_round()
+    fn begin_round(&self) -> Round {
+        Round::Offer(self.model.write().progress.begin_round())
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::{sync::oneshot, time::sleep};
 use super::{Inner, LoadedState, Response, state_cache::key_hash};
 use crate::{
     Aggregate, AppendError, Appended, CommandError, CommandId, CommandResult, EventStore, NewEvents,
-    StreamId, stamp::random_stamp,
+    StreamId, stamp::random_stamp, telemetry,
 };
 
 /// The maximum number of commands in one append.
@@ -42,6 +42,8 @@ pub(super) struct QueuedCommand<A: Aggregate> {
     command: A::Command,
     id: Option<CommandId>,
     metadata: Option<Arc<[u8]>>,
+    /// The label under which the outcome is counted.
+    backend: &'static str,
     /// The outer `Err` is a panic of the aggregate, which the caller resumes.
     response: oneshot::Sender<thread::Result<Response<A>>>,
 }
@@ -98,6 +100,7 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
             command,
             id,
             metadata,
+            backend: self.backend,
             response,
         };
 
@@ -435,6 +438,7 @@ impl<A: Aggregate, S: EventStore + 'static> Drop for AggregateTask<A, S> {
 
 impl<A: Aggregate> QueuedCommand<A> {
     fn respond(self, response: Response<A>) {
+        telemetry::command(self.backend, &response);
         // The caller may have dropped the future.
         let _ = self.response.send(Ok(response));
     }

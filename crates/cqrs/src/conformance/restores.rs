@@ -8,16 +8,19 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::Mutex;
+
 use super::{
-    Case, Fixture, TIMEOUT, expect_conflict, expect_ok, new_events,
+    Case, Fixture, TIMEOUT, error_kind, expect_conflict, expect_ok, new_events,
     readers::BoxedRegisters,
     stream_id, with_timeout,
     writers::{Counted, LimitReached},
 };
 use crate::{
-    Aggregate, Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CommandError, CommandId,
-    ErrorKind, EventError, EventStore, Feed, Memory, NewEvents, Position, Projection, Recorded, Result,
-    Snapshot, StreamId, View, stamp::Base,
+    Aggregate, Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore,
+    CommandError, CommandId, CommandIds, ErrorKind, EventError, EventHandler, EventStore, Feed,
+    HandlerResult, Memory, NewEvents, Position, Projection, Reactor, Recorded, Result, Snapshot, StreamId,
+    View, stamp::Base,
 };
 
 pub(super) fn cases() -> Vec<Case> {
@@ -25,6 +28,8 @@ pub(super) fn cases() -> Vec<Case> {
         an_append_that_builds_on_another_event_is_a_conflict.needs(stamps),
         no_command_is_decided_on_lost_events.needs(stamps),
         a_view_reports_lost_events_until_it_is_rebuilt.needs(stamps),
+        commands_do_not_get_the_ids_of_lost_events.needs(stamps),
+        a_reactor_reports_lost_events_after_a_restart.needs(stamps),
     ]
 }
 
@@ -123,6 +128,87 @@ async fn a_view_reports_lost_events_until_it_is_rebuilt(fixture: Fixture) {
         expect_ok(view.read_after(later, TIMEOUT, |wallet| wallet.0).await),
         15
     );
+}
+
+async fn commands_do_not_get_the_ids_of_lost_events(fixture: Fixture) {
+    let (store, _) = Restorable::new(&fixture).await;
+    // Each reactor begins with the first event, as if its progress had gone back with the events.
+    let ids_up_to = async |last: Position| {
+        let sent = SentIds::default();
+        let reactor = sent.start(&store, &Memory::new()).await;
+        expect_ok(reactor.wait(last, TIMEOUT).await);
+        sent.all()
+    };
+
+    let lost = deposit(&Wallets::new(&store), &[1; 5]).await;
+    let lost_ids = ids_up_to(Position {
+        shard: store.shard,
+        ..lost
+    })
+    .await;
+
+    store.restore();
+    let last = deposit(&Wallets::new(&store), &[1; 2]).await;
+    let ids = ids_up_to(last).await;
+
+    assert_eq!((lost_ids.len(), ids.len()), (5, 5));
+    assert!(ids.iter().all(|id| !lost_ids.contains(id)));
+    assert_eq!(ids_up_to(last).await, ids);
+    // The store has kept the stamp, so this event can be told from its own successor, too.
+    assert_ne!(ids[4], CommandId::following("credits", last, 0));
+}
+
+async fn a_reactor_reports_lost_events_after_a_restart(fixture: Fixture) {
+    let (store, last) = Restorable::new(&fixture).await;
+    let registers = BoxedRegisters(Arc::clone(&fixture.registers));
+    let sent = SentIds::default();
+    deposit(&Wallets::new(&store), &LOST).await;
+
+    // A restart alone is no loss.
+    for _ in 0..2 {
+        let reactor = sent.start(&store, &registers).await;
+        expect_ok(reactor.ready(TIMEOUT).await);
+        expect_ok(reactor.wait(last, TIMEOUT).await);
+        expect_ok(reactor.health().await);
+        expect_ok(with_timeout("closing", reactor.close()).await);
+    }
+
+    store.restore();
+    let later = deposit(&Wallets::new(&store), &[1]).await;
+
+    for _ in 0..2 {
+        let reactor = sent.start(&store, &registers).await;
+        assert_eq!(error_kind(reactor.wait(later, TIMEOUT).await), ErrorKind::Corrupt);
+        assert_eq!(error_kind(reactor.health().await), ErrorKind::Corrupt);
+        expect_ok(with_timeout("closing", reactor.close()).await);
+    }
+    assert_eq!(sent.all().len(), LOST.len());
+}
+
+/// Records the id of a command for each event.
+#[derive(Clone, Default)]
+struct SentIds(Arc<Mutex<Vec<CommandId>>>);
+
+impl EventHandler for SentIds {
+    async fn handle(&self, _: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
+        self.0.lock().push(ids.command(0));
+        Ok(())
+    }
+}
+
+impl SentIds {
+    async fn start(
+        &self,
+        store: &Restorable,
+        registers: &(impl CheckpointStore + Clone + 'static),
+    ) -> Reactor {
+        let builder = Reactor::builder("credits").lease(TIMEOUT);
+        expect_ok(builder.start(store, registers, self.clone()).await)
+    }
+
+    fn all(&self) -> Vec<CommandId> {
+        self.0.lock().clone()
+    }
 }
 
 /// The sum of its deposits.

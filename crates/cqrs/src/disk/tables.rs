@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use super::sql;
 use crate::{
     Batch, BoxFuture, DiskStore, EventError, Follower, Recorded,
-    follower::EventSink,
+    follower::{EventSink, Round},
     progress::{Pass, Progress, TooManyParked},
     telemetry,
     view::too_many_parked,
@@ -120,7 +120,7 @@ impl Tables {
 
 /// The value of the register: the version of the tables, and the progress.
 fn encode_progress<P: TableProjection>(progress: &Progress) -> Vec<u8> {
-    [P::VERSION.to_le_bytes().as_slice(), &progress.encode()].concat()
+    [P::VERSION.to_le_bytes().as_slice(), &progress.encode(&[])].concat()
 }
 
 /// Returns the revision of the register, and the progress if it belongs to this version of the tables.
@@ -135,7 +135,8 @@ fn load_progress<P: TableProjection>(
     let progress = found
         .value
         .strip_prefix(P::VERSION.to_le_bytes().as_slice())
-        .and_then(Progress::decode);
+        .and_then(Progress::decode)
+        .map(|(progress, _)| progress);
     Ok((found.revision, progress))
 }
 
@@ -284,8 +285,8 @@ impl<P: TableProjection> EventSink for TableSink<P> {
         Box::pin(self.apply_in_transaction(pass, batch))
     }
 
-    fn begin_round(&self) -> Pass {
-        self.progress.lock().begin_round()
+    fn begin_round(&self) -> Round {
+        Round::Offer(self.progress.lock().begin_round())
     }
 }
 

@@ -1,10 +1,7 @@
 //! What a follower hands its events to: a view, a reactor or SQL tables. The methods with a default serve
 //! only reactors.
 
-use std::{
-    future::{pending, ready},
-    sync::Arc,
-};
+use std::future::{pending, ready};
 
 use backends::Result;
 
@@ -23,13 +20,7 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
 
     /// Begins another round for parked streams.
-    fn begin_round(&self) -> Pass;
-
-    /// A reactor retries its parked streams by itself: it begins a round, and returns its number. Other
-    /// sinks return `None`, and the follower offers them the events again.
-    fn request_round(&self) -> Option<u64> {
-        None
-    }
+    fn begin_round(&self) -> Round;
 
     /// Lets a reactor work on its parked streams. Returns the number of events that were read for them.
     fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
@@ -62,19 +53,28 @@ pub(crate) trait EventSink: Send + Sync + 'static {
         None
     }
 
-    /// A stream that is retried automatically, and has not moved for long.
-    fn stalled_stream(&self) -> Option<Arc<str>> {
-        None
+    /// Fails if events are retried automatically, and none succeeds any more.
+    fn health(&self) -> Result<()> {
+        Ok(())
     }
 }
 
+/// How a sink retries its parked streams.
+pub(crate) enum Round {
+    /// The follower offers their events again, in this pass.
+    Offer(Pass),
+    /// The sink retries them by itself, in the round with this number.
+    Requested(u64),
+}
+
 /// What a follower does in a pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
     /// It applies events.
     Continue,
-    /// It applies events, from a progress that the sink has just loaded.
-    Resume,
+    /// It applies events, from a progress that the sink has just loaded. `stamps` are those of its last
+    /// events, as `History::resume` takes them.
+    Resume { stamps: Vec<u32> },
     /// It applies none, and the sink has loaded the progress of another process. `has_owner` is set if that
     /// process is known to be alive.
     StandBy { has_owner: bool },

@@ -23,7 +23,7 @@ pub fn record(bytes: &[u8]) {
 
     let headers = headers(&batch, 0, count);
     let metadata = headers.as_ref().and_then(|headers| headers.get(0).value);
-    let again = parse(0, &written, metadata).expect("a written record is valid");
+    let again = parse(0, &written, metadata, None).expect("a written record is valid");
 
     assert_eq!(again.len(), count);
     for (event, original) in again.iter().zip(batch.iter()) {
@@ -34,7 +34,7 @@ pub fn record(bytes: &[u8]) {
 fn read(bytes: &[u8]) -> Option<Batch> {
     let (header_len, rest) = bytes.split_first()?;
     let (header, record) = rest.split_at_checked(usize::from(*header_len))?;
-    parse(0, record, (!header.is_empty()).then_some(header))
+    parse(0, record, (!header.is_empty()).then_some(header), None)
 }
 
 fn assert_same(event: &Recorded<'_>, original: &Recorded<'_>) {

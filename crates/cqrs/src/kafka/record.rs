@@ -8,8 +8,9 @@
 //!         length of the stream name (2), length of the kind (1), payload, stream name, kind
 //! ```
 //!
-//! If any event has metadata, the header [`METADATA_HEADER`] has the [`list`] of their metadata. Release
-//! 0.1.0 ignores headers.
+//! If any event has metadata, the header [`METADATA_HEADER`] has the [`list`] of their metadata. If any
+//! has a stamp, the header [`STAMPS_HEADER`] has the stamp (8) of each. Earlier releases ignore the headers
+//! that they do not know.
 
 use backends::rdkafka_0_39::Record;
 use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
@@ -18,6 +19,7 @@ use crate::{Batch, Recorded, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
 const METADATA_HEADER: &str = "metadata1";
+const STAMPS_HEADER: &str = "stamps1";
 /// The size at which a record is full, in bytes. A single event may exceed it.
 const TARGET_BYTES: usize = 512 << 10;
 /// The largest record in bytes: a full one, another event of the largest size (1 MiB), and 64 KiB for its
@@ -30,46 +32,47 @@ pub(super) fn write(batch: &Batch, from: usize) -> (Vec<u8>, usize) {
     let mut record = vec![FORMAT];
     let mut count = 0;
 
-    let mut metadata_bytes = 0;
+    let mut header_bytes = 0;
     for event in batch.iter().skip(from) {
         if count == 0 {
             record.extend(event.position().number.to_le_bytes());
-        } else if record.len() + metadata_bytes >= TARGET_BYTES {
+        } else if record.len() + header_bytes >= TARGET_BYTES {
             break;
         }
 
         encode_event(&mut record, &event);
-        // The metadata travels in the header, each with its length, and counts towards the size too.
-        metadata_bytes += size_of::<u32>() + event.raw_metadata().len();
+        // The headers count towards the size too: a stamp, and the metadata with its length.
+        header_bytes += size_of::<u64>() + size_of::<u32>() + event.raw_metadata().len();
         count += 1;
     }
 
     (record, count)
 }
 
-/// Returns the headers for a record of `count` events from the index `from` on, or `None` if these have no
-/// metadata.
+/// Returns the headers for a record of `count` events from the index `from` on, or `None` if these have
+/// neither metadata nor stamps.
 pub(super) fn headers(batch: &Batch, from: usize, count: usize) -> Option<OwnedHeaders> {
-    let metadata = || {
-        batch
-            .iter()
-            .skip(from)
-            .take(count)
-            .map(|event| event.raw_metadata())
+    let events = || batch.iter().skip(from).take(count);
+    let mut headers = None;
+    let mut add = |key: &str, value: Vec<u8>| {
+        let earlier = headers.take().unwrap_or_else(OwnedHeaders::new);
+        let value = Some(&value);
+        headers = Some(earlier.insert(Header { key, value }));
     };
 
-    if metadata().all(<[u8]>::is_empty) {
-        return None;
+    if events().any(|event| !event.raw_metadata().is_empty()) {
+        let mut value = Vec::new();
+        for event in events() {
+            list::push(&mut value, event.raw_metadata());
+        }
+        add(METADATA_HEADER, value);
     }
 
-    let mut value = Vec::new();
-    for metadata in metadata() {
-        list::push(&mut value, metadata);
+    let stamps = || events().map(|event| event.stamp().unwrap_or(0));
+    if stamps().any(|stamp| stamp != 0) {
+        add(STAMPS_HEADER, stamps().flat_map(u64::to_le_bytes).collect());
     }
-    Some(OwnedHeaders::new().insert(Header {
-        key: METADATA_HEADER,
-        value: Some(&value),
-    }))
+    headers
 }
 
 fn encode_event(record: &mut Vec<u8>, event: &Recorded<'_>) {
@@ -87,13 +90,24 @@ fn encode_event(record: &mut Vec<u8>, event: &Recorded<'_>) {
 /// Returns the events of a record, or `None` if the format is another one.
 pub(super) fn read(shard: u32, message: &BorrowedMessage<'_>) -> Option<Batch> {
     let record = Record::of(message);
-    let metadata = record
-        .headers()
-        .find(|(name, _)| *name == METADATA_HEADER.as_bytes());
-    parse(shard, record.payload(), metadata.map(|(_, value)| value))
+    let header = |wanted: &str| {
+        let (_, value) = record.headers().find(|(name, _)| *name == wanted.as_bytes())?;
+        Some(value)
+    };
+    parse(
+        shard,
+        record.payload(),
+        header(METADATA_HEADER),
+        header(STAMPS_HEADER),
+    )
 }
 
-pub(super) fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) -> Option<Batch> {
+pub(super) fn parse(
+    shard: u32,
+    mut record: &[u8],
+    mut metadata: Option<&[u8]>,
+    mut stamps: Option<&[u8]>,
+) -> Option<Batch> {
     let input = &mut record;
     if take(input)? != [FORMAT] {
         return None;
@@ -124,6 +138,9 @@ pub(super) fn parse(shard: u32, mut record: &[u8], mut metadata: Option<&[u8]>) 
         if !fits {
             return None;
         }
+        if let Some(stamps) = &mut stamps {
+            batch.set_stamp(u64::from_le_bytes(take(stamps)?));
+        }
         number = number.checked_add(1)?;
     }
 
@@ -153,13 +170,13 @@ mod tests {
             (&[&head[..], &event, b"xyzaccount-bdeposited"].concat(), 1)
         );
 
-        let shown = parse(3, &record, None).map(|batch| format!("{batch:?}"));
+        let shown = parse(3, &record, None, None).map(|batch| format!("{batch:?}"));
         assert_eq!(
             shown.as_deref(),
             Some("[account-b@2 at 3:7: deposited of 3 bytes]")
         );
         // Every truncated record is refused.
-        assert!((0..record.len()).all(|end| parse(3, &record[..end], None).is_none()));
+        assert!((0..record.len()).all(|end| parse(3, &record[..end], None, None).is_none()));
     }
 
     #[test]
@@ -185,7 +202,7 @@ mod tests {
             // A valid start with arbitrary lengths, so that parsing gets past the first checks. Only a panic
             // fails.
             let head = [&[FORMAT][..], &number.to_le_bytes(), &[0; 12], &[lengths[0], 0, 0, 0, lengths[1], 0, lengths[2]]];
-            let _ = (parse(0, &input, None), parse(0, &[&head.concat()[..], &input].concat(), Some(&input)));
+            let _ = (parse(0, &input, None, None), parse(0, &[&head.concat()[..], &input].concat(), Some(&input), Some(&input)));
         }
     }
 }

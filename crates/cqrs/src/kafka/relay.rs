@@ -30,6 +30,7 @@ use super::{
 use crate::{
     Checkpoint, DynFeed, Feed, Position, Recorded,
     follower::{BATCH_SIZE, CONCURRENCY},
+    history::History,
     telemetry,
 };
 
@@ -117,6 +118,7 @@ impl KafkaRelay {
             feed,
         };
 
+        telemetry::register_relay(topic);
         // Fails if the topic has events that the store does not have.
         relay.ends().await?;
         Ok(relay)
@@ -134,6 +136,7 @@ impl KafkaRelay {
     /// If the future is dropped, the relay stops. The next one continues from there.
     pub async fn run(&self) -> Result<()> {
         let mut backoff = BACKOFF;
+        let mut had_loss = false;
         loop {
             let started = Instant::now();
             let Err(error) = self.copy().await;
@@ -142,6 +145,12 @@ impl KafkaRelay {
             }
 
             telemetry::held_up(&self.topic, &error);
+            let has_loss = error.kind() == ErrorKind::Corrupt;
+            if has_loss && !had_loss {
+                telemetry::lost(&self.topic, &error);
+            }
+            had_loss = has_loss;
+
             // The relay has worked for a while, so the pauses start small again.
             if started.elapsed() > MAX_PAUSE {
                 backoff = BACKOFF;
@@ -181,8 +190,10 @@ impl KafkaRelay {
         let shards = self.shards();
 
         let mut ends = self.ends().await?;
+        // Reveals a store that loses events, and has others in their places before the next read.
+        let history = History::default();
         loop {
-            let has_moved = self.copy_batches(&sender, &shards, &mut ends).await?;
+            let has_moved = self.copy_batches(&sender, &history, &shards, &mut ends).await?;
             if !has_moved {
                 // Everything is copied, so the relay waits until the feed has events after these ends.
                 let position = |(shard, end): (&u32, &TopicEnd)| Position {
@@ -196,13 +207,19 @@ impl KafkaRelay {
     }
 
     /// Copies one batch of each shard, and moves `ends` past them. Returns whether any end has advanced.
-    async fn copy_batches(&self, sender: &Sender, shards: &[u32], ends: &mut [TopicEnd]) -> Result<bool> {
+    async fn copy_batches(
+        &self,
+        sender: &Sender,
+        history: &History,
+        shards: &[u32],
+        ends: &mut [TopicEnd],
+    ) -> Result<bool> {
         let mut has_moved = false;
         for (shard_group, end_group) in shards.chunks(CONCURRENCY).zip(ends.chunks_mut(CONCURRENCY)) {
             let copies = shard_group
                 .iter()
                 .zip(&*end_group)
-                .map(|(shard, end)| self.copy_shard(sender, *shard, *end));
+                .map(|(shard, end)| self.copy_shard(sender, history, *shard, *end));
             let new_ends = try_join_all(copies).await?;
 
             for (end, new_end) in end_group.iter_mut().zip(new_ends) {
@@ -216,8 +233,14 @@ impl KafkaRelay {
 
     /// Copies a batch. Each record is confirmed before the next one is sent, so that no record is stored
     /// without all earlier ones.
-    async fn copy_shard(&self, sender: &Sender, shard: u32, mut end: TopicEnd) -> Result<TopicEnd> {
-        let batch = self.feed.read_shard(shard, end.number, BATCH_SIZE).await?;
+    async fn copy_shard(
+        &self,
+        sender: &Sender,
+        history: &History,
+        shard: u32,
+        mut end: TopicEnd,
+    ) -> Result<TopicEnd> {
+        let batch = history.read(&*self.feed, shard, end.number, BATCH_SIZE).await?;
         let mut from = 0;
         while from < batch.len() {
             // The record takes the next `count` events of the batch.
@@ -306,7 +329,12 @@ impl KafkaRelay {
 }
 
 fn is_same_event(left: &Recorded<'_>, right: &Recorded<'_>) -> bool {
-    left.stream() == right.stream() && left.version() == right.version() && left.payload() == right.payload()
+    // Release 0.1.2 has copied events without their stamps.
+    let stamps = left.stamp().zip(right.stamp());
+    stamps.is_none_or(|(left, right)| left == right)
+        && left.stream() == right.stream()
+        && left.version() == right.version()
+        && left.payload() == right.payload()
 }
 
 /// A producer that is dropped on another thread, because dropping it blocks. It is `None` only in `drop`.

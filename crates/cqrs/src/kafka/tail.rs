@@ -71,6 +71,11 @@ impl Tail {
         self.shards.len() as u32
     }
 
+    /// The number of the newest event of a shard; `None` if there is no such shard.
+    pub(super) fn end(&self, shard: u32) -> Option<u64> {
+        Some(self.shards.get(shard as usize)?.lock().end)
+    }
+
     /// Reads new records until the future is dropped.
     pub(super) async fn follow(&self, consumer: &StreamConsumer) {
         loop {

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use backends::Backoff;
+use backends::{Backoff, health};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, watch},
@@ -28,7 +28,10 @@ use super::{
     handler::{DynHandler, Failure, NextAttempt},
     lease::Tenure,
 };
-use crate::{Batch, DynFeed, Position, Recorded, follower::AbortOnDrop, telemetry};
+use crate::{
+    Batch, Checkpoint, DynFeed, Position, Recorded, follower::AbortOnDrop, progress::Parked,
+    stamp::marked_stamp, telemetry,
+};
 
 /// How long a task keeps its slot. It may run for longer.
 pub(super) const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,6 +82,12 @@ struct Context {
     handler: Box<dyn DynHandler>,
     feed: Arc<dyn DynFeed>,
     tenure: watch::Receiver<Tenure>,
+    /// The events whose ids lack the stamp, as in `StoredProgress::inherited`.
+    inherited: Mutex<Checkpoint>,
+    max_postponements: Option<u32>,
+    /// The results of attempts by stream, with times since `started_at`.
+    health: health::Progress,
+    started_at: Instant,
     retries: Semaphore,
     finished: Mutex<Vec<(Arc<Control>, Position, Outcome)>>,
     /// Notified when there is work for the reactor.
@@ -105,18 +114,19 @@ pub(super) enum Outcome {
     Failed(Failure),
 }
 
-/// How often an event has failed, and when the first attempt began.
-#[derive(Clone, Copy)]
+/// How often an event has failed, and how often it was postponed.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Failures {
     count: u32,
-    since: Instant,
+    pub(super) postponements: u32,
 }
 
 impl Failures {
-    pub(super) fn none() -> Self {
+    /// What the progress knows of the event that holds up a stream.
+    pub(super) const fn of(parked: &Parked) -> Self {
         Self {
             count: 0,
-            since: Instant::now(),
+            postponements: parked.postponements(),
         }
     }
 
@@ -125,6 +135,13 @@ impl Failures {
         let pause = BACKOFF.after(self.count).pause();
         self.count = self.count.saturating_add(1);
         pause
+    }
+
+    /// Counts another postponement, and returns the pause before the next attempt.
+    pub(super) fn postpone(&mut self, delay: Duration) -> Duration {
+        self.postponements = self.postponements.saturating_add(1);
+        // Without any pause, a handler that always postpones would keep a CPU busy.
+        delay.max(Duration::from_millis(1))
     }
 }
 
@@ -136,12 +153,17 @@ impl Attempts {
         tenure: watch::Receiver<Tenure>,
         wake: Arc<Notify>,
         slots: usize,
+        max_postponements: Option<u32>,
     ) -> Self {
         let context = Arc::new(Context {
             name: Arc::clone(name),
             handler,
             feed,
             tenure,
+            inherited: Mutex::default(),
+            max_postponements,
+            health: health::Progress::default(),
+            started_at: Instant::now(),
             retries: Semaphore::new(MAX_RETRIES),
             finished: Mutex::default(),
             wake,
@@ -152,6 +174,11 @@ impl Attempts {
             tasks: Mutex::default(),
             slots,
         }
+    }
+
+    /// Sets the events whose ids lack the stamp. Call it at the start of a term, before any task begins.
+    pub(super) fn set_inherited(&self, inherited: &Checkpoint) {
+        self.context.inherited.lock().clone_from(inherited);
     }
 
     /// Handles `events`, which belong to the stream of `first`, up to the first failure. Takes a slot.
@@ -166,7 +193,7 @@ impl Attempts {
         self.spawn(
             &stream,
             start,
-            Failures::none(),
+            Failures::default(),
             term,
             |context, control| async move { context.handle_all(&control, start, &copy).await },
         );
@@ -192,7 +219,7 @@ impl Attempts {
             }
 
             let permit = context.retries.acquire().await;
-            let mut retry = pin!(context.retry(&control, at, failures.count.saturating_add(1)));
+            let mut retry = pin!(context.retry(&control, at, failures));
             if let Ok(result) = timeout(SLOT_TIMEOUT, &mut retry).await {
                 return result;
             }
@@ -221,6 +248,7 @@ impl Attempts {
         let work = work(Arc::clone(&context), Arc::clone(&control));
         let handle = tokio::spawn(async move {
             let (next, outcome) = work.await;
+            context.record_health(&own_control.stream, next, &outcome);
             context.finished.lock().push((own_control, next, outcome));
             context.wake.notify_one();
         });
@@ -251,7 +279,7 @@ impl Attempts {
             let failures = if task.start == next {
                 task.failures
             } else {
-                Failures::none()
+                Failures::default()
             };
             tasks.remove(&stream);
             reports.push(Report {
@@ -284,11 +312,28 @@ impl Attempts {
         self.tasks.lock().by_stream.get(stream).map(Task::position)
     }
 
-    /// A stream whose event has not succeeded for `duration`, if there is one.
-    pub(super) fn stalled_for(&self, duration: Duration) -> Option<Arc<str>> {
+    /// Fails if attempts keep failing, and none succeeds any more.
+    pub(super) fn health(&self) -> backends::Result<()> {
+        self.context.health.check("reactor", "the handler")
+    }
+
+    /// Forgets earlier failures if their events are no longer retried here.
+    pub(super) fn settle_health(&self) {
         let tasks = self.tasks.lock();
-        let oldest = tasks.by_stream.values().min_by_key(|task| task.failures.since)?;
-        (oldest.failures.since.elapsed() >= duration).then(|| Arc::clone(&oldest.control.stream))
+        if tasks.by_stream.values().all(|task| task.failures.count == 0) {
+            self.context.health.settled();
+        }
+    }
+
+    /// Returns the number of tasks, after asserting that the slots agree with them.
+    pub(super) fn count_tasks(&self) -> usize {
+        let Tasks { by_stream, slots } = &*self.tasks.lock();
+        debug_assert!(slots.len() <= self.slots, "too many slots are in use");
+        debug_assert!(
+            slots.keys().all(|stream| by_stream.contains_key(stream)),
+            "a slot has no task"
+        );
+        by_stream.len()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -369,7 +414,7 @@ impl Context {
             if is_slice_over || !self.may_begin(control).await {
                 return (position, Outcome::Unfinished);
             }
-            if let Err(failure) = self.attempt(&event, 1).await {
+            if let Err(failure) = self.attempt(&event, Failures::default()).await {
                 return (position, Outcome::Failed(failure));
             }
             next = after(position);
@@ -386,7 +431,7 @@ impl Context {
     }
 
     /// Reads the event at `position`, and calls the handler if the event belongs to the stream.
-    async fn retry(&self, control: &Control, position: Position, attempt: u32) -> (Position, Outcome) {
+    async fn retry(&self, control: &Control, position: Position, earlier: Failures) -> (Position, Outcome) {
         if !self.may_begin(control).await {
             return (position, Outcome::Untried);
         }
@@ -399,7 +444,7 @@ impl Context {
                 telemetry::held_up(&self.name, &error);
                 return (
                     position,
-                    Outcome::Failed(Failure::new(error.to_string(), None, false)),
+                    Outcome::Failed(Failure::new(error, NextAttempt::AfterBackoff)),
                 );
             }
         };
@@ -414,7 +459,7 @@ impl Context {
         if !self.may_begin(control).await {
             return (position, Outcome::Untried);
         }
-        match self.attempt(&event, attempt).await {
+        match self.attempt(&event, earlier).await {
             Ok(()) => (after(position), Outcome::Done),
             Err(failure) => (position, Outcome::Failed(failure)),
         }
@@ -432,19 +477,52 @@ impl Context {
         decided.is_ok_and(|tenure| !is_over(&tenure))
     }
 
-    /// Calls the handler once. `attempt` counts from 1. A panic is a permanent failure.
-    async fn attempt(&self, event: &Recorded<'_>, attempt: u32) -> Result<(), Failure> {
+    /// Counts a temporary failure against health. A postponement is no failure, and a parked stream has an
+    /// alarm of its own.
+    fn record_health(&self, stream: &str, position: Position, outcome: &Outcome) {
+        if let Outcome::Failed(failure) = outcome
+            && failure.next_attempt == NextAttempt::AfterBackoff
+        {
+            let reason = format!("{stream} fails at {position}: {}", failure.reason);
+            self.health.failed(self.started_at.elapsed(), stream, reason);
+        }
+    }
+
+    /// Calls the handler once. A panic is a permanent failure, and so is one postponement too many.
+    async fn attempt(&self, event: &Recorded<'_>, earlier: Failures) -> Result<(), Failure> {
+        let position = event.position();
+        let is_inherited = position.number <= self.inherited.lock().at(position.shard);
         let ids = CommandIds {
             source: &self.name,
-            position: event.position(),
+            position,
+            stamp: marked_stamp(event).filter(|_| !is_inherited),
         };
 
-        let failure = match catch_panic(self.handler.call(event, ids)).await {
-            Some(Ok(())) => return Ok(()),
+        let call = telemetry::in_react_span(&self.name, event, self.handler.call(event, ids));
+        let mut failure = match catch_panic(call).await {
+            Some(Ok(())) => {
+                self.health.succeeded(event.stream());
+                return Ok(());
+            }
             Some(Err(failure)) => failure,
-            None => Failure::new("the reaction panicked".to_owned(), None, true),
+            None => Failure::new("the reaction panicked", NextAttempt::OnRequest),
         };
 
+        if matches!(
+            failure.next_attempt,
+            NextAttempt::After(_) | NextAttempt::NotBefore(_)
+        ) && self
+            .max_postponements
+            .is_some_and(|max| earlier.postponements >= max)
+        {
+            let reason = format!(
+                "given up after {} postponements: {}",
+                earlier.postponements, failure.reason
+            );
+            failure = Failure::new(reason, NextAttempt::OnRequest);
+        }
+
+        let attempt = earlier.count.saturating_add(1);
         if failure.next_attempt == NextAttempt::OnRequest {
             telemetry::parked(&self.name, event, attempt, &failure.reason);
         } else {

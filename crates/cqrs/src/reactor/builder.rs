@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
-use futures_util::future::try_join_all;
 use tokio::sync::Notify;
 
 use super::{
@@ -15,7 +14,7 @@ use super::{
     state::ReactorState,
 };
 use crate::{
-    CheckpointStore, DynCheckpointStore, DynFeed, Feed, Follower, Position, follower::BATCH_SIZE,
+    Checkpoint, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Follower, log_ends::find_ends,
     progress::Progress,
 };
 
@@ -37,6 +36,8 @@ pub struct ReactorBuilder {
     lease: Duration,
     concurrency: usize,
     drain: Duration,
+    max_postponements: Option<u32>,
+    claims_only_for_work: bool,
 }
 
 impl ReactorBuilder {
@@ -47,6 +48,8 @@ impl ReactorBuilder {
             lease: Duration::from_secs(3),
             concurrency: 16,
             drain: Duration::from_secs(5),
+            max_postponements: None,
+            claims_only_for_work: false,
         }
     }
 
@@ -77,6 +80,24 @@ impl ReactorBuilder {
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DRAIN),
+            ..self
+        }
+    }
+
+    /// Sets how often the handler may postpone one event by an error
+    /// [with a delay](crate::HandlerError::with_retry_after). The next such error parks the stream. The count
+    /// survives restarts, and begins again when a parked stream is retried. By default, there is no limit.
+    pub fn max_postponements(self, max: u32) -> Self {
+        Self {
+            max_postponements: Some(max),
+            ..self
+        }
+    }
+
+    /// Lets a new instance take the lease while this one has no work in progress.
+    pub(crate) fn claim_only_for_work(self) -> Self {
+        Self {
+            claims_only_for_work: true,
             ..self
         }
     }
@@ -123,7 +144,15 @@ impl ReactorBuilder {
         }
 
         let wake = Arc::new(Notify::new());
-        let lease = Lease::start(name, checkpoints, self.lease, Arc::clone(&wake)).await;
+        let lease = Lease::start(
+            name,
+            checkpoints,
+            self.lease,
+            self.claims_only_for_work,
+            stored.revision,
+            Arc::clone(&wake),
+        )
+        .await;
         let attempts = Attempts::new(
             name,
             handler,
@@ -131,6 +160,7 @@ impl ReactorBuilder {
             lease.watch(),
             wake,
             self.concurrency,
+            self.max_postponements,
         );
         let state = Arc::new(ReactorState::new(
             name,
@@ -161,42 +191,17 @@ impl ReactorBuilder {
 
 /// Stores a first progress that has seen all events. If another instance is faster, its progress counts.
 async fn create_at_end(register: &ProgressRegister, feed: &dyn DynFeed) -> Result<StoredProgress> {
-    let ends = try_join_all((0..feed.capability().shards).map(|shard| find_end(feed, shard))).await?;
-    let mut stored = StoredProgress {
-        progress: Progress::at(ends.into_iter().collect()),
-        revision: 0,
-    };
+    let ends = find_ends(feed, &Checkpoint::default()).await?;
+    let mut stored = StoredProgress::default();
+    for end in ends.positions() {
+        if let Some(last) = feed.read_shard(end.shard, end.number - 1, 1).await?.last() {
+            stored.set_stamp(&last);
+        }
+    }
+    stored.progress = Progress::at(ends);
 
     match register.save(&mut stored).await {
         Err(error) if error.kind() == ErrorKind::Conflict => register.load().await,
         saved => saved.map(|()| stored),
-    }
-}
-
-/// The position of the last event of a log. A feed cannot be asked for it, so it is searched: first by
-/// doubling, and then by bisection.
-async fn find_end(feed: &dyn DynFeed, shard: u32) -> Result<Position> {
-    // The log has the event `found`, unless that is 0, and lacks the event `missing`.
-    let mut found = 0;
-    let mut missing = u64::MAX;
-
-    while missing - found > 1 {
-        let probe = found.saturating_mul(2).clamp(1, found.midpoint(missing));
-        match feed.read_shard(shard, probe - 1, 1).await {
-            Ok(batch) if batch.is_empty() => missing = probe,
-            Ok(_) => found = probe,
-            // Some stores take a read beyond the end for a sign of lost events.
-            Err(error) if error.kind() == ErrorKind::Corrupt => missing = probe,
-            Err(error) => return Err(error),
-        }
-    }
-
-    // If that error had another cause, the log goes on, or these reads return it.
-    loop {
-        let batch = feed.read_shard(shard, found, BATCH_SIZE).await?;
-        found = batch.last().map_or(found, |last| last.position().number);
-        if batch.is_end() || batch.is_empty() {
-            return Ok(Position { shard, number: found });
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! What a reactor calls for each event, and what its result means.
 
-use std::{error::Error, iter, time::Duration};
+use std::{error::Error, fmt::Display, iter, time::Duration};
 
 use backends::{HandlerError, HandlerResult};
 
@@ -15,9 +15,8 @@ pub trait EventHandler: Send + Sync + 'static {
     /// Handles an event. The events of a stream arrive in order. Several streams are handled at the same
     /// time.
     ///
-    /// After a crash, some events arrive again. So a message should contain the position of the event, and a
-    /// command should have its id from `ids`. Calls need a timeout of their own: the other streams continue
-    /// without a slow one, but nothing ends it.
+    /// After a crash, some events arrive again. So commands and messages should have their ids from `ids`.
+    /// Calls need a timeout of their own: the other streams continue without a slow one, but nothing ends it.
     ///
     /// # Errors
     ///
@@ -25,19 +24,26 @@ pub trait EventHandler: Send + Sync + 'static {
     ///
     /// | if the handler | the event |
     /// |---|---|
-    /// | returns an error [with a delay](HandlerError::with_retry_after) | is handled again after it, also across restarts |
+    /// | returns an error [with a delay](HandlerError::with_retry_after) | is handled again after it, also across restarts, [unless that happens too often](crate::ReactorBuilder::max_postponements) |
     /// | returns a [permanent](HandlerError::permanent) error, a refused command or an [`EventError`], or panics | is parked |
     /// | returns any other error | is retried until it succeeds, with pauses of up to 5 s |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
 }
 
-/// The ids of the commands that follow from one event. They are the same in every attempt.
+/// The ids of the commands and messages that follow from one event. They are the same in every attempt. An
+/// event that takes the position of a lost one gets other ids, because they include its
+/// [stamp](Recorded::stamp).
+///
+/// An event keeps ids without its stamp if release 0.1.2 or an earlier one wrote it, or if it existed when
+/// the reactor took over from such a release.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
-    /// With the position of the event, this determines the ids.
+    /// The name of the reactor.
     pub(super) source: &'a str,
     pub(super) position: Position,
+    /// `None` if the ids do not include the stamp.
+    pub(super) stamp: Option<u32>,
 }
 
 impl CommandIds<'_> {
@@ -45,7 +51,19 @@ impl CommandIds<'_> {
     /// in every attempt.
     #[must_use]
     pub fn command(&self, index: u16) -> CommandId {
-        CommandId::following(self.source, self.position, index)
+        let id = CommandId::following(self.source, self.position, index);
+        self.stamp.map_or(id, |stamp| id.with_stamp(stamp))
+    }
+
+    /// Returns an id by which the receiver of a message can recognize a repetition, such as
+    /// `3:1202:9f3c01aa`. It is unique within the store. For an event whose ids lack the stamp, it is the
+    /// text of the position.
+    #[must_use]
+    pub fn message(&self) -> String {
+        match self.stamp {
+            Some(stamp) => format!("{}:{stamp:08x}", self.position),
+            None => self.position.to_string(),
+        }
     }
 }
 
@@ -66,22 +84,20 @@ pub(crate) struct Failure {
 pub(crate) enum NextAttempt {
     /// After a pause that grows with each failure.
     AfterBackoff,
-    /// After the delay that the handler has named.
+    /// After the delay that the handler has named, or in the next round if that comes first.
     After(Duration),
+    /// After the delay that the handler has named, which is stored and which rounds respect.
+    NotBefore(Duration),
     /// When an operator asks for it, or after a start.
     OnRequest,
 }
 
 impl Failure {
-    /// A delay takes precedence over `is_permanent`, as for the consumer of a stream.
-    pub(crate) fn new(reason: String, retry_after: Option<Duration>, is_permanent: bool) -> Self {
-        let next_attempt = match retry_after {
-            // Without any delay, a handler that always postpones would keep a CPU busy.
-            Some(delay) => NextAttempt::After(delay.max(Duration::from_millis(1))),
-            None if is_permanent => NextAttempt::OnRequest,
-            None => NextAttempt::AfterBackoff,
-        };
-        Self { reason, next_attempt }
+    pub(crate) fn new(reason: impl Display, next_attempt: NextAttempt) -> Self {
+        Self {
+            reason: reason.to_string(),
+            next_attempt,
+        }
     }
 }
 
@@ -93,11 +109,13 @@ impl From<HandlerError> for Failure {
             .take(MAX_SOURCES)
             .any(<dyn Error>::is::<EventError>);
 
-        Self::new(
-            error.to_string(),
-            error.retry_after(),
-            error.is_permanent() || is_unreadable,
-        )
+        // A delay takes precedence, as for the consumer of a stream.
+        let next_attempt = match error.retry_after() {
+            Some(delay) => NextAttempt::NotBefore(delay),
+            None if error.is_permanent() || is_unreadable => NextAttempt::OnRequest,
+            None => NextAttempt::AfterBackoff,
+        };
+        Self::new(error, next_attempt)
     }
 }
 

@@ -6,21 +6,29 @@
 //! No clocks are compared. The owner counts the duration from before it sent a write, and the others from
 //! after they have read it. So the owner has stopped to begin events when another instance takes over.
 //!
+//! The owner also stores a *claim*: the revision that the progress has once its work is finished. An instance
+//! that starts, and finds the progress at that revision, takes over without waiting. That is safe because the
+//! owner writes a new claim before it begins more work, and that write then fails. Most owners claim
+//! [`ALL_REVISIONS`] once, and so save those writes.
+//!
 //! A *term* is a period in which an instance is the owner without an interruption. The value of the register
-//! is empty if it is free. Otherwise it is [`FORMAT`], the id of the owner (16 bytes), and the duration in
-//! milliseconds (4), little-endian.
+//! is empty if it is free. Otherwise it is [`FORMAT`], the id of the owner (16 bytes), the duration in
+//! milliseconds (4), and the claim (8), little-endian. Release 0.1.2 neither writes nor reads the claim.
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Backoff, ErrorKind, Result};
+use backends::{Backoff, Error, ErrorKind, Result, lease::usable_until};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
-    time::{Instant, sleep},
+    time::{Instant, timeout},
 };
 
 use crate::{CommandId, DynCheckpointStore, Register, follower::AbortOnDrop, parts::take, telemetry};
+
+/// The claim of an owner whose work has no known end.
+pub(super) const ALL_REVISIONS: u64 = u64::MAX;
 
 /// The version of the format, stored in the first byte.
 const FORMAT: u8 = 1;
@@ -35,6 +43,8 @@ const MAX_STRETCHED: Duration = Duration::from_secs(60);
 pub(super) struct Lease {
     register: LeaseRegister,
     tenure: watch::Sender<Tenure>,
+    /// Makes the keeper store a new claim; `None` if the claim is always [`ALL_REVISIONS`].
+    claim_changed: Option<Arc<Notify>>,
     /// The task that acquires and renews the lease; `None` after the release.
     keeper: Mutex<Option<AbortOnDrop>>,
 }
@@ -49,6 +59,9 @@ pub(super) struct Tenure {
     pub(super) is_closing: bool,
     /// Why the last request for the lease has failed, if it did.
     error: Option<Arc<str>>,
+    /// The claim that the keeper writes, and whether a write of it has succeeded.
+    claim: u64,
+    is_claim_stored: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,6 +83,14 @@ struct LeaseRegister {
     id: u128,
 }
 
+/// The value of a register that is not free.
+#[derive(Clone, Copy)]
+struct Holder {
+    id: u128,
+    duration: Duration,
+    claim: u64,
+}
+
 /// The state of the task that acquires and renews the lease.
 struct Keeper {
     register: LeaseRegister,
@@ -84,15 +105,21 @@ struct Keeper {
     write_time: Duration,
     /// The lease of another instance, and when it was first read.
     observed: Option<(Register, Instant)>,
+    /// The revision of the progress before the first read of the lease. It is forgotten after that read has
+    /// led to a decision, because a restore can set the revision back.
+    progress_revision: Option<u64>,
     backoff: Backoff,
 }
 
 impl Lease {
     /// Acquires the lease if it is free, and keeps trying to get or to hold it in the background.
+    /// `progress_revision` has to be read before this call.
     pub(super) async fn start(
         reactor: &str,
         checkpoints: Arc<dyn DynCheckpointStore>,
         duration: Duration,
+        claims_only_for_work: bool,
+        progress_revision: u64,
         wake: Arc<Notify>,
     ) -> Self {
         let register = LeaseRegister {
@@ -100,7 +127,10 @@ impl Lease {
             checkpoints,
             id: CommandId::unique().0,
         };
-        let tenure = watch::Sender::new(Tenure::default());
+        let tenure = watch::Sender::new(Tenure {
+            claim: if claims_only_for_work { 0 } else { ALL_REVISIONS },
+            ..Tenure::default()
+        });
 
         let mut keeper = Keeper {
             register: register.clone(),
@@ -111,6 +141,7 @@ impl Lease {
             written_revision: 0,
             write_time: Duration::ZERO,
             observed: None,
+            progress_revision: Some(progress_revision),
             backoff: Backoff::new(FIRST_PAUSE, (duration / 6).min(MAX_PAUSE)),
         };
 
@@ -119,9 +150,11 @@ impl Lease {
             pause = keeper.step().await;
         }
 
+        let end_pause = Arc::new(Notify::new());
+        let claim_changed = claims_only_for_work.then(|| Arc::clone(&end_pause));
         let task = tokio::spawn(async move {
             loop {
-                sleep(pause).await;
+                let _ = timeout(pause, end_pause.notified()).await;
                 pause = keeper.step().await;
             }
         });
@@ -129,6 +162,7 @@ impl Lease {
         Self {
             register,
             tenure,
+            claim_changed,
             keeper: Mutex::new(Some(AbortOnDrop(task.abort_handle()))),
         }
     }
@@ -139,6 +173,37 @@ impl Lease {
 
     pub(super) fn watch(&self) -> watch::Receiver<Tenure> {
         self.tenure.subscribe()
+    }
+
+    /// Keeps new instances from taking over before the progress has this revision. Fails if `term` is over,
+    /// or the lease cannot be written. Cancel safe.
+    pub(super) async fn claim(&self, term: u64, revision: u64) -> Result<()> {
+        let Some(claim_changed) = &self.claim_changed else {
+            return Ok(());
+        };
+
+        if self.tenure().claim != revision {
+            self.tenure.send_modify(|tenure| {
+                tenure.claim = revision;
+                tenure.is_claim_stored = false;
+            });
+            claim_changed.notify_one();
+        }
+
+        let is_decided =
+            |tenure: &Tenure| tenure.is_claim_stored || tenure.error.is_some() || tenure.term() != Some(term);
+        let _ = self.watch().wait_for(is_decided).await;
+
+        let tenure = self.tenure();
+        if tenure.is_claim_stored && tenure.term() == Some(term) {
+            return Ok(());
+        }
+        let cause = tenure
+            .error
+            .as_deref()
+            .unwrap_or("another instance has taken over");
+        let text = format!("the lease is out of reach: {cause}");
+        Err(Error::new(ErrorKind::Unavailable, "reactor", "claim", text))
     }
 
     /// Lets no further event begin. The lease is still renewed.
@@ -191,6 +256,11 @@ impl Tenure {
         matches!(self.role, Role::Owner(until) if Instant::now() < until)
     }
 
+    /// Returns whether the stored claim keeps new instances away while the progress has this revision.
+    pub(super) const fn protects(&self, revision: u64) -> bool {
+        self.claim > revision
+    }
+
     /// Why this instance can neither handle events nor take over, if that is so.
     pub(super) fn trouble(&self) -> Option<String> {
         match (&self.error, self.role) {
@@ -237,14 +307,23 @@ impl Keeper {
             id,
         } = &self.register;
 
+        let claim = self.tenure.borrow().claim;
+        let holder = Holder {
+            id: *id,
+            duration,
+            claim,
+        };
+
         let sent_at = Instant::now();
-        self.written_revision = checkpoints.save(name, revision, encode(*id, duration)).await?;
+        self.written_revision = checkpoints.save(name, revision, holder.encode()).await?;
         self.write_time = sent_at.elapsed();
         self.write_over = Some(self.written_revision);
         self.observed = None;
+        self.progress_revision = None;
 
-        // A tenth is left for clocks that run at different rates.
-        self.set_role(Role::Owner(sent_at + duration - duration / 10));
+        self.set_role(Role::Owner(usable_until(sent_at, duration)));
+        self.tenure
+            .send_modify(|tenure| tenure.is_claim_stored = tenure.claim == claim);
         Ok((duration / 3).saturating_sub(self.write_time))
     }
 
@@ -259,8 +338,8 @@ impl Keeper {
             return Ok(Duration::ZERO);
         };
 
-        let lease = decode(&found.value);
-        if lease.is_some_and(|(id, _)| id == self.register.id) {
+        let holder = Holder::decode(&found.value);
+        if holder.is_some_and(|holder| holder.id == self.register.id) {
             // A restore has set the register back, and the progress with it. A new term loads that again.
             if revision < self.written_revision {
                 self.set_role(Role::Candidate);
@@ -269,7 +348,15 @@ impl Keeper {
             return Ok(Duration::ZERO);
         }
 
-        let duration = lease.map_or(self.duration, |(_, duration)| duration);
+        if let Some((holder, progress_revision)) = holder.zip(self.progress_revision)
+            && holder.claim <= progress_revision
+        {
+            self.write_over = Some(revision);
+            return Ok(Duration::ZERO);
+        }
+        self.progress_revision = None;
+
+        let duration = holder.map_or(self.duration, |holder| holder.duration);
         let remaining = duration.saturating_sub(self.observe(found));
         if remaining.is_zero() {
             self.write_over = Some(revision);
@@ -328,7 +415,7 @@ impl LeaseRegister {
 
     async fn try_release(&self) -> Result<()> {
         if let Some(found) = self.checkpoints.load(&self.name).await?
-            && decode(&found.value).is_some_and(|(id, _)| id == self.id)
+            && Holder::decode(&found.value).is_some_and(|holder| holder.id == self.id)
         {
             self.checkpoints
                 .save(&self.name, found.revision, Vec::new())
@@ -338,15 +425,25 @@ impl LeaseRegister {
     }
 }
 
-fn encode(id: u128, duration: Duration) -> Vec<u8> {
-    let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-    [&[FORMAT][..], &id.to_le_bytes(), &millis.to_le_bytes()].concat()
-}
+impl Holder {
+    fn encode(self) -> Vec<u8> {
+        let millis = u32::try_from(self.duration.as_millis()).unwrap_or(u32::MAX);
+        [
+            &[FORMAT][..],
+            &self.id.to_le_bytes(),
+            &millis.to_le_bytes(),
+            &self.claim.to_le_bytes(),
+        ]
+        .concat()
+    }
 
-/// The id of the owner and the duration; `None` for another format.
-fn decode(value: &[u8]) -> Option<(u128, Duration)> {
-    let mut value = value.strip_prefix(&[FORMAT])?;
-    let id = take(&mut value).map(u128::from_le_bytes)?;
-    let millis = take(&mut value).map(u32::from_le_bytes)?;
-    Some((id, Duration::from_millis(millis.into())))
+    /// Returns `None` for another format.
+    fn decode(value: &[u8]) -> Option<Self> {
+        let mut value = value.strip_prefix(&[FORMAT])?;
+        Some(Self {
+            id: take(&mut value).map(u128::from_le_bytes)?,
+            duration: Duration::from_millis(take(&mut value).map(u32::from_le_bytes)?.into()),
+            claim: take(&mut value).map_or(ALL_REVISIONS, u64::from_le_bytes),
+        })
+    }
 }

@@ -5,42 +5,42 @@
 //! leaves a `Report` of how far it got. All of this happens only in the instance that holds the lease.
 //!
 //! The *progress* is the position reached in each log, and the list of parked streams. A stream is *parked*,
-//! or *waits*, if its event has failed or takes long. The reactor moves on without it. `ParkedUntil` is the
-//! state of such a stream:
+//! or *waits*, if its event has failed or takes long. The reactor moves on without it. `progress.rs` draws
+//! the states of such a stream. A *round* retries every parked stream once. It begins when an instance
+//! becomes the owner, and at each `Follower::replay`.
 //!
-//! - `Running`: its task is still running, and the reactor has stopped waiting for it.
-//! - `Retry`: the failure was temporary, and a task retries the event after a pause. After a timeout, the
-//!   original task is still running.
-//! - `Replay`: the failure was permanent. Nothing happens until the next *round*, which retries every parked
-//!   stream once. A round begins when an instance becomes the owner, and at each `Follower::replay`.
-//! - `Trial`: the stream was in `Replay`, and its event is being retried.
-//! - `CatchUp`: the event has succeeded. The log is read again for the events that the stream has missed
-//!   (`Pass::Missed`). After the last of them, the stream is no longer parked.
+//! The progress is changed in *steps*, each of which holds the lock of [`Work`] and ends with `publish`. A
+//! step that is cut short calls `drop_work`, so that the progress is loaded again. Only the task of the
+//! follower writes the register, because a write whose caller has left would leave its revision unknown.
 
 use std::{
     collections::{HashMap, HashSet},
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
 };
 
-use backends::{Backoff, Error, ErrorKind, Result};
+use backends::{Backoff, Error, ErrorKind, Result, health::Refusal};
 use futures_util::future::{Either, select};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::{
+    sync::{Mutex as AsyncMutex, oneshot},
+    time::{Instant, sleep, timeout_at},
+};
 
 use super::{
     attempts::{Attempts, Failures, Outcome, Report, SLOT_TIMEOUT, after},
     handler::NextAttempt,
-    lease::{Lease, Role},
+    lease::{ALL_REVISIONS, Lease, Role},
     register::{ProgressRegister, StoredProgress},
 };
 use crate::{
-    Batch, BoxFuture, DynFeed, Position, Recorded,
-    follower::{BATCH_SIZE, EventSink, Turn},
+    Batch, BoxFuture, Checkpoint, DynFeed, Position, Recorded,
+    follower::{BATCH_SIZE, EventSink, Round, Turn},
+    log_ends::find_ends,
     progress::{Parked, ParkedUntil, Pass, Progress},
     telemetry,
 };
@@ -50,8 +50,6 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The same while streams of earlier batches are still running. Their cause probably affects more streams.
 const SHORT_PATIENCE: Duration = Duration::from_millis(20);
-/// How long an event may fail or run before the reactor counts as unhealthy.
-const STALL_TIME: Duration = Duration::from_secs(30);
 /// The pauses while the progress cannot be stored.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
 /// The value of `ReactorState::term` while the progress has to be loaded before any work.
@@ -62,22 +60,29 @@ pub(super) struct ReactorState {
     name: Arc<str>,
     feed: Arc<dyn DynFeed>,
     register: ProgressRegister,
-    /// It changes only under the pause lock of the follower, so work on a copy needs no other lock.
-    stored: Mutex<StoredProgress>,
-    /// Whether `stored` has a change of an operator that is not in the register yet.
-    has_unsaved_change: AtomicBool,
+    work: AsyncMutex<Work>,
+    /// The progress at the end of the last step, for callers that only look at it.
+    published: Mutex<Progress>,
     /// Declared before the lease, so that the tasks are aborted before that is released.
     attempts: Attempts,
     lease: Lease,
-    /// The term of the lease in which `stored` was loaded.
+    /// The term of the lease in which the progress was loaded.
     term: AtomicU64,
     /// The latest round that was requested. `advance_parked` begins it if the progress is at an earlier one.
     round: AtomicU64,
-    /// Why the progress cannot be stored, or why closing has failed.
-    register_error: Mutex<Option<Error>>,
-    /// How long closing waits for running calls, and whether some took longer.
+    /// The result of the last write of the progress, with times since `started_at`.
+    refusal: Refusal,
+    started_at: Instant,
+    /// How long closing waits for running calls.
     drain_timeout: Duration,
-    has_aborted_calls: AtomicBool,
+    close_error: Mutex<Option<Error>>,
+}
+
+/// What a step changes.
+struct Work {
+    stored: StoredProgress,
+    /// For each skip that is not stored yet, where to send the result of the next write.
+    unsaved_skips: Vec<oneshot::Sender<Result<()>>>,
 }
 
 impl ReactorState {
@@ -94,15 +99,19 @@ impl ReactorState {
             name: Arc::clone(name),
             feed,
             register,
-            stored: Mutex::new(stored),
-            has_unsaved_change: AtomicBool::new(false),
+            published: Mutex::new(stored.progress.clone()),
+            work: AsyncMutex::new(Work {
+                stored,
+                unsaved_skips: Vec::new(),
+            }),
             attempts,
             lease,
             term: AtomicU64::new(NO_TERM),
             round: AtomicU64::new(0),
-            register_error: Mutex::default(),
+            refusal: Refusal::default(),
+            started_at: Instant::now(),
             drain_timeout,
-            has_aborted_calls: AtomicBool::new(false),
+            close_error: Mutex::default(),
         }
     }
 
@@ -111,54 +120,52 @@ impl ReactorState {
     }
 
     /// Begins an attempt at the event that holds up `stream`. Returns `false` if there is none.
-    pub(super) fn retry(&self, stream: &str) -> bool {
-        let progress = &mut self.stored.lock().progress;
-        let Some(parked) = progress.parked().get(stream) else {
-            return false;
+    pub(super) async fn retry(&self, stream: &str) -> Result<bool> {
+        let work = &mut *self.work.lock().await;
+        let Some(parked) = work.stored.progress.parked().get(stream).cloned() else {
+            return Ok(false);
         };
 
-        let position = parked.position();
         if parked.until() != ParkedUntil::CatchUp && !self.attempts.hurry(stream) {
-            progress.begin_trial_of(stream);
+            self.claim(work).await?;
+            work.stored.progress.begin_trial_of(stream);
             self.attempts.retry(
                 &stream.into(),
-                position,
-                Failures::none(),
+                parked.position(),
+                Failures::of(&parked),
                 Duration::ZERO,
                 self.term(),
             );
+            self.publish(work);
         }
-        true
+        Ok(true)
     }
 
-    /// Lets `stream` continue after the event at `position`. Returns `false` if it does not wait there.
-    pub(super) async fn skip(&self, stream: &str, position: Position) -> Result<bool> {
-        {
-            let progress = &mut self.stored.lock().progress;
-            let parked = progress.parked().get(stream);
-            let is_held_up = parked.is_some_and(|parked| {
-                parked.position() == position && parked.until() != ParkedUntil::CatchUp
-            });
-            // A task that was slow may have gone on to later events.
-            if !is_held_up
-                || self
-                    .attempts
-                    .position(stream)
-                    .is_some_and(|current| current != position)
-            {
-                return Ok(false);
-            }
+    /// Lets `stream` continue after the event at `position`. Returns `None` if it does not wait there, and
+    /// otherwise a channel for the result of the write. The channel closes if the term ends first.
+    pub(super) async fn skip(
+        &self,
+        stream: &str,
+        position: Position,
+    ) -> Option<oneshot::Receiver<Result<()>>> {
+        let work = &mut *self.work.lock().await;
+        let parked = work.stored.progress.parked().get(stream)?;
 
-            self.attempts.abort(stream);
-            progress.record_success(stream, after(position));
+        // A task that was slow may have gone on to later events.
+        let current = self.attempts.position(stream).unwrap_or(position);
+        if parked.position() != position || parked.until() == ParkedUntil::CatchUp || current != position {
+            return None;
         }
 
+        self.attempts.abort(stream);
+        work.stored.progress.record_success(stream, after(position));
+        self.publish(work);
         telemetry::skipped(&self.name, stream, position);
-        self.has_unsaved_change.store(true, Ordering::Relaxed);
-        self.attempts.wake();
 
-        let mut stored = self.stored.lock().clone();
-        self.try_save(&mut stored).await.map(|()| true)
+        let (sender, receiver) = oneshot::channel();
+        work.unsaved_skips.push(sender);
+        self.attempts.wake();
+        Some(receiver)
     }
 
     /// Lets no further event begin. The follower then ends, and calls `finish`.
@@ -168,22 +175,20 @@ impl ReactorState {
     }
 
     pub(super) fn close_result(&self) -> Result<()> {
-        if let Some(error) = &*self.register_error.lock() {
-            return Err(error.clone_without_source());
-        }
+        let error = self.close_error.lock();
+        error
+            .as_ref()
+            .map_or(Ok(()), |error| Err(error.clone_without_source()))
+    }
 
-        if self.has_aborted_calls.load(Ordering::Relaxed) {
-            let text = format!(
-                "calls of {} were still running after {:?}, so their events are handled again",
-                self.name, self.drain_timeout
-            );
-            return Err(Error::new(ErrorKind::Timeout, "reactor", "close", text));
-        }
-        Ok(())
+    pub(super) fn standby_error(&self) -> Error {
+        let text = format!("this instance of {} stands by: ask its owner", self.name);
+        Error::new(ErrorKind::Unavailable, "reactor", "operate", text)
     }
 
     /// Follows the lease: loads the progress at the start of a term, and while another instance makes it.
     async fn take_turn(&self, has_lost_events: bool) -> Result<Turn> {
+        let work = &mut *self.work.lock().await;
         let tenure = self.lease.tenure();
         if tenure.is_closing {
             return Err(Error::new(
@@ -199,45 +204,66 @@ impl ReactorState {
                 return Ok(Turn::Continue);
             }
 
+            // After a loss, the follower takes no other step that would store these.
+            self.as_owner(self.save_skips(work)).await?;
+
             // If the progress has gone back together with the events, the reactor can continue from there.
             let stored = self.register.load().await?;
-            if stored.progress.seen().covers(self.stored.lock().progress.seen()) {
+            if stored.progress.seen().covers(work.stored.progress.seen()) {
                 return Ok(Turn::Continue);
             }
         }
 
         self.drop_work();
-        let stored = self.register.load().await?;
-        self.round.fetch_max(stored.progress.round(), Ordering::Relaxed);
-        *self.stored.lock() = stored;
-        *self.register_error.lock() = None;
+        work.unsaved_skips.clear();
+        work.stored = self.register.load().await?;
+        self.round
+            .fetch_max(work.stored.progress.round(), Ordering::Relaxed);
+        self.refusal.accepted();
+        self.publish(work);
 
         let Some(term) = tenure.term() else {
             return Ok(Turn::StandBy {
                 has_owner: tenure.role == Role::Standby,
             });
         };
+
         self.term.store(term, Ordering::Relaxed);
-        Ok(Turn::Resume)
+        self.inherit(work).await.inspect_err(|_| self.drop_work())?;
+        Ok(Turn::Resume {
+            stamps: work.stored.stamps.clone(),
+        })
+    }
+
+    /// Settles which events keep the ids of an earlier release. That is stored before any event begins, so
+    /// that every later owner gives each event the same ids.
+    async fn inherit(&self, work: &mut Work) -> Result<()> {
+        if work.stored.is_from_earlier_release {
+            work.stored.inherited = find_ends(&*self.feed, &Checkpoint::default()).await?;
+            work.stored.is_from_earlier_release = false;
+            self.try_save(work).await?;
+        }
+
+        self.attempts.set_inherited(&work.stored.inherited);
+        Ok(())
     }
 
     /// Aborts all tasks. The progress is loaded again before the next ones start.
     fn drop_work(&self) {
         self.attempts.abort_all();
         self.term.store(NO_TERM, Ordering::Relaxed);
-        self.has_unsaved_change.store(false, Ordering::Relaxed);
     }
 
-    /// Runs `work` unless the reactor closes, and drops it when the term ends.
-    async fn as_owner<T: Default>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Runs `step` unless the reactor closes, and drops it when the term ends.
+    async fn as_owner<T: Default>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
         if self.lease.tenure().is_closing {
             return Ok(T::default());
         }
 
-        match select(pin!(self.lease.ended(self.term())), pin!(work)).await {
+        match select(pin!(self.lease.ended(self.term())), pin!(step)).await {
             Either::Left(_) => {
                 self.drop_work();
-                // The work may have taken the notification of the change.
+                // The step may have taken the notification of the change.
                 self.attempts.wake();
                 Ok(T::default())
             }
@@ -245,11 +271,22 @@ impl ReactorState {
         }
     }
 
+    /// Keeps new instances away until the next write of the progress, or for longer if tasks are running.
+    /// Call it before tasks begin, and before each write.
+    async fn claim(&self, work: &Work) -> Result<()> {
+        let revision = if self.attempts.is_idle() {
+            work.stored.revision.saturating_add(1)
+        } else {
+            ALL_REVISIONS
+        };
+        self.lease.claim(self.term(), revision).await
+    }
+
     /// Handles a batch of new events, and saves the progress. Fails if no further stream could be parked.
     async fn handle(&self, pass: Pass, batch: &Batch) -> Result<()> {
-        let mut stored = self.stored.lock().clone();
-        if stored.progress.free_slots() == 0 {
-            let count = stored.progress.parked().len();
+        let work = &mut *self.work.lock().await;
+        if work.stored.progress.free_slots() == 0 {
+            let count = work.stored.progress.parked().len();
             let text = format!(
                 "{} has no room beside {count} streams that are parked or wait: retry or skip some",
                 self.name
@@ -257,8 +294,14 @@ impl ReactorState {
             return Err(Error::new(ErrorKind::Overloaded, "reactor", "apply", text));
         }
 
-        self.pass_to_handler(&mut stored.progress, pass, batch).await;
-        self.save(stored).await
+        self.claim(work).await?;
+        self.pass_to_handler(&mut work.stored.progress, pass, batch).await;
+
+        let seen = work.stored.progress.seen().at(batch.shard());
+        if let Some(last) = batch.iter().find(|event| event.position().number == seen) {
+            work.stored.set_stamp(&last);
+        }
+        self.save(work).await
     }
 
     /// Passes events to the handler, several streams at a time, and records the results.
@@ -351,20 +394,15 @@ impl ReactorState {
             Outcome::Failed(failure) => failure,
         };
 
-        let pause = match failure.next_attempt {
+        let (pause, not_before) = match failure.next_attempt {
             NextAttempt::OnRequest => {
                 return progress.record_failure(&stream, next, &failure.reason, ParkedUntil::Replay);
             }
-            NextAttempt::AfterBackoff => {
-                progress.record_failure(&stream, next, &failure.reason, ParkedUntil::Retry);
-                failures.add()
-            }
-            NextAttempt::After(delay) => {
-                let not_before = unix_time().saturating_add(delay);
-                progress.record_postponed(&stream, next, &failure.reason, not_before);
-                delay
-            }
+            NextAttempt::AfterBackoff => (failures.add(), Duration::ZERO),
+            NextAttempt::After(delay) => (failures.postpone(delay), Duration::ZERO),
+            NextAttempt::NotBefore(delay) => (failures.postpone(delay), unix_time().saturating_add(delay)),
         };
+        progress.record_retry(&stream, next, &failure.reason, not_before, failures.postponements);
 
         if !self.lease.tenure().is_closing {
             self.attempts.retry(&stream, next, failures, pause, self.term());
@@ -374,18 +412,21 @@ impl ReactorState {
     /// Advances the parked streams: records the reports of their tasks, begins a requested round, and reads
     /// one batch of each shard for those that catch up. Returns the number of events that were read.
     async fn advance_parked(&self) -> Result<usize> {
-        if self.has_unsaved_change.load(Ordering::Relaxed) {
-            let stored = self.stored.lock().clone();
-            self.save(stored).await?;
+        let work = &mut *self.work.lock().await;
+        self.save_skips(work).await?;
+
+        // Streams with tasks are claimed already.
+        let round = self.round.load(Ordering::Relaxed);
+        let is_new_round = work.stored.progress.round() < round;
+        let mut parked = work.stored.progress.parked().values();
+        if parked.any(|parked| is_new_round || parked.until() == ParkedUntil::CatchUp) {
+            self.claim(work).await?;
         }
 
-        let mut stored = self.stored.lock().clone();
-        let progress = &mut stored.progress;
+        let progress = &mut work.stored.progress;
         let is_worth_saving = self.record_parked_reports(progress);
         self.record_timeouts(progress);
-
-        let round = self.round.load(Ordering::Relaxed);
-        if progress.round() < round {
+        if is_new_round {
             self.start_round(progress, round);
         }
 
@@ -417,10 +458,10 @@ impl ReactorState {
         }
 
         if is_worth_saving || events_read > 0 {
-            self.save(stored).await?;
+            self.save(work).await?;
         } else {
             // The changes are not worth a write. They stay in memory, and are stored with the next one.
-            *self.stored.lock() = stored;
+            self.publish(work);
         }
 
         read_error.map_or(Ok(events_read), Err)
@@ -454,20 +495,33 @@ impl ReactorState {
             // A stream from a progress that was just loaded has no task yet.
             if self.attempts.position(stream).is_none() {
                 let pause = parked.not_before().unwrap_or_default().saturating_sub(now);
-                self.attempts
-                    .retry(stream, parked.position(), Failures::none(), pause, self.term());
+                self.attempts.retry(
+                    stream,
+                    parked.position(),
+                    Failures::of(parked),
+                    pause,
+                    self.term(),
+                );
             } else if parked.not_before().is_none() {
                 self.attempts.hurry(stream);
             }
         }
     }
 
+    /// Stores the skips of operators. That has to happen before the later events of their streams begin.
+    async fn save_skips(&self, work: &mut Work) -> Result<()> {
+        if work.unsaved_skips.is_empty() {
+            return Ok(());
+        }
+        self.save(work).await
+    }
+
     /// Stores the progress. Retries while the checkpoint store fails, so that handled events are not
     /// repeated.
-    async fn save(&self, mut stored: StoredProgress) -> Result<()> {
+    async fn save(&self, work: &mut Work) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
-            let Err(error) = self.try_save(&mut stored).await else {
+            let Err(error) = self.try_save(work).await else {
                 return Ok(());
             };
 
@@ -484,32 +538,90 @@ impl ReactorState {
     }
 
     /// Writes the register once. The progress becomes visible to callers only after that.
-    async fn try_save(&self, stored: &mut StoredProgress) -> Result<()> {
-        let result = self.register.save(stored).await;
-        *self.register_error.lock() = result.as_ref().err().map(Error::clone_without_source);
-        result?;
+    async fn try_save(&self, work: &mut Work) -> Result<()> {
+        let result = match self.claim(work).await {
+            Ok(()) => self.register.save(&mut work.stored).await,
+            Err(error) => Err(error),
+        };
 
-        self.stored.lock().clone_from(stored);
-        self.has_unsaved_change.store(false, Ordering::Relaxed);
-        Ok(())
+        match &result {
+            Ok(()) => {
+                self.refusal.accepted();
+                self.publish(work);
+            }
+            Err(error) => self.refusal.refused(self.started_at.elapsed(), error),
+        }
+        for skip in work.unsaved_skips.drain(..) {
+            // The caller may have dropped the future.
+            let _ = skip.send(result.as_ref().copied().map_err(Error::clone_without_source));
+        }
+        result
+    }
+
+    /// Ends a step: shows its progress to callers.
+    fn publish(&self, work: &Work) {
+        if cfg!(debug_assertions) {
+            self.check_invariants(&work.stored);
+        }
+        self.attempts.settle_health();
+        self.published.lock().clone_from(&work.stored.progress);
+    }
+
+    /// Asserts that the tasks agree with the states of their streams and with the lease. Debug builds, and so
+    /// all tests, do this after every step.
+    fn check_invariants(&self, stored: &StoredProgress) {
+        // Tasks end without a result when the reactor closes, or the term is over.
+        let tenure = self.lease.tenure();
+        let is_working = !tenure.is_closing && tenure.term() == Some(self.term());
+
+        let mut tasks = 0;
+        for (stream, parked) in stored.progress.parked() {
+            let has_task = self.attempts.position(stream).is_some();
+            let is_valid = match parked.until() {
+                ParkedUntil::Replay | ParkedUntil::CatchUp => !has_task,
+                ParkedUntil::Running | ParkedUntil::Trial => has_task || !is_working,
+                // A stream that was loaded gets its task in the first round.
+                ParkedUntil::Retry => true,
+            };
+            debug_assert!(is_valid, "{stream} is {parked:?}, but has a task: {has_task}");
+            tasks += usize::from(has_task);
+        }
+
+        let all_tasks = self.attempts.count_tasks();
+        debug_assert_eq!(tasks, all_tasks, "a stream has a task, but does not wait");
+        debug_assert!(
+            tasks == 0 || tenure.protects(stored.revision),
+            "tasks run without a claim"
+        );
     }
 
     /// Waits for the running calls if the reactor closes, saves their results, and releases the lease.
-    async fn finish_work(&self) {
+    async fn finish_work(&self) -> Result<()> {
+        let work = &mut *self.work.lock().await;
         let tenure = self.lease.tenure();
-        if tenure.is_closing && tenure.term() == Some(self.term()) {
-            let mut stored = self.stored.lock().clone();
-            self.drain(&mut stored.progress).await;
-            self.has_aborted_calls
-                .store(!self.attempts.is_idle(), Ordering::Relaxed);
-            // `close_result` returns the error.
-            let _ = self.try_save(&mut stored).await;
+        let has_work = !self.attempts.is_idle() || !work.unsaved_skips.is_empty();
+
+        let mut has_aborted_calls = false;
+        if has_work && tenure.is_closing && tenure.term() == Some(self.term()) {
+            self.drain(&mut work.stored.progress).await;
+            has_aborted_calls = !self.attempts.is_idle();
+            // `refusal` keeps the error, as it does for the last write of a step.
+            let _ = self.try_save(work).await;
         }
+        let saved = self.refusal.check(self.started_at.elapsed());
 
         self.drop_work();
-        if let Err(error) = self.lease.release().await {
-            self.register_error.lock().get_or_insert(error);
+        work.unsaved_skips.clear();
+        saved.and(self.lease.release().await)?;
+
+        if has_aborted_calls {
+            let text = format!(
+                "calls of {} were still running after {:?}, so their events are handled again",
+                self.name, self.drain_timeout
+            );
+            return Err(Error::new(ErrorKind::Timeout, "reactor", "close", text));
         }
+        Ok(())
     }
 
     /// Records the results of all tasks that end within `drain_timeout`.
@@ -535,24 +647,18 @@ impl ReactorState {
 
 impl EventSink for ReactorState {
     fn read_progress(&self, inspect: &mut dyn FnMut(&Progress)) {
-        inspect(&self.stored.lock().progress);
+        inspect(&self.published.lock());
     }
 
     fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>> {
         Box::pin(self.as_owner(self.handle(pass, batch)))
     }
 
-    fn begin_round(&self) -> Pass {
-        // The follower calls this only if `request_round` returns `None`, which it never does here.
-        Pass::New
-    }
-
-    /// Requests a new round, and returns its number. The follower is woken, and begins it in
-    /// `resume_waiting`.
-    fn request_round(&self) -> Option<u64> {
+    /// The follower is woken, and begins the round in `resume_waiting`.
+    fn begin_round(&self) -> Round {
         let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
         self.attempts.wake();
-        Some(round)
+        Round::Requested(round)
     }
 
     fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
@@ -568,34 +674,29 @@ impl EventSink for ReactorState {
     }
 
     fn finish(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.finish_work())
+        Box::pin(async {
+            let finished = self.finish_work().await;
+            *self.close_error.lock() = finished.err();
+        })
     }
 
     fn poll_in_charge(&self) -> Option<Result<()>> {
         let tenure = self.lease.tenure();
         if tenure.role == Role::Standby {
-            let text = format!("this instance of {} stands by: ask its owner", self.name);
-            return Some(Err(Error::new(
-                ErrorKind::Unavailable,
-                "reactor",
-                "operate",
-                text,
-            )));
+            return Some(Err(self.standby_error()));
         }
         (tenure.term() == Some(self.term())).then_some(Ok(()))
     }
 
     fn trouble(&self) -> Option<String> {
-        let register_error = self
-            .register_error
-            .lock()
-            .as_ref()
-            .map(|error| format!("the progress is not stored: {error}"));
-        register_error.or_else(|| self.lease.tenure().trouble())
+        match self.refusal.check(self.started_at.elapsed()) {
+            Ok(()) => self.lease.tenure().trouble(),
+            Err(error) => Some(format!("the progress is not stored: {error}")),
+        }
     }
 
-    fn stalled_stream(&self) -> Option<Arc<str>> {
-        self.attempts.stalled_for(STALL_TIME)
+    fn health(&self) -> Result<()> {
+        self.attempts.health()
     }
 }
 

@@ -14,8 +14,7 @@ enum Plain {
     },
     AccountClosed,
     Rated(f64),
-    #[expect(clippy::option_option, reason = "JSON cannot tell `Some(None)` from `None`")]
-    Limited(Option<Option<u8>>),
+    Changed(Option<serde_json::Value>),
     Noted {
         #[serde(skip_serializing_if = "String::is_empty")]
         text: String,
@@ -27,7 +26,7 @@ cqrs::json_event!(Plain {
     Deposited = "pledged" 1,
     AccountClosed = "closed" 1,
     Rated = "rated" 1,
-    Limited = "limited" 1,
+    Changed = "changed" 1,
     Noted = "noted" 1,
 });
 
@@ -101,7 +100,6 @@ fn an_event_that_cannot_be_read_back_is_refused() {
     for event in [
         Plain::Rated(f64::NAN),
         Plain::Rated(f64::INFINITY),
-        Plain::Limited(Some(None)),
         Plain::Noted { text: String::new() },
     ] {
         let error = events.add(&[Plain::AccountClosed, event], None).unwrap_err();
@@ -110,4 +108,15 @@ fn an_event_that_cannot_be_read_back_is_refused() {
 
     assert!(events.is_empty());
     assert!(cqrs::json::encode(&f64::NAN, &mut Vec::new()).is_err());
+}
+
+#[test]
+fn an_explicit_null_is_stored() {
+    let mut events = NewEvents::new();
+    let event = Plain::Changed(Some(serde_json::Value::Null));
+    events.add(&[event], None).unwrap();
+
+    let (kind, payload) = events.iter().next().unwrap();
+    assert_eq!(payload, br#"{"Changed":null}"#);
+    assert_eq!(read_event(kind.name(), 1, payload), Ok(Plain::Changed(None)));
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result};
+use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result, View};
 use parking_lot::Mutex;
 use tracing::{
     Event, Metadata, Subscriber,
@@ -10,11 +10,17 @@ use tracing::{
     span,
 };
 
-use crate::bank::{Account, BankCommand, SOON};
+use crate::{
+    bank::{Account, Balances, BankCommand, SOON},
+    link::{Link, MINUTE},
+};
 
-/// Writes each event as a line: its level and its fields.
+/// Writes each event as a line: its level and its fields. A span is a line with its name and its fields.
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<String>>>);
+struct Lines {
+    events: Arc<Mutex<Vec<String>>>,
+    spans: Arc<Mutex<Vec<String>>>,
+}
 
 struct Line(String);
 
@@ -26,10 +32,13 @@ impl Visit for Line {
 
 impl Subscriber for Lines {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target().starts_with("cqrs") && metadata.is_event()
+        metadata.target().starts_with("cqrs")
     }
 
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+    fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
+        let mut line = Line(span.metadata().name().to_owned());
+        span.record(&mut line);
+        self.spans.lock().push(line.0);
         span::Id::from_u64(1)
     }
 
@@ -40,7 +49,7 @@ impl Subscriber for Lines {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line(event.metadata().level().to_string());
         event.record(&mut line);
-        self.0.lock().push(line.0);
+        self.events.lock().push(line.0);
     }
 
     fn enter(&self, _: &span::Id) {}
@@ -86,7 +95,7 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
         .position;
 
     reactor.wait(position, SOON).await.unwrap_err();
-    let lines = lines.0.lock();
+    let lines = lines.events.lock();
     let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(levels, ["WARN", "WARN", "ERROR"], "{lines:#?}");
 
@@ -95,4 +104,46 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
         assert!(lines.iter().all(|line| line.contains(part)), "{part}: {lines:#?}");
     }
     assert!(lines[2].contains("attempt=3"), "{lines:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_attempt_runs_in_a_span_with_the_traceparent_of_its_event() {
+    let _second = tracing::Dispatch::new(Lines::default());
+    let lines = Lines::default();
+    let _guard = tracing::subscriber::set_default(lines.clone());
+
+    let store = Memory::new();
+    let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let metadata = cqrs::Metadata::new().with("traceparent", traceparent);
+    let accounts = Aggregates::<Account, _>::new(&store).with_metadata(&metadata);
+    let done = accounts.execute("alice", BankCommand::Deposit(1)).await.unwrap();
+
+    let reactor = Reactor::start("mails", &store, &store, Mails::default()).await;
+    reactor.unwrap().wait(done.position, SOON).await.unwrap_err();
+
+    let spans = lines.spans.lock();
+    let is_traced = |span: &String| span.starts_with("patterns.cqrs.react") && span.contains(traceparent);
+    assert!(spans.len() == 3 && spans.iter().all(is_traced), "{spans:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_events_are_an_error() {
+    let _second = tracing::Dispatch::new(Lines::default());
+    let lines = Lines::default();
+    let _guard = tracing::subscriber::set_default(lines.clone());
+
+    let link = Link::default();
+    let accounts = Aggregates::<Account, _>::new(&link);
+    let view = View::follow(&link, Balances::default());
+    let done = accounts.execute("alice", BankCommand::Deposit(1)).await.unwrap();
+    view.wait(done.position, SOON).await.unwrap();
+
+    *link.store.lock() = Memory::new();
+    accounts.current("alice").await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+
+    let lines = lines.events.lock();
+    let errors: Vec<_> = lines.iter().filter(|line| line.starts_with("ERROR")).collect();
+    assert_eq!(errors.len(), 2, "{lines:#?}");
+    assert!(errors[0].contains("account-alice") && errors[1].contains("Balances"));
 }

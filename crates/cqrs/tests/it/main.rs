@@ -8,6 +8,7 @@ mod doubt;
 mod json;
 #[cfg(feature = "rusqlite-0_39")]
 mod kills;
+mod link;
 #[cfg(feature = "tracing")]
 mod logs;
 mod metadata;

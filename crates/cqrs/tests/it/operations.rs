@@ -1,11 +1,12 @@
 //! Seeded histories of a reactor whose reactions fail, whose process restarts, and whose store has outages.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cqrs::{
-    Aggregates, Checkpoint, CommandIds, ErrorKind, EventHandler, HandlerError, HandlerResult, Memory,
-    Reactor, Recorded,
+    Aggregates, Checkpoint, CommandId, CommandIds, EventHandler, HandlerError, HandlerResult, Reactor,
+    Recorded,
 };
+use parking_lot::Mutex;
 use testkit::{
     Failed,
     operations::{
@@ -69,9 +70,14 @@ fn a_month_with_a_parked_stream_stays_within_bounds() -> Result<(), Failed> {
     })
 }
 
+/// The id of each command that the handler has sent to another system, and the item that has caused it. A
+/// restore of the events does not change them.
+type Effects = Arc<Mutex<BTreeSet<(CommandId, usize)>>>;
+
 struct Bank {
     store: Server,
-    accounts: Aggregates<Account, Memory>,
+    accounts: Aggregates<Account, Server>,
+    effects: Effects,
     written: Checkpoint,
     lease: Duration,
     /// Whether the failure of a deposit of this amount is permanent.
@@ -82,7 +88,8 @@ impl Bank {
     fn new(history: &History, is_permanent: fn(u64) -> bool) -> Self {
         let store = Server::new(history);
         Self {
-            accounts: Aggregates::new(&store.current()),
+            accounts: Aggregates::new(&store),
+            effects: Effects::default(),
             lease: Duration::from_secs(3),
             is_permanent,
             store,
@@ -105,27 +112,18 @@ impl Service for Bank {
         let store = self.store.connect(&process);
         let broker = Broker {
             process,
+            effects: Arc::clone(&self.effects),
             is_permanent: self.is_permanent,
         };
         Ok(Reactor::builder("broker")
             .lease(self.lease)
+            .drain(Duration::from_secs(60))
             .start(&store, &store, broker)
             .await?)
     }
 
-    /// A reactor has no other clean stop than to catch up first.
     async fn stop(&mut self, reactor: Reactor) -> Result<(), Failed> {
-        loop {
-            let waited = reactor
-                .wait(self.written.clone(), Duration::from_secs(1_800))
-                .await;
-
-            match waited {
-                Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error.into()),
-                _ if reactor.replay().await? == 0 => return Ok(()),
-                _ => {}
-            }
-        }
+        Ok(reactor.close().await?)
     }
 
     async fn append(&mut self, _: Option<&Reactor>, items: &[Item]) -> Vec<Receipt> {
@@ -134,15 +132,8 @@ impl Service for Bank {
                 .key
                 .map_or_else(|| format!("alone{}", item.id), |key| key.to_string());
 
-            let deposit = || BankCommand::Deposit(item.id as u64 + 1);
-            if let Some(mirror) = self.store.mirror() {
-                Aggregates::<Account, _>::new(&mirror)
-                    .execute(&account, deposit())
-                    .await
-                    .unwrap();
-            }
-
-            let done = self.accounts.execute(&account, deposit()).await.unwrap();
+            let deposit = BankCommand::Deposit(item.id as u64 + 1);
+            let done = self.accounts.execute(&account, deposit).await.unwrap();
             self.written.advance(done.position);
         }
 
@@ -176,7 +167,6 @@ impl Service for Bank {
 
     fn restore(&mut self) -> Result<(), Failed> {
         self.store.restore()?;
-        self.accounts = Aggregates::new(&self.store.current());
         self.written = Checkpoint::default();
         Ok(())
     }
@@ -197,20 +187,40 @@ impl Service for Bank {
             Err(format!("{status:?}").into())
         }
     }
+
+    /// A system that executes each id once has one effect for each item.
+    async fn finish(&mut self) -> Result<(), Failed> {
+        let mut ids = BTreeSet::new();
+        let mut items = BTreeSet::new();
+
+        for &(id, item) in &*self.effects.lock() {
+            if !ids.insert(id) {
+                return Err(format!("lost effect: item {item} has the id of another").into());
+            }
+            if !items.insert(item) {
+                return Err(format!("repeated effect: item {item} has two ids").into());
+            }
+        }
+        Ok(())
+    }
 }
 
 struct Broker {
     process: Process,
+    effects: Effects,
     is_permanent: fn(u64) -> bool,
 }
 
 impl EventHandler for Broker {
-    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
+    async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
         let Ok(Happened::Deposited(amount)) = event.decode() else {
             panic!("{event:?} is no deposit")
         };
 
-        match self.process.handle(amount as usize - 1, None).await {
+        let item = amount as usize - 1;
+        self.effects.lock().insert((ids.command(0), item));
+
+        match self.process.handle(item, None).await {
             Outcome::Done => Ok(()),
             // This parks the stream until a replay or a restart.
             _ if (self.is_permanent)(amount) => Err(HandlerError::permanent(HANDLER_FAILURE)),

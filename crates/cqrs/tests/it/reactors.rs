@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::bank::{Account, BankCommand, Happened, SOON};
 
 mod progress;
+mod upgrades;
 
 /// Records the published messages by stream. Refuses all of them until a certain time.
 #[derive(Clone)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use testkit::{Backend, KafkaServer, Setup, Suite, Trials};
 
+mod losses;
 mod relayed;
 mod relays;
 mod topic;
@@ -14,11 +15,12 @@ enum Case {
     Shared(cqrs::conformance::Case),
 }
 
-const OWN: [&str; 4] = [
+const OWN: [&str; 5] = [
     "relays_that_end_anywhere_lose_and_double_nothing",
     "a_reader_begins_anywhere",
     "what_the_brokers_deleted_is_told",
     "a_topic_that_does_not_fit_is_refused",
+    "events_in_the_places_of_lost_ones_are_noticed",
 ];
 const AWAY: &str = "what_comes_while_a_broker_is_away_comes_afterwards";
 
@@ -56,6 +58,7 @@ fn kafka() -> Setup<Case> {
                 Case::Own("a_reader_begins_anywhere") => relays::anywhere(url).await,
                 Case::Own(AWAY) => relays::away(url).await,
                 Case::Own("what_the_brokers_deleted_is_told") => relays::deleted(url).await,
+                Case::Own("events_in_the_places_of_lost_ones_are_noticed") => losses::replaced(url).await,
                 Case::Own(_) => relays::refused(url).await,
             }
         })

@@ -464,6 +464,11 @@ async fn other_drivers_append_by_a_function(
     let read = store.read(&stream(7), 0, 10).await?;
     assert_eq!(read.get(0).unwrap().decode::<Paid>()?.0, 5);
     store.append(&stream(7), 1, &paid(6, None)).await?;
+
+    // The upper half of a stamp says that the ids of the event include it. The function writes it, too.
+    let read = store.read(&stream(7), 0, 10).await?;
+    let marks: Vec<_> = read.iter().map(|event| event.stamp().unwrap() >> 32).collect();
+    assert_eq!(marks[0], marks[1]);
     Ok(())
 }
 

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use cqrs::{
-    Batch, Capability, Checkpoint, CheckpointStore, Error, ErrorKind, Feed, Memory, Register, Result,
+    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, Error, ErrorKind,
+    EventStore, Feed, Memory, NewEvents, Register, Result, StreamId,
 };
 use parking_lot::Mutex;
 use testkit::{
@@ -60,11 +61,11 @@ impl Server {
     }
 
     /// The store, without a network.
-    pub(super) fn current(&self) -> Memory {
+    fn current(&self) -> Memory {
         self.state.lock().store.clone()
     }
 
-    pub(super) fn mirror(&self) -> Option<Memory> {
+    fn mirror(&self) -> Option<Memory> {
         self.state.lock().mirror.clone()
     }
 
@@ -104,9 +105,54 @@ impl Server {
     }
 }
 
-impl Feed for Remote {
+/// Writers reach the server without a network.
+impl Feed for Server {
     fn capability(&self) -> Capability {
         Capability::new("remote", Memory::SHARDS).stamps()
+    }
+
+    async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
+        self.current().read_shard(shard, after, limit).await
+    }
+
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+        self.current().news(seen).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        self.current().health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.current().close().await
+    }
+}
+
+impl EventStore for Server {
+    async fn append(
+        &self,
+        stream: &StreamId,
+        expected: u64,
+        events: &NewEvents,
+    ) -> Result<Appended, AppendError> {
+        if let Some(mirror) = self.mirror() {
+            mirror.append(stream, expected, events).await?;
+        }
+        self.current().append(stream, expected, events).await
+    }
+
+    async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
+        self.current().read(stream, after, limit).await
+    }
+
+    async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
+        self.current().find(stream, command).await
+    }
+}
+
+impl Feed for Remote {
+    fn capability(&self) -> Capability {
+        self.server.capability()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

@@ -7,21 +7,19 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use cqrs::{
-    Aggregates, Batch, Capability, Checkpoint, CheckpointStore, CommandError, CommandIds, Error, ErrorKind,
-    EventError, EventHandler, Feed, HandlerError, HandlerResult, Memory, Position, Reaction, Reactor,
-    Recorded, Register, Result, Retry, View,
+    Aggregates, Checkpoint, CheckpointStore, CommandError, CommandIds, Error, ErrorKind, EventError,
+    EventHandler, HandlerError, HandlerResult, Memory, Position, Reaction, Reactor, Recorded, Result, View,
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::bank::{Account, Balances, BankCommand, SOON};
-
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+use crate::{
+    bank::{Account, Balances, BankCommand, SOON},
+    link::{Link, MINUTE, SECOND},
+};
 
 /// Records its calls. The name of an account says how its events fail, until the mailer is mended.
 #[derive(Clone, Default)]
@@ -42,6 +40,7 @@ impl EventHandler for Mailer {
         let busy = || Error::permanent("too many requests").with_retry_after(MINUTE);
         match event.key().trim_end_matches(char::is_numeric) {
             "gone" => return Err(HandlerError::permanent("no such customer")),
+            "first" if event.version() == 1 => return Err(HandlerError::permanent("no address")),
             "down" => return Err(HandlerError::transient("connection refused")),
             "busy" => return Err(CommandError::<&str>::Failed(busy()).into()),
             "refused" => return Err(CommandError::Refused("sold out").into()),
@@ -70,78 +69,6 @@ impl Mailer {
             .filter(|call| call.0 == key)
             .map(|call| call.1)
             .collect()
-    }
-}
-
-/// The connection of one process to a store that can be replaced by its backup.
-#[derive(Clone, Debug, Default)]
-struct Link {
-    store: Arc<Mutex<Memory>>,
-    /// Whether writes of registers get no response.
-    is_cut: Arc<AtomicBool>,
-    /// Whether writes of the progress are stored, and then fail, as without a synchronous standby.
-    lacks_standby: Arc<AtomicBool>,
-}
-
-impl Link {
-    fn another(&self) -> Self {
-        Self {
-            store: Arc::clone(&self.store),
-            ..Self::default()
-        }
-    }
-
-    fn store(&self) -> Memory {
-        self.store.lock().clone()
-    }
-
-    async fn deposit(&self, key: &str) -> Position {
-        let accounts = Aggregates::<Account, _>::new(&self.store());
-        accounts
-            .execute(key, BankCommand::Deposit(1))
-            .await
-            .unwrap()
-            .position
-    }
-}
-
-impl Feed for Link {
-    fn capability(&self) -> Capability {
-        self.store().capability().shared()
-    }
-
-    async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
-        self.store().read_shard(shard, after, limit).await
-    }
-
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.store().news(seen).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.store().health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.store().close().await
-    }
-}
-
-impl CheckpointStore for Link {
-    async fn load(&self, name: &str) -> Result<Option<Register>> {
-        self.store().load(name).await
-    }
-
-    async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
-        while self.is_cut.load(Ordering::Relaxed) {
-            sleep(SECOND).await;
-        }
-
-        let revision = self.store().save(name, revision, value).await?;
-        if name.starts_with("reactor/") && self.lacks_standby.load(Ordering::Relaxed) {
-            return Err(Error::transient("no standby has confirmed it").with_retry(Retry::Ambiguous));
-        }
-        Ok(revision)
     }
 }
 
@@ -200,6 +127,97 @@ async fn the_error_of_a_handler_decides_what_becomes_of_its_event() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_event_that_is_postponed_too_often_is_parked_also_across_restarts() {
+    let link = Link::default();
+    let mailer = Mailer::default();
+    link.deposit("busy").await;
+    link.deposit("down").await;
+    let start = async || {
+        let builder = Reactor::builder("mails").max_postponements(3);
+        builder.start(&link, &link, mailer.clone()).await.unwrap()
+    };
+
+    let reactor = start().await;
+    sleep(MINUTE + SECOND).await;
+    reactor.close().await.unwrap();
+    assert_eq!(mailer.versions("busy").len(), 2);
+
+    let reactor = start().await;
+    reactor.ready(SOON).await.unwrap();
+    assert!(
+        reactor.waiting()[0]
+            .1
+            .reason()
+            .ends_with("too many requests (invalid)")
+    );
+    sleep(10 * MINUTE).await;
+    assert_eq!(mailer.versions("busy").len(), 4);
+
+    // Failures without a delay do not count.
+    let parked = reactor.parked();
+    assert_eq!(parked.len(), 1);
+    assert!(
+        parked[0].1.reason().contains("after 3 postponements"),
+        "{parked:?}"
+    );
+
+    assert!(reactor.retry("account-busy").await.unwrap());
+    sleep(10 * MINUTE).await;
+    assert_eq!(mailer.versions("busy").len(), 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_has_another_id_than_that_of_a_lost_event() {
+    #[derive(Clone, Default)]
+    struct Messages(Arc<Mutex<Vec<String>>>);
+
+    impl EventHandler for Messages {
+        async fn handle(&self, _: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
+            self.0.lock().push(ids.message());
+            Ok(())
+        }
+    }
+
+    let messages = Messages::default();
+    let publish = async |link: &Link, last: Position| {
+        let started = Reactor::builder("mails")
+            .start(link, &Memory::new(), messages.clone())
+            .await;
+        started.unwrap().wait(last, SOON).await.unwrap();
+        messages.0.lock().pop().unwrap()
+    };
+
+    let [lost, restored, unstamped] = [(); 3].map(|()| Link::default());
+    let position = lost.deposit_stamped("ann").await;
+    assert_eq!(restored.deposit_stamped("ann").await, position);
+    assert_eq!(unstamped.deposit("ann").await, position);
+
+    let id = publish(&lost, position).await;
+    assert_eq!(publish(&lost, position).await, id);
+    assert_ne!(publish(&restored, position).await, id);
+    assert_eq!(publish(&unstamped, position).await, position.to_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reactor_that_began_at_the_end_notices_a_loss_of_earlier_events() {
+    let link = Link::default();
+    let progress = Memory::new();
+    let start = async || {
+        let builder = Reactor::builder("mails").start_at_end();
+        builder.start(&link, &progress, Mailer::default()).await.unwrap()
+    };
+
+    link.deposit_stamped("ann").await;
+    start().await.close().await.unwrap();
+    *link.store.lock() = Memory::new();
+    link.deposit_stamped("ann").await;
+
+    let reactor = start().await;
+    reactor.ready(SOON).await.unwrap_err();
+    assert!(illness(&reactor).await.contains("has lost events"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reaction_can_name_a_delay_too() {
     #[derive(Clone, Default)]
     struct Busy(Arc<Mutex<u32>>);
@@ -237,9 +255,10 @@ async fn calls_that_hang_delay_others_once_and_can_be_skipped() {
     }
     assert!(start.elapsed() < 2 * SECOND, "{:?}", start.elapsed());
 
-    reactor.health().await.unwrap();
+    // A call that is still running has not failed.
     sleep(MINUTE).await;
-    assert!(illness(&reactor).await.contains("no answer"));
+    reactor.health().await.unwrap();
+    assert!(reactor.status().trouble.unwrap().contains("no answer"));
 
     for (stream, position) in hung {
         assert!(reactor.skip(&stream, position).await.unwrap());
@@ -273,6 +292,82 @@ async fn health_names_a_stream_that_makes_no_progress() {
     let view = View::follow(&link, balances);
     view.ready(SOON).await.unwrap();
     assert!(illness(&view).await.contains("this amount is cursed"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_fails_only_while_nothing_succeeds() {
+    let link = Link::default();
+    let reactor = Mailer::default().start(&link).await;
+    reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
+
+    // Neither postponed events nor a single failing stream among others count.
+    link.deposit("busy1").await;
+    link.deposit("busy2").await;
+    let first = link.deposit("down1").await;
+    sleep(5 * MINUTE).await;
+    reactor.health().await.unwrap();
+
+    let second = link.deposit("down2").await;
+    sleep(MINUTE).await;
+    assert!(illness(&reactor).await.contains("connection refused"));
+
+    reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
+    reactor.health().await.unwrap();
+
+    // Events that were given up no longer count, although nothing has succeeded since.
+    sleep(MINUTE).await;
+    reactor.health().await.unwrap_err();
+    assert!(reactor.skip("account-down1", first).await.unwrap());
+    assert!(reactor.skip("account-down2", second).await.unwrap());
+    reactor.health().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_that_is_dropped_repeats_no_event() {
+    let link = Link::default();
+    let mailer = Mailer::default();
+    let keys: Vec<_> = (0..20).map(|number| format!("first{number}")).collect();
+    for key in keys.iter().cycle().take(3 * keys.len()) {
+        link.deposit(key).await;
+    }
+    let reactor = mailer.start(&link).await;
+    sleep(10 * SECOND).await;
+
+    // No call is given the time that a write takes.
+    link.is_slow.store(true, Ordering::Relaxed);
+    for _ in 0..100 {
+        for (stream, parked) in reactor.parked() {
+            let skip = reactor.skip(&stream, parked.position());
+            timeout(SECOND / 20, skip).await.unwrap_err();
+        }
+        sleep(SECOND / 10).await;
+    }
+
+    sleep(MINUTE).await;
+    assert!(reactor.parked().is_empty());
+    for key in &keys {
+        assert_eq!(mailer.versions(key), [1, 2, 3], "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_that_cannot_be_stored_fails_and_is_stored_later() {
+    let link = Link::default();
+    let mailer = Mailer::default();
+    let refused = link.deposit("first").await;
+    let next = link.deposit("first").await;
+    let reactor = mailer.start(&link).await;
+    reactor.wait(next, SOON).await.unwrap_err();
+
+    link.lacks_standby.store(true, Ordering::Relaxed);
+    let error = reactor.skip("account-first", refused).await.unwrap_err();
+    assert!(error.to_string().contains("no standby"), "{error}");
+    sleep(MINUTE).await;
+    assert_eq!(mailer.versions("first"), [1]);
+
+    link.lacks_standby.store(false, Ordering::Relaxed);
+    reactor.wait(next, SOON).await.unwrap();
+    assert_eq!(mailer.versions("first"), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,132 @@
+//! A store in memory as one process sees a server: its writes can be slow or fail, and it can lose events.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use cqrs::{
+    Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, Error,
+    EventStore, Feed, Memory, NewEvents, Position, Register, Result, Retry, StreamId,
+};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::bank::{Account, BankCommand};
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+
+/// The connection of one process to a store that can be replaced by its backup.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Link {
+    pub(crate) store: Arc<Mutex<Memory>>,
+    /// Whether writes of registers get no response.
+    pub(crate) is_cut: Arc<AtomicBool>,
+    /// Whether writes of the progress are stored, and then fail, as without a synchronous standby.
+    pub(crate) lacks_standby: Arc<AtomicBool>,
+    /// Whether the response to a write takes 100 ms.
+    pub(crate) is_slow: Arc<AtomicBool>,
+}
+
+impl Link {
+    pub(crate) fn another(&self) -> Self {
+        Self {
+            store: Arc::clone(&self.store),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn store(&self) -> Memory {
+        self.store.lock().clone()
+    }
+
+    /// Appends an event without a stamp.
+    pub(crate) async fn deposit(&self, key: &str) -> Position {
+        deposit(&self.store(), key).await
+    }
+
+    /// Appends an event with a stamp, as on a server.
+    pub(crate) async fn deposit_stamped(&self, key: &str) -> Position {
+        deposit(self, key).await
+    }
+
+    async fn respond(&self) {
+        if self.is_slow.load(Ordering::Relaxed) {
+            sleep(SECOND / 10).await;
+        }
+    }
+}
+
+async fn deposit(store: &(impl EventStore + Clone + 'static), key: &str) -> Position {
+    let accounts = Aggregates::<Account, _>::new(store);
+    let done = accounts.execute(key, BankCommand::Deposit(1)).await;
+    done.unwrap().position
+}
+
+impl Feed for Link {
+    fn capability(&self) -> Capability {
+        Capability::new("link", self.store().capability().shards)
+            .shared()
+            .stamps()
+    }
+
+    async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
+        self.store().read_shard(shard, after, limit).await
+    }
+
+    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+        self.store().news(seen).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        self.store().health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.store().close().await
+    }
+}
+
+impl EventStore for Link {
+    async fn append(
+        &self,
+        stream: &StreamId,
+        expected: u64,
+        events: &NewEvents,
+    ) -> Result<Appended, AppendError> {
+        let appended = self.store().append(stream, expected, events).await;
+        self.respond().await;
+        appended
+    }
+
+    async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
+        self.store().read(stream, after, limit).await
+    }
+
+    async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
+        self.store().find(stream, command).await
+    }
+}
+
+impl CheckpointStore for Link {
+    async fn load(&self, name: &str) -> Result<Option<Register>> {
+        self.store().load(name).await
+    }
+
+    async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
+        while self.is_cut.load(Ordering::Relaxed) {
+            sleep(SECOND).await;
+        }
+
+        let revision = self.store().save(name, revision, value).await?;
+        self.respond().await;
+        if name.starts_with("reactor/") && self.lacks_standby.load(Ordering::Relaxed) {
+            return Err(Error::transient("no standby has confirmed it").with_retry(Retry::Ambiguous));
+        }
+        Ok(revision)
+    }
+}

@@ -1,0 +1,245 @@
+//! Programs and data of earlier releases keep their meaning.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use cqrs::{
+    Batch, Capability, Checkpoint, CheckpointStore, CommandId, CommandIds, Error, Feed, Memory, Position,
+    Reaction, Reactor, Recorded, Result,
+};
+use parking_lot::Mutex;
+use testkit::SplitMix64;
+use tokio::time::sleep;
+
+use crate::{
+    bank::SOON,
+    link::{Link, MINUTE, SECOND},
+};
+
+/// Records the position and the id of each call. The name of an account says how its events end.
+#[derive(Clone, Default)]
+struct Calls(Arc<Mutex<Vec<(Position, CommandId)>>>);
+
+impl Reaction for Calls {
+    async fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> Result<()> {
+        self.0.lock().push((event.position(), ids.command(0)));
+
+        match event.key().trim_end_matches(char::is_numeric) {
+            "busy" => return Err(Error::transient("the circuit is open").with_retry_after(MINUTE)),
+            "gone" => return Err(Error::permanent("no such customer").with_retry_after(SECOND)),
+            "slow" => sleep(SECOND / 5).await,
+            "long" => sleep(7 * SECOND).await,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl Calls {
+    async fn start(&self, link: &Link) -> Reactor {
+        Reactor::start("mails", link, link, self.clone()).await.unwrap()
+    }
+
+    fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    /// The ids of all calls for the event at `position`.
+    fn ids(&self, position: Position) -> Vec<CommandId> {
+        let calls = self.0.lock();
+        let of_event = calls.iter().filter(|(at, _)| *at == position);
+        of_event.map(|(_, id)| *id).collect()
+    }
+}
+
+/// The id that releases up to 0.1.2 give to the command of an event.
+fn earlier_id(position: Position) -> CommandId {
+    CommandId::following("mails", position, 0)
+}
+
+#[test]
+fn a_job_that_ends_without_closing_does_not_delay_its_next_run() {
+    let link = Link::default();
+    let calls = Calls::default();
+
+    // Some runs have no event. The end of a runtime ends its tasks, so nothing releases the lease.
+    for events in [1, 0, 3, 1] {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+
+        let reactor = runtime.block_on(async {
+            let reactor = calls.start(&link).await;
+            for _ in 0..events {
+                let written = link.deposit("ann").await;
+                reactor.wait(written, SECOND / 10).await.unwrap();
+            }
+            reactor
+        });
+        drop((runtime, reactor));
+    }
+
+    assert_eq!(calls.count(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_start_at_any_time_handle_no_event_twice() {
+    for seed in 0..10 {
+        let mut random = SplitMix64(seed);
+        let link = Link::default();
+        link.is_slow.store(seed % 2 == 1, Ordering::Relaxed);
+        let calls = Calls::default();
+
+        let mut replicas = Vec::new();
+        let mut written = Checkpoint::default();
+        for _ in 0..60 {
+            if replicas.is_empty() || random.below(4) == 0 {
+                replicas.push(calls.start(&link).await);
+            }
+
+            let kind = if random.below(15) == 0 { "long" } else { "slow" };
+            written.advance(link.deposit(&format!("{kind}{}", random.below(5))).await);
+            sleep(Duration::from_millis(random.below(1_500))).await;
+        }
+
+        replicas[0].wait(written, 10 * MINUTE).await.unwrap();
+        assert_eq!(calls.count(), 60, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_and_a_start_retry_a_reaction_that_has_named_a_delay() {
+    let link = Link::default();
+    let calls = Calls::default();
+    link.deposit("busy").await;
+
+    let reactor = calls.start(&link).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(calls.count(), 1);
+    assert_eq!((reactor.replay().await.unwrap(), calls.count()), (1, 2));
+
+    drop(reactor);
+    let _reactor = calls.start(&link).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(calls.count(), 3);
+
+    sleep(MINUTE).await;
+    assert_eq!(calls.count(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permanent_error_of_a_reaction_parks_its_stream_despite_a_delay() {
+    let link = Link::default();
+    let calls = Calls::default();
+    let reactor = calls.start(&link).await;
+    reactor.ready(SOON).await.unwrap();
+
+    link.deposit("gone").await;
+    sleep(MINUTE).await;
+    assert_eq!((reactor.parked().len(), calls.count()), (1, 1));
+}
+
+/// One event with this stamp.
+#[derive(Clone, Debug)]
+struct OneEvent(u64);
+
+impl Feed for OneEvent {
+    fn capability(&self) -> Capability {
+        Capability::new("one", 1).stamps()
+    }
+
+    async fn read_shard(&self, shard: u32, after: u64, _: usize) -> Result<Batch> {
+        let mut batch = Batch::builder(shard);
+        if after == 0 {
+            assert!(batch.push(1, "account-ann", 1, ("deposited", 1), b""));
+            batch.set_stamp(self.0);
+        }
+        Ok(batch.build(true))
+    }
+
+    async fn news(&self, _: &Checkpoint) -> Result<()> {
+        std::future::pending().await
+    }
+
+    async fn health(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_that_earlier_releases_wrote_keep_their_ids() {
+    let first = Position { shard: 0, number: 1 };
+    let mut random = SplitMix64(1);
+
+    // 0.1.1 wrote no stamps, and 0.1.2 any number below 2^63.
+    for stamp in (0..100).map(|_| random.below(1 << 63)).chain([0]) {
+        let calls = Calls::default();
+        let reactor = Reactor::start("mails", &OneEvent(stamp), &Memory::new(), calls.clone()).await;
+        reactor.unwrap().wait(first, SOON).await.unwrap();
+        assert_eq!(calls.ids(first), [earlier_id(first)]);
+    }
+}
+
+/// Later releases have to derive the same id, or a retry after an upgrade repeats its command.
+#[tokio::test(start_paused = true)]
+async fn the_id_for_a_stamp_never_changes() {
+    let first = Position { shard: 0, number: 1 };
+    let calls = Calls::default();
+    let feed = OneEvent(0x7fa5_c3e1_0000_0007);
+
+    let reactor = Reactor::start("mails", &feed, &Memory::new(), calls.clone()).await;
+    reactor.unwrap().wait(first, SOON).await.unwrap();
+    let id = CommandId(178_000_982_949_428_080_585_314_917_752_671_699_697);
+    assert_eq!(calls.ids(first), [id]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_an_earlier_release_may_have_begun_keeps_its_ids() {
+    let link = Link::default();
+    let calls = Calls::default();
+
+    // The progress of 0.1.2, which has crashed while it handled an event of an upgraded writer.
+    let progress = b"\x01\0\0\0\0\0\0\0\0\0\0\0\0";
+    link.save("reactor/mails", 0, progress.to_vec()).await.unwrap();
+    let begun = link.deposit_stamped("busy1").await;
+
+    let reactor = calls.start(&link).await;
+    reactor.ready(SOON).await.unwrap();
+    let later = link.deposit_stamped("busy2").await;
+    sleep(SECOND / 2).await;
+
+    // Both events are retried by the next instance.
+    drop(reactor);
+    let _reactor = calls.start(&link).await;
+    sleep(MINUTE + 10 * SECOND).await;
+
+    let (begun_ids, later_ids) = (calls.ids(begun), calls.ids(later));
+    assert!(begun_ids.len() > 1 && later_ids.len() > 1);
+    assert!(begun_ids.iter().all(|id| *id == earlier_id(begun)));
+    assert!(later_ids.iter().all(|id| *id == later_ids[0]));
+    assert_ne!(later_ids[0], earlier_id(later));
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_releases_read_the_stored_progress() {
+    let link = Link::default();
+    let reactor = Calls::default().start(&link).await;
+    let mut written = Checkpoint::default();
+    for number in 0..40 {
+        written.advance(link.deposit_stamped(&format!("ann{number}")).await);
+    }
+    reactor.wait(written.clone(), SOON).await.unwrap();
+
+    // They expect the format 1, a round, the length of a checkpoint, and its text. Parked streams would
+    // follow.
+    let stored = link.load("reactor/mails").await.unwrap().unwrap().value;
+    let (head, text) = stored.split_at(13);
+    assert_eq!(head[0], 1);
+    assert_eq!(head[9..], (text.len() as u32).to_le_bytes());
+    assert_eq!(str::from_utf8(text).unwrap().parse().ok(), Some(written));
+}
