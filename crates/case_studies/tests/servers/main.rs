@@ -1,4 +1,4 @@
-//! Tests with servers that concern every pattern. The name of a trial begins with that of its module.
+//! Tests that concern every pattern, and need a server or a program. The name of a trial begins with that of its module.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -6,11 +6,13 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
+mod alerts;
 mod examples;
 mod rights;
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("rights", rights::trials());
+    trials.add("alerts", alerts::trials());
     trials.main()
 }

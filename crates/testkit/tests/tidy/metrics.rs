@@ -1,5 +1,5 @@
-//! Checks that `docs/observability.md` lists every metric and span, and that the dashboard uses what is
-//! listed.
+//! Checks that `docs/observability.md` lists every metric and span, and that the dashboard and the alerts
+//! use what is listed.
 
 use std::{collections::BTreeSet, fs};
 
@@ -11,6 +11,7 @@ use crate::{
 };
 
 const PAGE: &str = "docs/observability.md";
+const ALERTS: &str = "docs/alerts.yml";
 const DASHBOARD: &str = "docs/grafana.json";
 
 fn read(path: &str) -> String {
@@ -78,6 +79,8 @@ fn unknown(query: &str, table: &[(&str, &str)]) -> Vec<String> {
             }
 
             let values = value.trim_matches(['=', '~', '"']).split('|');
+            // An empty value selects the series that lack the label.
+            let values = values.filter(|value| !value.is_empty());
             // The events of a cache are the fields of its counters.
             let is_listed =
                 |value: &&str| labels.contains(&format!("`{value}`")) || name == "patterns_cache_events";
@@ -150,6 +153,16 @@ fn the_dashboard_uses_metrics_of_the_page() {
             .map(|what| format!("{DASHBOARD}:1: {what}"))
             .collect::<Vec<_>>(),
     );
+}
+
+#[test]
+fn the_alerts_use_metrics_of_the_page() {
+    let findings = unknown(&read(ALERTS), &table(&read(PAGE)));
+    let findings: Vec<_> = findings
+        .iter()
+        .map(|what| format!("{ALERTS}:1: {what}"))
+        .collect();
+    report(&findings);
 }
 
 #[test]
