@@ -414,7 +414,7 @@ fn replay(trace: &str, flags: &str) -> Value {
 
     let (code, report, said) = BINARY.report(&format!("--trace '{}' {flags}", file.display()));
     assert_eq!(code, 0, "{said}");
-    report
+    Value::clone(&report)
 }
 
 fn a_trace_from_a_load_balancer_gets_a_warning() {
