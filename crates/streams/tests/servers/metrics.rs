@@ -100,13 +100,13 @@ async fn counts(text: &str) -> Result<(), Failed> {
                 .open(kafka.clone(), &name)
                 .await?
                 .remove()
-                .await?
+                .await?;
         }
         Storage::Postgres(postgres) => {
             PostgresStream::open(postgres.clone(), &name)
                 .await?
                 .remove()
-                .await?
+                .await?;
         }
         _ => {}
     }
