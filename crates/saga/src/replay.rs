@@ -27,8 +27,6 @@ pub(crate) struct Progress {
     pub(crate) state: State,
     /// In microseconds since the Unix epoch.
     pub(crate) deadline: Option<u64>,
-    /// The time of the latest record, in microseconds since the Unix epoch.
-    pub(crate) recorded_at: u64,
     /// Why the saga was turned back.
     pub(crate) cause: Option<Cause>,
     /// Steps that wait for an operator, with their errors.
@@ -62,13 +60,13 @@ impl Replay {
             .first()
             .ok_or_else(|| error(0, Unreadable::Damaged))?;
         let (at, event) = Event::read(first).map_err(|why| error(0, why))?;
-        let mut replay = Self::begin(at, &event).ok_or_else(|| error(0, Unreadable::Damaged))?;
+        let mut replay = Self::begin(&event).ok_or_else(|| error(0, Unreadable::Damaged))?;
         visit(at, &event, &replay.plan);
 
         for (index, record) in stored.records.iter().enumerate().skip(1) {
             let (at, event) = Event::read(record).map_err(|why| error(index, why))?;
             replay
-                .apply(at, &event)
+                .apply(&event)
                 .ok_or_else(|| error(index, Unreadable::Damaged))?;
             visit(at, &event, &replay.plan);
         }
@@ -77,7 +75,7 @@ impl Replay {
     }
 
     /// The state after the first event. Returns `None` if that is not a valid beginning.
-    fn begin(at: u64, event: &Event<'_>) -> Option<Self> {
+    fn begin(event: &Event<'_>) -> Option<Self> {
         let Event::Begun {
             deadline,
             plan,
@@ -90,16 +88,16 @@ impl Replay {
         let plan = Plan::read(plan)?;
 
         Some(Self {
-            progress: Progress::new(&plan, deadline, at),
+            progress: Progress::new(&plan, deadline),
             plan,
             value: value.to_vec(),
         })
     }
 
     /// Returns `None` if the event contradicts the records before it.
-    fn apply(&mut self, at: u64, event: &Event<'_>) -> Option<()> {
+    fn apply(&mut self, event: &Event<'_>) -> Option<()> {
         let state = self.progress.state_after(event, &self.plan)?;
-        self.progress.advance(state, at, event, &self.plan);
+        self.progress.advance(state, event, &self.plan);
 
         if let Some(value) = event.value() {
             self.value.clear();
@@ -112,11 +110,10 @@ impl Replay {
 
 impl Progress {
     /// The progress after the first record.
-    pub(crate) fn new(plan: &Plan, deadline: Option<u64>, at: u64) -> Self {
+    pub(crate) fn new(plan: &Plan, deadline: Option<u64>) -> Self {
         Self {
             state: State::new(plan),
             deadline,
-            recorded_at: at,
             cause: None,
             stuck: Vec::new(),
         }
@@ -129,10 +126,9 @@ impl Progress {
         Some(state)
     }
 
-    /// Applies `event`, which was recorded `at` that time and leads to `state`.
-    pub(crate) fn advance(&mut self, state: State, at: u64, event: &Event<'_>, plan: &Plan) {
+    /// Applies `event`, which leads to `state`.
+    pub(crate) fn advance(&mut self, state: State, event: &Event<'_>, plan: &Plan) {
         self.state = state;
-        self.recorded_at = at;
 
         // The first cause stays: that is the one which turned the saga back.
         if let Some(cause) = Cause::of(event, plan) {

@@ -101,8 +101,8 @@ impl<T, S> Step<T, S> {
     }
 
     /// Limits how long the step can be [postponed](crate::Error::with_retry_after). If its next call would
-    /// come later than `limit` after the saga's latest record, the saga is undone. Because the time of that
-    /// record is stored, a restart does not extend the limit. Compensations wait without a limit.
+    /// come later than `limit` after the first postponement, the saga is undone. After a restart, the time counts
+    /// again. Compensations wait without a limit.
     ///
     /// The default is 5 minutes. There is no default limit if the saga has a
     /// [deadline](crate::Saga::deadline), or if the step is retried [for ever](Backoff::forever).

@@ -20,6 +20,7 @@ pub(crate) fn trials() -> Trials {
         |test, program| block_on(test(program))?;
         every_example_runs_with_the_documented_permissions,
         a_limiter_without_a_permission_is_not_healthy,
+        a_saga_engine_that_may_not_write_is_not_healthy,
     ]
     .on_own_redis(Test::setup)
     .into()
@@ -61,6 +62,24 @@ async fn a_limiter_without_a_permission_is_not_healthy(program: &str) -> Result<
         limiter.health().await?;
     }
     Ok(())
+}
+
+async fn a_saga_engine_that_may_not_write_is_not_healthy(program: &str) -> Result<(), Failed> {
+    async fn charge(_: &mut u32, _: &saga::Call) -> saga::HandlerResult {
+        Ok(())
+    }
+
+    let server = RedisServer::builder(program).start()?;
+    let backend = log_in(&server, "ann", "~* +@all -@write").await?;
+    let steps = saga::Saga::new([saga::Step::new("charge", charge)]);
+    let engine = saga::Engine::new(steps, (), saga::open(&backend, NAME).await?)?;
+
+    let refusal = engine.execute("first", 0).await.unwrap_err();
+    assert_eq!(engine.health().await.unwrap_err().kind(), refusal.kind());
+
+    server.command(&["ACL", "SETUSER", "ann", "+@write"])?;
+    assert!(engine.execute("second", 0).await?.is_completed());
+    Ok(engine.health().await?)
 }
 
 async fn log_in(server: &RedisServer, user: &str, rules: &str) -> Result<Backend, Failed> {

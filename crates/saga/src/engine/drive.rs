@@ -151,7 +151,7 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
 
     let owned = OwnedSaga::begun(saga.clone(), &record, lease.until);
     let plan = &engine.context.plan;
-    let progress = Progress::new(plan, deadline, at);
+    let progress = Progress::new(plan, deadline);
 
     let run = SagaRun {
         journal: Journal::new(engine, &owned, plan, progress, StepSet::EMPTY, record),
@@ -366,7 +366,6 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             action,
             kind,
             deadline: self.journal.progress.deadline,
-            due_since: self.journal.progress.recorded_at,
         })
     }
 

@@ -111,8 +111,8 @@ impl Writes {
     pub(super) fn note<R>(&self, result: &Result<R>, now: impl FnOnce() -> u64) {
         match result {
             Ok(_) => self.refusal.accepted(),
-            // These are about one saga, not about the log.
-            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
+            // This is about one saga, not about the log. `Invalid` counts, because it may be a missing permission.
+            Err(error) if error.kind() == ErrorKind::Conflict => {}
             Err(error) => {
                 let now = now();
                 self.refusal.refused(Duration::from_micros(now), error);

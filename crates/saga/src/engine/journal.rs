@@ -90,7 +90,7 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
             .owned
             .append(self.engine, Some(&self.record), phase, at)
             .await?;
-        self.progress.advance(state, at, event, self.plan);
+        self.progress.advance(state, event, self.plan);
         Ok(())
     }
 

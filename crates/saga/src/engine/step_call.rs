@@ -16,7 +16,7 @@ use std::{
 };
 
 use backends::{Result, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inner, micros, owned_saga::OwnedSaga};
 use crate::{
@@ -55,8 +55,6 @@ pub(super) struct StepCall<'e, T, S, L> {
     pub(super) kind: Kind,
     /// The deadline of the saga, in microseconds since the Unix epoch. It limits only ordinary steps.
     pub(super) deadline: Option<u64>,
-    /// The time of the saga's latest record, from which postponements count.
-    pub(super) due_since: u64,
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
@@ -70,7 +68,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     ) -> Result<StepOutcome> {
         let vitals = &self.engine.vitals;
         let mut failing_call = None;
-        let mut postponed = Duration::ZERO;
+        let mut first_postponed_at = None;
 
         loop {
             // In a recovered saga, an attempt first waits for a permit. The lease and the deadline run on
@@ -113,9 +111,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             if let Class::Postponed(delay) = class {
-                // The sum of the delays matters in tests, where the engine's clock may not follow Tokio's.
-                let elapsed = Duration::from_micros(self.engine.now().saturating_sub(self.due_since));
-                postponed = postponed.max(elapsed).saturating_add(delay.max(MIN_DELAY));
+                let waited = first_postponed_at.get_or_insert_with(Instant::now).elapsed();
+                let postponed = waited.saturating_add(delay);
                 if let Some(limit) = self.max_postponement().filter(|limit| postponed > *limit) {
                     let why = format!("postponed for more than {limit:?}: {why}");
                     return Ok(StepOutcome::Unknown(why));

@@ -117,28 +117,17 @@ async fn compensations_and_steps_from_the_pivot_on_wait_without_a_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_limit_counts_from_the_previous_step_also_after_a_restart() {
-    async fn slow(_: &mut u32, _: &Call) -> HandlerResult {
-        sleep(10 * MINUTE).await;
+async fn the_time_that_a_step_runs_before_its_first_postponement_does_not_count() {
+    async fn export(_: &mut u32, call: &Call) -> HandlerResult {
+        if call.is_first() {
+            sleep(10 * MINUTE).await;
+            return Err(busy().into());
+        }
         Ok(())
     }
 
-    let saga = Saga::new([Step::new("export", slow), Step::new("charge", postpone)]);
-    let log = Memory::new();
-    let clock = TokioClock::new();
-    let engine = || {
-        Engine::builder(saga.clone(), (), log.clone())
-            .clock(clock)
-            .build()
-            .unwrap()
-    };
-
-    let start = Instant::now();
-    timeout(MINUTE * 27 / 2, engine().execute("x", 0))
-        .await
-        .unwrap_err();
-    assert_eq!(engine().take_over().await.unwrap().undone, 1);
-    assert_eq!(start.elapsed(), MINUTE * 29 / 2);
+    let saga = Saga::new([Step::new("export", export)]);
+    assert!(saga.execute(0).await.unwrap().is_completed());
 }
 
 #[tokio::test(start_paused = true)]
