@@ -373,7 +373,7 @@ where
 
         while weight_limit.total() > weight_limit.limit() {
             let group = self.group_from(first, written);
-            let Some((index, queue)) = group.next_in_line() else {
+            let Some((index, queue)) = group.next_in_line(weight_limit.is_small_full()) else {
                 return;
             };
 

@@ -357,7 +357,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         let before = self.weight(index);
         let result = self.with_slot(index, operation);
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.record_change(before, self.weight(index));
+            weight_limit.record_change(self.queues.queue(index), before, self.weight(index));
         }
         result
     }
@@ -470,10 +470,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     /// Moves an entry with content to the front of `queue`.
     #[inline]
     fn move_to_front(&mut self, index: u32, queue: Queue) {
-        self.queues.move_to_front(index, queue);
         if let Some(weight_limit) = &self.weight_limit {
+            weight_limit.record_move(self.queues.queue(index), queue, self.weight(index));
             self.set_place(index, weight_limit.next_place());
         }
+        self.queues.move_to_front(index, queue);
     }
 
     /// Returns whether a ghost remembers the key with this `hash`, and lets it forget the key.
@@ -500,7 +501,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     fn remove_node(&mut self, hash: u64, index: u32) -> Evicted<K, V> {
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.record_change(self.weight(index), 0);
+            weight_limit.record_change(self.queues.queue(index), self.weight(index), 0);
         }
 
         if let Ok(entry) = self.table.find_entry(hash, |other| *other == index) {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use super::ghost::Ghost;
+use super::{ghost::Ghost, links::Queue};
 
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
@@ -13,6 +13,8 @@ pub(crate) struct WeightLimit<K, V> {
     weigh: Weigh<K, V>,
     max: u64,
     total: AtomicU64,
+    /// The part of `total` that is in the small queues of S3-FIFO.
+    small: AtomicU64,
     /// Counts the entries that have entered a queue in any shard.
     places: AtomicU64,
     /// The keys that were evicted for their weight. The ghost of a shard is sized by its capacity, which may be far
@@ -26,6 +28,7 @@ impl<K, V> WeightLimit<K, V> {
             weigh,
             max,
             total: AtomicU64::new(0),
+            small: AtomicU64::new(0),
             places: AtomicU64::new(0),
             ghost: Mutex::new(Ghost::new(0)),
         }
@@ -48,12 +51,24 @@ impl<K, V> WeightLimit<K, V> {
         value.map_or(0, |value| (self.weigh)(key, value) as u64)
     }
 
-    /// Records that the weight of an entry has changed.
-    pub(super) fn record_change(&self, before: u64, after: u64) {
-        if before != after {
-            self.total.fetch_add(after, Relaxed);
-            self.total.fetch_sub(before, Relaxed);
+    /// Records that the weight of an entry in `queue` has changed.
+    pub(super) fn record_change(&self, queue: Queue, before: u64, after: u64) {
+        replace_share(&self.total, before, after);
+        if queue == Queue::Small {
+            replace_share(&self.small, before, after);
         }
+    }
+
+    /// Records that an entry of this weight has moved between queues.
+    pub(super) fn record_move(&self, from: Queue, to: Queue, weight: u64) {
+        let in_small = |queue| if queue == Queue::Small { weight } else { 0 };
+        replace_share(&self.small, in_small(from), in_small(to));
+    }
+
+    /// Returns whether the small queues have more than their tenth of the weight. By their number of entries,
+    /// a few large values that are never read again could displace all others.
+    pub(super) fn is_small_full(&self) -> bool {
+        self.small.load(Relaxed) > self.total() / 10
     }
 
     pub(super) const fn limit(&self) -> u64 {
@@ -86,6 +101,13 @@ impl<K, V> WeightLimit<K, V> {
     /// Returns whether the key was evicted recently, and forgets it.
     pub(super) fn forget_evicted(&self, hash: u64) -> bool {
         self.ghost.lock().remove(hash)
+    }
+}
+
+fn replace_share(sum: &AtomicU64, before: u64, after: u64) {
+    if before != after {
+        sum.fetch_add(after, Relaxed);
+        sum.fetch_sub(before, Relaxed);
     }
 }
 

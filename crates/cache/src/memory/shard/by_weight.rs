@@ -7,39 +7,36 @@
 
 use std::hash::{BuildHasher, Hash};
 
-use super::{Evicted, Lookup, Queue, Shard, small_capacity};
+use super::{Evicted, Lookup, Queue, Shard};
 
 /// The queues of several shards, seen as those of one.
 #[derive(Default)]
 pub(in crate::memory) struct Group {
     shards: usize,
-    small: JoinedQueue,
-    main: JoinedQueue,
+    entries: usize,
+    oldest_small: Oldest,
+    oldest_main: Oldest,
 }
 
-#[derive(Default)]
-struct JoinedQueue {
-    len: usize,
-    /// The place of the oldest entry, and the index of its shard.
-    oldest: Option<(u64, usize)>,
-}
+/// The place of the oldest entry of a queue, and the index of its shard.
+type Oldest = Option<(u64, usize)>;
 
 impl Group {
     pub(in crate::memory) const fn entries(&self) -> usize {
-        self.small.len + self.main.len
+        self.entries
     }
 
     /// Estimates the number of entries in a store with this many shards.
     pub(in crate::memory) const fn extrapolate(&self, shard_count: usize) -> usize {
-        self.entries() * shard_count / self.shards
+        self.entries * shard_count / self.shards
     }
 
     /// Returns the shard and the queue of the entry that is next in line. Under LRU, the small queue is empty.
-    pub(in crate::memory) fn next_in_line(&self) -> Option<(usize, Queue)> {
-        let small = self.small.oldest.map(|(_, shard)| (shard, Queue::Small));
-        let main = self.main.oldest.map(|(_, shard)| (shard, Queue::Main));
+    pub(in crate::memory) fn next_in_line(&self, is_small_full: bool) -> Option<(usize, Queue)> {
+        let small = self.oldest_small.map(|(_, shard)| (shard, Queue::Small));
+        let main = self.oldest_main.map(|(_, shard)| (shard, Queue::Main));
 
-        if self.small.len >= small_capacity(self.entries()) {
+        if is_small_full {
             small.or(main)
         } else {
             main.or(small)
@@ -56,9 +53,12 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             .filter(|index| spare_newest && self.nodes[*index as usize].is_some());
         group.shards += 1;
 
-        for (queue, joined) in [(Queue::Small, &mut group.small), (Queue::Main, &mut group.main)] {
+        for (queue, oldest) in [
+            (Queue::Small, &mut group.oldest_small),
+            (Queue::Main, &mut group.oldest_main),
+        ] {
             let spared = spared.filter(|index| self.queues.queue(*index) == queue);
-            joined.len += self.queues.len(queue) - usize::from(spared.is_some());
+            group.entries += self.queues.len(queue) - usize::from(spared.is_some());
 
             // At the back, it would hide the other entries of its queue.
             if let Some(index) = spared.filter(|index| self.queues.back(queue) == Some(*index)) {
@@ -66,8 +66,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             }
 
             let back = self.queues.back(queue).filter(|index| Some(*index) != spared);
-            let oldest = back.map(|index| (self.places[index as usize], own_index));
-            joined.oldest = joined.oldest.into_iter().chain(oldest).min();
+            let own_oldest = back.map(|index| (self.places[index as usize], own_index));
+            *oldest = oldest.iter().copied().chain(own_oldest).min();
         }
     }
 

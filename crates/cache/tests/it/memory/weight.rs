@@ -82,3 +82,17 @@ fn a_value_is_never_evicted_to_make_room_for_itself() {
         }
     }
 }
+
+#[test]
+fn large_values_that_are_read_once_do_not_displace_small_hot_ones() {
+    for policy in POLICIES {
+        let [_, store] = stores(1_000, policy);
+        let mut misses = 0;
+
+        for round in 0..50 {
+            misses += (0..100).filter(|key| !read_through(&store, *key)).count();
+            store.put_now(&(1_000 + round), value(400));
+        }
+        assert_eq!(misses, 100, "{policy:?}");
+    }
+}
