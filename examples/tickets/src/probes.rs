@@ -1,11 +1,14 @@
 //! What Kubernetes and the monitoring ask about this copy of the shop.
 
+use std::sync::Arc;
+
 use axum::{Router, http::StatusCode, routing::get};
 use cqrs::Backend;
+use streams::Consumer;
 
 use crate::sale::Sales;
 
-pub(crate) fn router(backend: Backend, sales: Sales) -> Router {
+pub(crate) fn router(backend: Backend, sales: Sales, printers: Arc<Consumer>) -> Router {
     // A restart repairs neither the storage nor the bank, so liveness depends on neither.
     let liveness = async || "ok\n";
 
@@ -15,7 +18,7 @@ pub(crate) fn router(backend: Backend, sales: Sales) -> Router {
     // Work that fails does so in every copy. That is a reason to alert someone, and not to take them all out.
     let progress = async move || {
         let checks = tokio::try_join!(sales.health(), sales.services().paid.health());
-        respond(checks.map(drop))
+        respond(checks.and_then(|_| printers.health()))
     };
 
     Router::new()
