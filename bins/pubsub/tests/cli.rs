@@ -191,7 +191,8 @@ fn messages_that_a_slow_subscriber_misses_are_dropped_and_not_completed() {
     assert_eq!(code, 0, "{stderr}");
 
     let [count, dropped] = ["count", "dropped"].map(|member| report["completed"][member].as_u64().unwrap());
-    assert!(count <= 101 && count + dropped == 1_000, "{count} and {dropped}");
+    // The subscriber has taken up to 32 messages before it stalls, and they do not count towards its capacity.
+    assert!(count <= 132 && count + dropped == 1_000, "{count} and {dropped}");
 }
 
 #[test]
