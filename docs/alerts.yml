@@ -87,6 +87,16 @@ groups:
         annotations:
           summary: "Appends to {{ $labels.name }} fail. Its server is down or full."
 
+      - alert: BackendCallsFail
+        expr: |
+          sum by (job, backend) (increase(patterns_rate_limiter_decisions{outcome=~"unavailable|timeout"}[5m])) > 0
+            or sum by (job, backend) (increase(patterns_saga_ended{outcome=~"unavailable|timeout"}[5m])) > 0
+            or sum by (job, backend) (increase(patterns_cqrs_commands{outcome=~"unavailable|timeout"}[5m])) > 0
+            or sum by (job, backend) (increase(patterns_pubsub_published{outcome=~"unavailable|timeout"}[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Calls to {{ $labels.backend }} fail or time out. Check its servers."
+
       - alert: RateLimiterStoreFails
         expr: sum by (job, policy) (increase(patterns_rate_limiter_decided_here[5m])) > 0
         labels: { severity: warning }

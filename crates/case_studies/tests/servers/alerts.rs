@@ -44,6 +44,7 @@ pub(crate) fn trials() -> Trials {
         StreamBacklogIsOld: durable::stream_backlog_is_old,
         EventReaderLags: durable::event_reader_lags,
         StreamAppendsFail: durable::stream_appends_fail,
+        BackendCallsFail: requests::backend_calls_fail,
         RateLimiterStoreFails: requests::rate_limiter_store_fails,
         CircuitStaysOpen: requests::circuit_stays_open,
         ServerErrors: requests::server_errors,

@@ -101,7 +101,7 @@ struct Unreliable(rate_limiter::Memory<Vec<u8>, Limit>);
 
 impl Store for Unreliable {
     fn capability(&self) -> Capability {
-        self.0.capability()
+        Capability::new("server")
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
@@ -122,6 +122,17 @@ impl Store for Unreliable {
     async fn close(&self) -> Result<()> {
         Ok(())
     }
+}
+
+pub(super) async fn backend_calls_fail(scrapes: &mut Scrapes) {
+    let store = Unreliable(rate_limiter::Memory::builder().build().unwrap());
+    let limiter = RateLimiter::new(store, "1/h".parse().unwrap());
+
+    assert!(limiter.allow("early").await.unwrap());
+    scrapes.phase().await;
+
+    limiter.allow("late").await.unwrap_err();
+    scrapes.phase().await;
 }
 
 pub(super) async fn rate_limiter_store_fails(scrapes: &mut Scrapes) {
