@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use self::deadline::Deadline;
 use crate::{
-    Capability, Decision, Limit, Memory, Request, Response, Store, rule::capped_micros, store::Remaining,
-    telemetry,
+    Algorithm, Capability, Decision, Limit, Memory, Request, Response, Store, limit::Usage,
+    rule::capped_micros, store::Remaining, telemetry,
 };
 
 mod deadline;
@@ -62,14 +62,23 @@ impl OnStoreError {
 
 /// A store that responds even while the store behind it does not.
 ///
-/// With [`OnStoreError::Local`], there is no burst when the store is back, even if it has lost its state. A
-/// key that has used a third of its local share is refused a third of its quota, until the local tokens have
-/// flowed in again. Other keys have their whole quota. With several parts, the one with the fewest tokens
-/// left counts.
+/// With [`OnStoreError::Local`], what this process has granted during an outage still counts here when the store
+/// is back, even if the store has lost its state. Other keys have their whole quota. Each part of a limit counts
+/// on its own:
+///
+/// - A fixed window, such as `1000/month`, loses exactly the tokens that were granted, until the window ends.
+/// - Under any other algorithm, there is no burst. A key that has used a third of its local share is refused a
+///   third of its quota, until the local tokens have flowed in again.
+///
+/// If the store does not [report each part](Store::ask_by_part), only the part with the smallest burst counts.
 ///
 /// **Tolerance.** While the store responds and no outage counts any more, the decisions are those of the store.
-/// An outage can add at most the local share to what a key gets in each process. During it, refunds fail, and a
-/// reset refills only the local share and returns an error.
+/// An outage can add at most the local share to what a key gets in each process, because neither the store
+/// nor other processes learn what was granted. During it, refunds fail, and a reset refills only the local
+/// share and returns an error.
+///
+/// Only timeouts and a store that is unavailable or overloaded are an outage. Other errors are returned, for
+/// example [`Config`](crate::ErrorKind::Config) for a missing permission.
 ///
 /// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s.
 /// [`health`](Store::health) fails until the store decides again, or until 5 s after the last of them.
@@ -270,30 +279,46 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             })
     }
 
-    /// The share of `limit`, if what was granted under it during an outage still counts.
-    fn share_after_outage(&self, limit: &Limit) -> Result<Option<Limit>> {
+    /// The tokens that `key` must leave in the store for each part of `limit`, because of what it was granted
+    /// during an outage. Empty if there are none.
+    fn tokens_to_hold_back(&self, key: &[u8], limit: &Limit) -> Result<Vec<Usage>> {
         // Only `Local` counts what it grants during an outage, so only then is there anything to correct.
         let OnStoreError::Local { fraction } = self.on_error else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
 
         // Tokens that were granted locally matter only until they have flowed in again.
         let last_down = self.last_down.load(Ordering::Relaxed);
         if last_down == 0 || self.now() > last_down.saturating_add(refill_micros(limit)) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        share(limit, fraction).map(Some)
+
+        let share = share(limit, fraction)?;
+        let mut held = self.local.inspect(key, &share, Limit::usage);
+        if held.iter().all(|used| used.tokens == 0) {
+            return Ok(Vec::new());
+        }
+
+        // Other processes have probably granted as much as this one, which would add up to a burst. In a fixed
+        // window, a wrong guess would cost the key its quota until the window ends, so only the fact counts.
+        for (used, (part, local)) in held.iter_mut().zip(limit.parts().zip(share.parts())) {
+            if part.algorithm() != Algorithm::FixedWindow {
+                let scaled = u128::from(used.tokens) * u128::from(part.quota().burst());
+                used.tokens = scaled.div_ceil(local.quota().burst().into()) as u64;
+            }
+        }
+        Ok(held)
     }
 
     /// Sends the request to the store. `None` if the store is down or too slow.
     async fn try_store(
         &self,
+        Attempt { deadline, is_probe }: Attempt,
         key: &[u8],
         limit: &Limit,
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Option<Result<Response>> {
-        let Attempt { deadline, is_probe } = self.claim_attempt()?;
         let started = Instant::now();
 
         match timeout(deadline, self.store.ask_by_part(key, limit, request, parts)).await {
@@ -429,17 +454,16 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         )
     }
 
-    /// Corrects a response of the store, which does not know what was granted while it was down. If `key` has
-    /// used a third of its local `share`, other processes have probably granted as much, so it must leave a
-    /// third of `limit` in the store.
+    /// Corrects a response of the store and its `parts`, so that the key leaves the `held` tokens in the store.
     async fn hold_back(
         &self,
         key: &[u8],
         limit: &Limit,
-        share: &Limit,
+        mut held: Vec<Usage>,
         request: Request,
         response: Response,
-    ) -> Result<Response> {
+        parts: &mut [Remaining],
+    ) -> Response {
         // A denial needs no correction.
         let Decision::Allowed {
             delay,
@@ -447,60 +471,73 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             reset_after,
         } = response.decision
         else {
-            return Ok(response);
+            return response;
         };
 
-        let local_left = self.local_tokens_left(key, share)?;
-        let held = tokens_to_hold_back(limit, share, local_left);
+        // The parts come first, because `remaining` may be that of a lease. They still include the cost of a peek.
+        let peeked = if let Request::Peek(cost) = request {
+            cost
+        } else {
+            0
+        };
+        let mut left: Vec<u64> = parts
+            .iter()
+            .map(|part| part.tokens.saturating_sub(peeked.into()))
+            .collect();
+        if left.is_empty() {
+            left.push(remaining);
+        }
 
-        // Tokens that the store has granted out of those held back.
-        let excess = u32::try_from(held.saturating_sub(remaining)).unwrap_or(u32::MAX);
+        // One figure for all parts says nothing about the larger ones: a month would be compared with a second.
+        if left.len() < held.len() {
+            let smallest = limit
+                .parts()
+                .zip(held)
+                .min_by_key(|(part, _)| part.quota().burst());
+            held = smallest.into_iter().map(|(_, held)| held).collect();
+        }
+
+        // `excess` is the tokens that the store has granted out of those held back.
+        let (mut excess, mut remaining, mut retry_after) = (0, remaining, None);
+        for (left, held) in left.into_iter().zip(&held) {
+            remaining = remaining.min(left.saturating_sub(held.tokens));
+            if left < held.tokens {
+                excess = excess.max(u32::try_from(held.tokens - left).unwrap_or(u32::MAX));
+                retry_after = retry_after.max(held.falls_after);
+            }
+        }
+
         // A request for "up to" some tokens may keep those that are not held back.
         let is_partly_allowed = matches!(request, Request::TakeUpTo(_)) && excess < response.taken;
         let is_allowed = excess == 0 || is_partly_allowed;
 
         // The store has already taken the tokens. Those that the caller does not get are refunded.
         let taken = if is_allowed { response.taken - excess } else { 0 };
-        if taken < response.taken {
+        let refund = response.taken - taken;
+        if refund > 0 {
             // If this fails, the key has fewer tokens than it should, never more.
-            let _ = self.refund(key, limit, response.taken - taken, response.at).await;
+            let _ = self.refund(key, limit, refund, response.at).await;
         }
 
-        let decision = if is_allowed {
-            Decision::Allowed {
-                delay,
-                remaining: remaining.saturating_sub(held),
-                reset_after,
-            }
-        } else {
-            // Less is held back once the local share has another token.
-            let one_more = Request::Peek(u32::try_from(local_left + 1).unwrap_or(u32::MAX));
-            let retry_after = self
-                .local
-                .try_decide(key, share, one_more)?
-                .decision
-                .retry_after();
-            Decision::Denied {
-                retry_after: retry_after.unwrap_or(FIRST_PAUSE),
-            }
-        };
+        for (part, held) in parts.iter_mut().zip(&held) {
+            part.tokens = part
+                .tokens
+                .saturating_add(refund.into())
+                .saturating_sub(held.tokens);
+        }
 
-        Ok(Response {
-            decision,
+        if !is_allowed {
+            return Response::denied(retry_after.unwrap_or(FIRST_PAUSE), response.at);
+        }
+        Response {
+            decision: Decision::Allowed {
+                delay,
+                remaining,
+                reset_after,
+            },
             taken,
             at: response.at,
-        })
-    }
-
-    /// How many tokens of its local `share` the key has left.
-    fn local_tokens_left(&self, key: &[u8], share: &Limit) -> Result<u64> {
-        Ok(
-            match self.local.try_decide(key, share, Request::Peek(1))?.decision {
-                // `remaining` is what would be left after the one token of the peek.
-                Decision::Allowed { remaining, .. } => remaining + 1,
-                _ => 0,
-            },
-        )
+        }
     }
 }
 
@@ -518,26 +555,30 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
         key: &[u8],
         limit: &Limit,
         request: Request,
-        mut parts: Option<&mut Vec<Remaining>>,
+        parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
-        let Some(result) = self.try_store(key, limit, request, parts.as_deref_mut()).await else {
-            // The store is known to be down, or has just failed.
+        let Some(attempt) = self.claim_attempt() else {
             return self.decide_locally(key, limit, request, parts);
         };
 
-        let response = result?;
-        let Some(share) = self.share_after_outage(limit)? else {
-            return Ok(response);
+        // A correction needs the parts, even if the caller does not.
+        let held = self.tokens_to_hold_back(key, limit)?;
+        let mut own_parts = Vec::new();
+        let mut parts = parts.or((!held.is_empty()).then_some(&mut own_parts));
+
+        let Some(result) = self
+            .try_store(attempt, key, limit, request, parts.as_deref_mut())
+            .await
+        else {
+            return self.decide_locally(key, limit, request, parts);
         };
 
-        let corrected = self.hold_back(key, limit, &share, request, response).await?;
-        if corrected != response
-            && let Some(parts) = parts
-        {
-            // They include the tokens that are held back.
-            parts.clear();
+        match parts {
+            Some(parts) if !held.is_empty() => {
+                Ok(self.hold_back(key, limit, held, request, result?, parts).await)
+            }
+            _ => result,
         }
-        Ok(corrected)
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -580,12 +621,6 @@ fn share(limit: &Limit, fraction: f64) -> Result<Limit> {
         let message = format!("no such part of the limit: {error}");
         Error::new(ErrorKind::Config, BACKEND, "acquire", message)
     })
-}
-
-/// The burst of `limit`, times the fraction of its local `share` that a key has used, rounded up.
-fn tokens_to_hold_back(limit: &Limit, share: &Limit, local_left: u64) -> u64 {
-    let local_used = burst(share).saturating_sub(local_left);
-    (u128::from(burst(limit)) * u128::from(local_used)).div_ceil(burst(share).into()) as u64
 }
 
 /// Whether the error is caused by the store rather than the request.

@@ -27,6 +27,8 @@ mod state;
 pub(crate) mod stored;
 mod text;
 
+#[cfg(feature = "fallback")]
+pub(crate) use share::Usage;
 pub use state::LimitState;
 pub(crate) use state::{AnyState, PartId, Slot};
 use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
@@ -371,14 +373,22 @@ impl Limit {
 
     /// What remains of each part in `state`. Empty if there is only one, which the decision describes.
     pub(crate) fn remaining(&self, state: &LimitState, now: u64) -> Vec<Remaining> {
+        if self.quota_count() == 1 {
+            return Vec::new();
+        }
+        self.read_parts(state, now, Part::remaining)
+    }
+
+    /// Calls `read` with each part and its state. Empty if `state` has another number of parts.
+    fn read_parts<T>(&self, state: &LimitState, now: u64, read: fn(&Part, &AnyState, u64) -> T) -> Vec<T> {
         match (&self.parts, &state.0) {
-            _ if self.quota_count() == 1 => Vec::new(),
-            (Parts::Slotted(limit), _) => {
-                limit.change_stored(&mut state.clone(), now, |state| limit.remaining(state, now))
-            }
+            (Parts::One(part), state) => vec![read(part, state, now)],
+            (Parts::Slotted(limit), _) => limit.change_stored(&mut state.clone(), now, |state| {
+                limit.read_parts(state, now, read)
+            }),
             (Parts::All(parts), AnyState::All(states)) if parts.len() == states.len() => {
                 let quotas = parts.iter().zip(states).take(self.quota_count());
-                quotas.map(|(part, state)| part.remaining(state, now)).collect()
+                quotas.map(|(part, state)| read(part, state, now)).collect()
             }
             _ => Vec::new(),
         }

@@ -26,7 +26,7 @@ use self::{
     slots::{ClockReading, KeyHash, Slots},
 };
 use crate::{
-    BatchStore, Capability, Decision, Limit, Request, Response, Rule, Store,
+    BatchStore, Capability, Decision, Limit, LimitState, Request, Response, Rule, Store,
     store::{Remaining, closed, no_cost},
     sync::{AtomicU64, Mutex, Ordering},
 };
@@ -507,11 +507,20 @@ impl<K, C: Clock> Memory<K, Limit, C> {
         if limit.quota_count() == 1 {
             return Vec::new();
         }
+        self.inspect(key, limit, Limit::remaining)
+    }
 
+    /// Reads the state of `key` at the present time.
+    pub(crate) fn inspect<Q: Hash + ?Sized, T>(
+        &self,
+        key: &Q,
+        limit: &Limit,
+        read: fn(&Limit, &LimitState, u64) -> Vec<T>,
+    ) -> Vec<T> {
         let inspect = Inspect {
             rule: limit,
             clock: &self.clock,
-            read: Limit::remaining,
+            read,
         };
         self.change_locked(self.location(key, limit), &inspect)
             .unwrap_or_default()

@@ -14,17 +14,23 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 
 /// A limit with a name, which you choose for each request at run time.
 ///
-/// Pass it to [`acquire_under`](crate::RateLimiter::acquire_under) or
-/// [`try_acquire_under`](crate::RateLimiter::try_acquire_under), or return it from `plan_by` of the tower
-/// layer. Cloning is cheap, so create a plan when you load it, and keep it with the customer's record.
+/// Pass it to [`try_acquire_under`](crate::RateLimiter::try_acquire_under) of a `KeyedLimiter`, or to
+/// [`acquire_under`](crate::RateLimiter::acquire_under), which needs a server or byte keys (`Vec<u8>`). You can
+/// also return it from `plan_by` of the tower layer. Cloning is cheap, so create a plan when you load it, and
+/// keep it with the customer's record.
+///
+/// **If you bill by a plan, [name](Limit::named) its limit.** Otherwise its old and its edited quota count
+/// separately while both are in use, for example during a deployment. An edit from 100 to 150 a month can then
+/// admit almost 250.
 ///
 /// ```
-/// use rate_limiter::{Plan, RateLimiter};
+/// use rate_limiter::{Limit, Plan, RateLimiter};
 ///
 /// let limiter = RateLimiter::keyed("5/min")?;
-/// let pro = Plan::parse("pro", "100/s and 20k/month")?; // from your database
+/// let limit: Limit = "100/s and 20k/month".parse()?; // from your database
+/// let pro = Plan::new("pro", limit.named("calls"))?;
 /// assert!(limiter.try_acquire_under("ann", &pro, 1)?.is_allowed());
-/// # Ok::<(), rate_limiter::Error>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
 /// # Edits

@@ -45,7 +45,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Decides as [`ask`](Store::ask) does, with the same cancel safety. After a grant, the store may fill
     /// `parts` with what remains of each part of `limit`, in their order. The HTTP layer sends that to clients.
-    /// By default, `parts` stays empty.
+    /// A single entry stands for all parts together, and a peek reduces no entry. By default, `parts` stays empty.
     ///
     /// # Errors
     ///

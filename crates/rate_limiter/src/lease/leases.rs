@@ -70,7 +70,7 @@ struct Lease {
     denied_until: u64,
     /// When the source expects to have permits again, which a denial tells its caller.
     retry_at: u64,
-    /// What each part of the limit had left in the source after the last batch; empty if that is not known.
+    /// What each part of the limit had left in the source after the last batch, as `Store::ask_by_part` reports it.
     in_source: Vec<Remaining>,
     /// The number of permits in a batch, which adapts to the demand.
     batch_size: u32,
@@ -294,7 +294,7 @@ impl Leases {
                         remaining: tokens,
                         reset_after,
                         ..
-                    } if limit.quota_count() == 1 => {
+                    } if parts.is_empty() => {
                         vec![Remaining { tokens, reset_after }]
                     }
                     _ => parts,

@@ -1,9 +1,30 @@
 //! The fraction of a limit that a [`Fallback`](crate::fallback::Fallback) enforces by itself.
 
-use super::{AnyRule, Limit, Part, Parts};
+use std::time::Duration;
+
+use super::{AnyRule, Limit, LimitState, Part, Parts};
 use crate::{Quota, QuotaError, fixed_window::FixedWindow};
 
+/// The tokens that a key has in use under one part of a limit.
+pub(crate) struct Usage {
+    pub(crate) tokens: u64,
+    /// The time until there are fewer.
+    pub(crate) falls_after: Option<Duration>,
+}
+
 impl Limit {
+    /// The usage of each part in `state`. It may be empty if there is none.
+    pub(crate) fn usage(&self, state: &LimitState, now: u64) -> Vec<Usage> {
+        self.read_parts(state, now, |part, state, now| {
+            let left = part.remaining(state, now).tokens;
+            let one_more = u32::try_from(left + 1).unwrap_or(u32::MAX);
+            Usage {
+                tokens: part.quota.burst().saturating_sub(left),
+                falls_after: part.peek(state, now, one_more).retry_after(),
+            }
+        })
+    }
+
     /// This limit with `scale` applied to the tokens and the burst of each part, for a store in memory. It
     /// keeps its name.
     pub(crate) fn scaled(&self, scale: impl Fn(u64) -> u64) -> Result<Self, QuotaError> {

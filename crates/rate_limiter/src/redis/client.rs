@@ -73,11 +73,17 @@ impl Client {
             .run_with(connection, "acquire", key, limit, &arguments)
             .await?;
 
+        // The script counts the cost of a peek as taken.
+        let peeked = if let Request::Peek(cost) = request {
+            cost
+        } else {
+            0
+        };
         parse(&reply, |integers| {
             let (response, pairs) = integers.split_at(integers.len().min(GRANT_LEN));
             let pairs = pairs.chunks_exact(2).take(limit.quota_count());
             parts.extend(pairs.map(|pair| Remaining {
-                tokens: pair[0].unsigned_abs(),
+                tokens: pair[0].unsigned_abs() + u64::from(peeked),
                 reset_after: Duration::from_micros(pair[1].unsigned_abs()),
             }));
             script::parse_response(response)

@@ -110,7 +110,10 @@ impl Policies {
     #[inline]
     pub(super) fn allowed(&self, of_all: Remaining, parts: &[Remaining]) -> Fields {
         let [policy] = &*self.policies else {
-            return self.allowed_by_each(of_all.tokens, parts);
+            return match parts {
+                [of_all] => self.allowed_by_each(of_all.tokens, &[]),
+                _ => self.allowed_by_each(of_all.tokens, parts),
+            };
         };
 
         let Remaining { tokens, reset_after } = parts.first().copied().unwrap_or(of_all);

@@ -31,11 +31,18 @@ const NEW_YEAR: u64 = 1_798_761_600;
 
 #[derive(Clone, Copy, Debug)]
 struct Shape {
-    is_leased: bool,
+    lease: Option<Lease>,
     /// The fraction of a quota that a `Fallback` enforces, if there is one.
     fallback: Option<f64>,
     is_down: bool,
     has_layer: bool,
+}
+
+/// Where `Leased` is, relative to the `Fallback`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Lease {
+    Outside,
+    Inside,
 }
 
 #[derive(Debug)]
@@ -51,19 +58,23 @@ struct Stack {
 struct Server {
     memory: Arc<dyn DynStore>,
     failure: Arc<Mutex<Option<ErrorKind>>>,
+    reports_parts: bool,
 }
 
 /// Every shape. If the store is down, the local share is the whole quota, so that the same figures apply.
 fn shapes() -> Vec<Shape> {
     let mut shapes = Vec::new();
     for (fallback, is_down) in [(None, false), (Some(0.1), false), (Some(1.0), true)] {
-        for (is_leased, has_layer) in [(false, false), (false, true), (true, false), (true, true)] {
-            shapes.push(Shape {
-                is_leased,
+        for lease in [None, Some(Lease::Outside), Some(Lease::Inside)] {
+            if lease == Some(Lease::Inside) && fallback.is_none() {
+                continue;
+            }
+            shapes.extend([false, true].map(|has_layer| Shape {
+                lease,
                 fallback,
                 is_down,
                 has_layer,
-            });
+            }));
         }
     }
     shapes
@@ -80,20 +91,26 @@ impl Stack {
         let server = Server {
             memory: Arc::new(memory.build::<Vec<u8>, Limit>().unwrap()),
             failure: Arc::new(Mutex::new(shape.is_down.then_some(ErrorKind::Unavailable))),
+            reports_parts: true,
         };
         Self::on(shape, clock, server)
     }
 
     fn on(shape: Shape, clock: ManualClock, server: Server) -> Self {
-        let mut store: Arc<dyn DynStore> = Arc::new(server.clone());
+        let leased_if = |place, store: Arc<dyn DynStore>| -> Arc<dyn DynStore> {
+            if shape.lease != Some(place) {
+                return store;
+            }
+            let builder = Leased::builder().lease_duration(LEASE);
+            Arc::new(builder.clock(clock.clone()).build(store).unwrap())
+        };
+
+        let mut store = leased_if(Lease::Inside, Arc::new(server.clone()));
         if let Some(fraction) = shape.fallback {
             let builder = Fallback::builder(OnStoreError::Local { fraction }).max_keys(64);
             store = Arc::new(builder.clock(clock.clone()).build(store).unwrap());
         }
-        if shape.is_leased {
-            let builder = Leased::builder().lease_duration(LEASE);
-            store = Arc::new(builder.clock(clock.clone()).build(store).unwrap());
-        }
+        let store = leased_if(Lease::Outside, store);
 
         Self {
             shape,
@@ -115,7 +132,7 @@ impl Stack {
 
     /// Lets the time pass by which the stack may be late: one lease, or none.
     fn catch_up(&self) {
-        if self.shape.is_leased {
+        if self.shape.lease.is_some() {
             self.clock.advance(LEASE);
         }
     }
@@ -198,6 +215,7 @@ impl Store for Server {
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
         self.check()?;
+        let parts = parts.filter(|_| self.reports_parts);
         Store::ask_by_part(&self.memory, key, limit, request, parts).await
     }
 

@@ -43,10 +43,14 @@ pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> 
     let limit: Limit = "10/day and 500/365day fixed-window and 30/day sliding-window-log".parse()?;
 
     for (key, limit) in [("unnamed", limit.clone()), ("named", limit.named("api"))] {
-        for expected in [[6, 496, 26], [2, 492, 22]] {
+        for (request, expected) in [
+            (Request::Take(4), [6, 496, 26]),
+            (Request::Peek(3), [6, 496, 26]),
+            (Request::Take(4), [2, 492, 22]),
+        ] {
             let mut parts = Vec::new();
             store
-                .ask_by_part(key.as_bytes(), &limit, Request::Take(4), Some(&mut parts))
+                .ask_by_part(key.as_bytes(), &limit, request, Some(&mut parts))
                 .await?;
 
             let tokens: Vec<u64> = parts.iter().map(|part| part.tokens).collect();
