@@ -66,7 +66,7 @@ impl OnStoreError {
 /// is back, even if the store has lost its state. Other keys have their whole quota. Each part of a limit counts
 /// on its own:
 ///
-/// - A fixed window, such as `1000/month`, loses exactly the tokens that were granted, until the window ends.
+/// - A fixed window, such as `1000/month`, loses only the tokens that were granted, until the window ends.
 /// - Under any other algorithm, there is no burst. A key that has used a third of its local share is refused a
 ///   third of its quota, until the local tokens have flowed in again.
 ///
