@@ -82,7 +82,15 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let mut replay = Replay::new(args)?;
     notes.extend(replay.note_on_times(&quotas));
-    notes.extend(replay.note_on_proxies());
+    notes.extend(replay.note_on_proxies().or_else(|| {
+        let field = replay
+            .trace
+            .forwarded_field()
+            .filter(|_| !args.given.contains("trace_key"))?;
+        Some(format!(
+            "{field} also has addresses; if the requests came through a proxy, add --trace-key {field}"
+        ))
+    }));
 
     let mut tables = Vec::new();
     let mut results = Vec::new();

@@ -426,7 +426,11 @@ fn a_trace_from_a_load_balancer_gets_a_warning() {
 
     assert!(notes(2, "").contains("load balancer; add --trace-key x_forwarded_for"));
     assert!(!notes(2, "--trace-key x_forwarded_for").contains("load balancer"));
-    assert_eq!(notes(50, ""), "[]", "an office has many private addresses");
+
+    // An office has many private addresses, and so has a large proxy.
+    let many_peers = notes(50, "");
+    assert!(!many_peers.contains("load balancer") && many_peers.contains("add --trace-key x_forwarded_for"));
+    assert_eq!(notes(50, "--trace-key ip"), "[]");
 }
 
 fn a_quota_is_any_limit_of_the_library() {

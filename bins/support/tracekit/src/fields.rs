@@ -9,7 +9,7 @@ use anyhow::{anyhow, bail};
 
 use crate::{
     TraceArgs,
-    http::{client_key, has_address, has_method, is_status, split_request_line},
+    http::{client_key, has_address, has_method, has_url, is_status, split_request_line},
     layout::{Cells, Layout},
     text::{printable, quoted, trim},
     time::TimeFormat,
@@ -175,7 +175,7 @@ impl Fields {
         }
 
         let parts = values.map(|value| match self.kind {
-            KeyKind::Clients => client_key(value).map_or(Cow::Borrowed(value), Cow::Owned),
+            KeyKind::Clients => client_key(value).unwrap_or(Cow::Borrowed(value)),
             // The method and the protocol of a request line do not change its object.
             KeyKind::Objects => split_request_line(value).map_or(value, |(_, url)| url).into(),
         });
@@ -236,10 +236,15 @@ impl Sample<'_> {
         if let [only] = others[..] {
             return Ok(only);
         }
+
+        let offered = fitting_or_all(others, |index| match kind {
+            KeyKind::Clients => self.has_mostly(index, has_address),
+            KeyKind::Objects => self.has_mostly(index, has_url),
+        });
         bail!(
             "read as {}, but {}. If each line is one key, add --trace-format keys",
             layout.describe(),
-            self.doubt(&doubt, "--trace-key", &others)
+            self.doubt(&doubt, "--trace-key", &offered)
         )
     }
 
@@ -289,13 +294,17 @@ impl Sample<'_> {
             return self.refuse_rivals(best?, key).map(Some);
         }
 
-        let others = self.indexes(|index| !key.contains(&index));
+        if times == Times::IfPresent && !is_asked_for {
+            return Ok(None);
+        }
+
+        let has_dates = |index| self.time_field(vec![index]).is_ok_and(|time| time.has_dates);
+        let others = fitting_or_all(self.indexes(|index| !key.contains(&index)), has_dates);
         let doubt = self.doubt("the field of the time is in doubt", "--trace-time", &others);
         match times {
             Times::Required(advice) if others.is_empty() => bail!("the file has no times; {advice}"),
             Times::Required(advice) => bail!("{doubt}; or {advice}"),
-            _ if is_asked_for => Err(doubt),
-            _ => Ok(None),
+            _ => Err(doubt),
         }
     }
 
@@ -309,6 +318,7 @@ impl Sample<'_> {
             }
             candidates.extend((!key.contains(&index)).then_some(same));
         }
+        candidates.sort_by_key(|same| is_of_message(&self.names[same[0]]));
 
         if let (Some(date), Some(time)) = (self.find("date").first(), self.find("time").first()) {
             candidates.push(vec![*date, *time]);
@@ -335,7 +345,7 @@ impl Sample<'_> {
     }
 
     /// `created_at` may be the age of an account, `time` a duration, and a constant the time of an export. Such a
-    /// field is taken only if no other one tells a different time.
+    /// field is taken only if no other one tells a different time. A header is taken only if no other field has dates.
     fn refuse_rivals(&self, time: TimeField, key: &[usize]) -> anyhow::Result<TimeField> {
         let [index] = time.indexes[..] else {
             return Ok(time);
@@ -343,13 +353,15 @@ impl Sample<'_> {
         let is_creation = self.find("createdat").contains(&index);
         let is_duration = self.find("time").contains(&index) && !time.has_dates;
         let is_constant = self.rows.len() > 1 && !self.varies(index);
-        if !is_creation && !is_duration && !is_constant {
+        let is_header = is_of_message(&self.names[index]);
+        if !is_creation && !is_duration && !is_constant && !is_header {
             return Ok(time);
         }
 
         // Beside `created_at`, a usual name competes whatever its values are, unless they are only days.
         let usual: Vec<usize> = self.find_usual(TIME_NAMES).filter(|_| is_creation).collect();
         let is_rival = |other: usize| match self.time_field(vec![other]) {
+            Ok(rival) if is_header => rival.has_dates && other != index,
             Ok(rival) => (rival.has_dates || usual.contains(&other)) && self.disagree(&time, &rival),
             Err(_) => usual.contains(&other) && !self.find("date").contains(&other),
         };
@@ -509,6 +521,18 @@ fn is_of_server(name: &str) -> bool {
     name.rsplit('.')
         .skip(1)
         .any(|parent| SERVER_NAMES.contains(&&*normalised(parent)))
+}
+
+/// Whether a nested field is a header or a parameter, such as `response.headers.date`, which the log only quotes.
+fn is_of_message(name: &str) -> bool {
+    let mut parents = name.rsplit('.').skip(1).map(normalised);
+    parents.any(|parent| parent.ends_with("headers") || matches!(&*parent, "querystring" | "params"))
+}
+
+/// The fields that an error offers: those whose values fit the role, if there are any.
+fn fitting_or_all(indexes: Vec<usize>, fits: impl Fn(usize) -> bool) -> Vec<usize> {
+    let fitting: Vec<usize> = indexes.iter().copied().filter(|index| fits(*index)).collect();
+    if fitting.is_empty() { indexes } else { fitting }
 }
 
 /// `Client IP`, `client_ip` and `clientIp` are one name. A slash stays, since `/user` is a key and no header.

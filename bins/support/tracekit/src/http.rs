@@ -1,6 +1,9 @@
 //! Recognises the parts of an HTTP request in the cells of a trace.
 
-use std::net::IpAddr;
+use std::{
+    borrow::Cow,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use rate_limiter::tower::ClientIp;
 
@@ -17,6 +20,10 @@ pub(crate) fn has_method(cell: &str) -> bool {
     is_read(cell) || is_among(cell, &OTHER_METHODS)
 }
 
+pub(crate) fn has_url(cell: &str) -> bool {
+    cell.starts_with('/') || cell.contains("://") || split_request_line(cell).is_some()
+}
+
 pub(crate) fn is_status(cell: &str) -> bool {
     matches!(cell.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
 }
@@ -30,11 +37,21 @@ pub(crate) fn split_request_line(cell: &str) -> Option<(&str, &str)> {
 }
 
 /// The key that the limiter gives to an address, or to the first one of a list like `client, proxy`.
-pub(crate) fn client_key(cell: &str) -> Option<String> {
+pub(crate) fn client_key(cell: &str) -> Option<Cow<'_, str>> {
+    // The most common case is its own key, and needs no allocation.
+    if cell.parse::<Ipv4Addr>().is_ok() {
+        return Some(cell.into());
+    }
+
     let mut list = cell.split(',').map(address);
     let first = list.next()??;
     let is_list = list.next_back().is_none_or(|last| last.is_some());
-    is_list.then(|| ClientIp::direct().identify(first.to_canonical()).to_string())
+    is_list.then(|| {
+        ClientIp::direct()
+            .identify(first.to_canonical())
+            .to_string()
+            .into()
+    })
 }
 
 pub(crate) fn has_address(cell: &str) -> bool {

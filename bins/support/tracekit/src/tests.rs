@@ -260,6 +260,41 @@ fn a_field_whose_values_do_not_fit_is_refused_if_another_one_does() {
 }
 
 #[test]
+fn a_header_or_a_parameter_gives_the_time_only_if_no_other_field_has_one() {
+    let log = |members: &str| {
+        let line = |millis: &str| format!("{{\"client_ip\":\"a\",{}}}\n", members.replace("MS", millis));
+        line("000") + &line("200")
+    };
+    let header = r#""response":{"headers":{"date":"Sat, 14 Mar 2026 10:00:00 GMT"}}"#;
+    let parameter = r#""request":{"querystring":{"timestamp":"1600000MS"}}"#;
+
+    for other in [header, parameter] {
+        let with_usual_name = log(&format!(r#"{other},"started_at":1773482400MS"#));
+        check(with_usual_name, &[], CLIENTS, "a@0 a@0.2");
+        let with_other_name = log(&format!(r#"{other},"began":1773482400MS"#));
+        check_refused(&with_other_name, &[], "--trace-time began");
+    }
+    check(log(header), &[], CLIENTS, "a@0 a@0");
+}
+
+#[test]
+fn a_refusal_offers_only_the_fields_whose_values_fit() {
+    let file = "from,site,bytes,call,began\n192.0.2.1:80,a.org,512,GET /a HTTP/1.1,1773482400";
+    for (flags, needs, offer) in [
+        (&[][..], CLIENTS, "add --trace-key from "),
+        (&[], OBJECTS, "add --trace-key call "),
+        (&["--trace-key", "from"], CLIENTS, "add --trace-time began "),
+    ] {
+        let message = read(file, flags, needs).unwrap_err().to_string();
+        assert!(
+            message.contains(offer) && !message.contains(", or --"),
+            "{message}"
+        );
+    }
+    check_refused("ip,tick\na,1", &[], "--trace-time tick");
+}
+
+#[test]
 fn a_cache_gets_the_reads_of_any_server() {
     for (file, flags) in [
         (

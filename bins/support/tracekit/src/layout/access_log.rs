@@ -37,14 +37,15 @@ pub(super) fn cells(line: &str) -> Option<Cells<'_>> {
     let method = request.next().unwrap_or_default();
     let url = request.next().unwrap_or_default();
 
-    let mut cells = vec![ip, user, host, time, method, url, before(url, '?'), status];
+    let mut cells = Vec::with_capacity(FIELDS.len());
+    cells.extend([ip, user, host, time, method, url, before(url, '?'), status].map(Cow::Borrowed));
     while cells.len() < FIELDS.len()
         && let Some((cell, after)) = next_quoted(rest)
     {
-        cells.push(cell);
+        cells.push(cell.into());
         rest = after;
     }
-    Some(cells.into_iter().map(Cow::Borrowed).collect())
+    Some(cells)
 }
 
 /// The host, the address of the client, and the user, from the text before the time.

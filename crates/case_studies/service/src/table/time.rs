@@ -101,9 +101,10 @@ impl DateFormat {
                 quote(cell)
             )
         };
-        // A date that begins with its year has one reading, and is parsed only once.
-        let starts_with_year = cell.bytes().take(4).all(|byte| byte.is_ascii_digit());
-        if let Some(order) = self.declared.or(starts_with_year.then_some(DateOrder::DayFirst)) {
+        // A date that begins with its year, or like `25/Jun`, has one reading, and is parsed only once.
+        let has_one_reading = cell.bytes().take(4).all(|byte| byte.is_ascii_digit())
+            || matches!(cell.as_bytes(), [b'0'..=b'3', _, b'/', b'A'..=b'Z', ..]);
+        if let Some(order) = self.declared.or(has_one_reading.then_some(DateOrder::DayFirst)) {
             return parse(cell, order, zone).ok_or_else(not_a_time);
         }
 
@@ -273,7 +274,7 @@ fn strip_number_suffix(word: &str) -> &str {
 }
 
 fn is_filler(word: &str) -> bool {
-    FILLERS.iter().any(|filler| abbreviates(word, filler))
+    word.starts_with(char::is_alphabetic) && FILLERS.iter().any(|filler| abbreviates(word, filler))
 }
 
 fn abbreviates(word: &str, name: &str) -> bool {
