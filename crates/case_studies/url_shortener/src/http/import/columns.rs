@@ -130,7 +130,9 @@ pub(super) fn open_table<'a>(
     if !choice.has(TARGET) {
         check_target(&table)?;
     }
-    if !choice.has(CODE) {
+    if !has_codes(&table, choice) {
+        check_unused_paths(&table)?;
+    } else if !choice.has(CODE) {
         check_code(&table)?;
     }
     for (role, labels) in CLEAR_LABELS {
@@ -258,6 +260,15 @@ fn check_target(table: &Table<'_>) -> Result<(), LineError> {
         }
     }
     table.refuse_rivals(TARGET, &rivals)
+}
+
+/// Refuses to make new codes while an unused column may have the old ones, as in `from,to,status`.
+fn check_unused_paths(table: &Table<'_>) -> Result<(), LineError> {
+    let unused = table.unnamed().take(MAX_CANDIDATES).find(|position| {
+        is_mostly(table, *position, |cell| cell.starts_with('/') && is_code(cell))
+            || (table.has_label(*position, &["from"]) && is_mostly(table, *position, is_path))
+    });
+    unused.map_or(Ok(()), |position| Err(table.doubt(CODE, &[position])))
 }
 
 /// Refuses a column of codes whose label may mean something else. Any single word is a valid code, so the teams in

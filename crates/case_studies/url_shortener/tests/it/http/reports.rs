@@ -167,6 +167,18 @@ async fn a_column_in_doubt_is_refused_until_it_is_chosen() {
             "spring ",
         ),
         (
+            "from,to,status\nspring,https://x.example/,301\n",
+            "code:from",
+            "code:from",
+            "spring ",
+        ),
+        (
+            "Old,URL\n/spring,https://x.example/\n",
+            "code:Old",
+            "code:Old",
+            "spring ",
+        ),
+        (
             "code,URL,Redirect to\na,https://old.example/,https://x.example/\n",
             "target:Redirect to",
             "target:3",
@@ -197,6 +209,18 @@ async fn a_column_in_doubt_is_refused_until_it_is_chosen() {
             "Team,Website\nred,https://x.example/\n",
         )
         .await;
+        assert_eq!(report["new_codes"], 1, "{report}");
+    }
+}
+
+#[tokio::test]
+async fn an_unknown_column_without_short_paths_is_ignored() {
+    for file in [
+        "Team,URL\nred,https://x.example/\n",
+        "url,image\nhttps://x.example/,/images/a.png\n",
+        "url,from\nhttps://x.example/,Ann Lee\n",
+    ] {
+        let (_, report) = import(&site(), "", file).await;
         assert_eq!(report["new_codes"], 1, "{report}");
     }
 }

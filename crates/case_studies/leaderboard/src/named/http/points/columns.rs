@@ -72,7 +72,7 @@ pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Ta
 
     table.require(&["id", "points"]).map_err(|error| {
         let message = format!(
-            "{}; or choose by the option columns, such as id:1,points:2",
+            "{}; or choose by the option columns, as id:LABEL,points:LABEL or with the numbers of the columns",
             error.message()
         );
         LineError::new(error.line(), message)
@@ -94,12 +94,14 @@ fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineErr
 
     // Without a column of ids, the names are all that identifies the participants.
     let Some(id) = table.position("id").or(name) else {
-        return Ok(());
+        let mut others = table.unnamed().take(MAX_CANDIDATES);
+        let other = others.find(|other| may_be_id(table, *other) && has_words(table, *other));
+        return other.map_or(Ok(()), |other| Err(table.doubt("id", &[other])));
     };
     let has_clear_id = table.position("id").is_some() && !table.has_label(id, TEAM_LABELS);
     let others = name.filter(|_| !has_clear_id).into_iter().chain(table.unnamed());
     let rivals = others
-        .filter(|other| *other != id && !is_rank(table, *other) && !table.has_label(*other, OCCASION_LABELS))
+        .filter(|other| *other != id && may_be_id(table, *other))
         .filter(|other| !has_clear_id || table.has_label(*other, PERSON_LABELS))
         .take(MAX_CANDIDATES)
         .filter(|other| competes(table, id, *other, choice));
@@ -157,6 +159,10 @@ fn has_id_label(table: &Table<'_>, position: usize) -> bool {
         .split(|c: char| !c.is_alphabetic())
         .rfind(|word| !word.is_empty());
     matches!(last_word, Some("id" | "number" | "no" | "nr" | "bib"))
+}
+
+fn may_be_id(table: &Table<'_>, position: usize) -> bool {
+    !is_rank(table, position) && !table.has_label(position, OCCASION_LABELS)
 }
 
 /// A column without a label, or with one like `#`, counts as one of ranks.

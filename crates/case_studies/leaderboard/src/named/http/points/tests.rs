@@ -109,6 +109,12 @@ fn a_column_is_taken_only_if_no_other_competes() {
         ),
         ("Name,Points,Date\nCem,40,2026-01-01", "", Ok("Cem=40")),
         ("Player,Points,Total Points\nCem,4,40", "", Ok("Cem=4")),
+        ("id,player,score\n1,Ann,3\n2,Ann,4", "", Ok("1=3(Ann) 2=4(Ann)")),
+        (
+            "id,player,score\n1,Ann,3\n2,Ann,4",
+            "id:player",
+            Ok("Ann=3 Ann=4"),
+        ),
         // Teams are the participants here.
         ("Team ID,Name,Points\nRED,The Reds,30", "", Ok("RED=30(The Reds)")),
         (
@@ -139,6 +145,8 @@ fn a_column_is_taken_only_if_no_other_competes() {
         ),
         // The client has to choose.
         (drivers, "", Err(r#""Team" or "Driver" may be the column id"#)),
+        ("Pos,Driver,Points\n1,Ann,25", "", Err("such as id:Driver")),
+        ("No,Driver,Laps,Points\n7,Ann,58,25", "", Err("such as id:Driver")),
         (drivers, "id:driver", Ok("Ann=30 Ben=20")),
         (drivers, "id:Team", Ok("Red=30 Red=20")),
         ("id,user_id,score\n1,7,30\n2,7,20", "", Err("such as id:user_id")),
