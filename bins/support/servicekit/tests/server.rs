@@ -76,6 +76,14 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
     let address = server.address();
     server.wait_for("standing by");
 
+    // An alert on the increase of this counter would miss the first errors if it began with them.
+    let (_, metrics) = request(address, "/metrics").await;
+    assert!(
+        metrics.contains("patterns_http_requests{status=\"5xx\"} 0\n"),
+        "{metrics}"
+    );
+    assert!(metrics.contains("# HELP patterns_http_requests "), "{metrics}");
+
     for (path, status) in [("/", 503), ("/readyz", 503), ("/healthz", 200)] {
         let (actual, text) = request(address, path).await;
         assert_eq!(actual, status, "{text}");
@@ -110,14 +118,6 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
     ] {
         assert_eq!(request(address, path).await.0, status, "{path}");
     }
-
-    // An alert on the increase of this counter would miss the first errors if it began with them.
-    let (_, metrics) = request(address, "/metrics").await;
-    assert!(
-        metrics.contains("patterns_http_requests{status=\"5xx\"} 0\n"),
-        "{metrics}"
-    );
-    assert!(metrics.contains("# HELP patterns_http_requests "), "{metrics}");
 
     is_up.send_replace(false);
     assert_eq!(request(address, "/readyz").await.0, 503);
