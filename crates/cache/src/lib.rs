@@ -84,7 +84,10 @@ pub use crate::cache::Cache;
 #[cfg(feature = "postgres")]
 pub use crate::postgres::PostgresSource;
 #[cfg(feature = "redis")]
-pub use crate::redis::{RedisBuilder, RedisStats, RedisStore};
+pub use crate::redis::RedisStore;
+#[cfg(feature = "redis")]
+#[doc(hidden)]
+pub use crate::redis::{RedisBuilder, RedisStats};
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlSource;
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
@@ -93,6 +96,10 @@ pub use crate::scylla::CqlSource;
 pub use backends::telemetry::metrics;
 pub use backends::{self, Ack, Backend, Error, ErrorKind, Result, Retry};
 pub use builder::Builder;
+// The crate itself, because a module of this name would be ambiguous with it after a glob import.
+#[doc(inline)]
+pub use clock;
+#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, TokioClock};
 #[cfg(feature = "json")]
 pub use codec::Json;

@@ -32,6 +32,7 @@ mod breaker;
 mod builder;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod connection;
 mod deprecated;
 mod event;
 mod fleet;
@@ -63,6 +64,8 @@ pub use backend::{BoxFuture, Capability, SharedState, SyncRequest};
 pub use breaker::CircuitBreaker;
 pub use builder::Builder;
 #[doc(hidden)]
+pub use connection::*;
+#[doc(hidden)]
 #[expect(deprecated, reason = "the former names stay at their paths")]
 pub use deprecated::{Answer, Ask};
 pub use event::{Cause, Event, Mode, Stats};
@@ -76,4 +79,5 @@ pub use permit::{OwnedPermit, Permit};
 pub use reexports::*;
 pub use registry::Registry;
 pub use rule::{State, window::Counts};
+#[doc(hidden)]
 pub use store::{DynStore, Store};

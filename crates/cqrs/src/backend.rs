@@ -1,11 +1,11 @@
-//! The types for implementing an [`EventStore`](crate::EventStore), a [`Feed`](crate::Feed) or a
-//! [`CheckpointStore`](crate::CheckpointStore) on another storage.
+//! The types for implementing an [`EventStore`](crate::EventStore), a [`Feed`] or a
+//! [`CheckpointStore`] on another storage.
 //!
 //! Test an implementation with the cases of `cqrs::conformance` (feature `conformance`).
 
 #[doc(inline)]
 pub use crate::{
-    batch::BatchBuilder,
+    batch::{Batch, BatchBuilder},
     stamp::Base,
-    store::{BoxFuture, Capability, DynCheckpointStore, DynFeed, Register},
+    store::{BoxFuture, Capability, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Register},
 };

@@ -43,6 +43,7 @@ pub mod backend;
 mod batch;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod connection;
 mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
@@ -97,9 +98,11 @@ pub use crate::scylla::CqlStore;
 pub use aggregate::{Aggregate, CommandError, CommandResult, Current, Snapshot};
 pub use aggregates::{Aggregates, AggregatesBuilder};
 pub use append::{AppendError, Appended, CommandId, NewEvents};
+pub use batch::Recorded;
 #[doc(hidden)]
-pub use batch::BatchBuilder;
-pub use batch::{Batch, Recorded};
+pub use batch::{Batch, BatchBuilder};
+#[doc(hidden)]
+pub use connection::*;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use event::{Event, EventError, Kind, Upcast, read_event};
@@ -113,7 +116,7 @@ pub use reactor::{CommandIds, EventHandler, Reactor, ReactorBuilder};
 pub use reexports::*;
 pub use scenario::{Outcome, Scenario};
 #[doc(hidden)]
-pub use store::{BoxFuture, Capability, DynCheckpointStore, DynFeed, Register};
-pub use store::{CheckpointStore, DynStore, EventStore, Feed};
+pub use store::{BoxFuture, Capability, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Register};
+pub use store::{DynStore, EventStore};
 pub use stream_id::StreamId;
 pub use view::{Projection, View};

@@ -1,17 +1,7 @@
 //! What users need of the crates below, so that one dependency is enough.
 
-#[cfg(feature = "scylla")]
-pub use backends::Cql;
-#[cfg(feature = "disk")]
-pub use backends::Disk;
-#[cfg(feature = "kafka")]
-pub use backends::Kafka;
-#[cfg(feature = "postgres")]
-pub use backends::Postgres;
-#[cfg(feature = "redis")]
-pub use backends::Redis;
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-pub use backends::{Backend, Config, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};
+pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};

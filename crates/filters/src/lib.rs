@@ -68,6 +68,10 @@ pub use backends::{self, Backend, Error, ErrorKind, Result, Retry};
 pub use blocked::Blocked;
 pub use bloom::Bloom;
 pub use bloom_filter::BloomFilter;
+// The crate itself, because a module of this name would be ambiguous with it after a glob import.
+#[doc(inline)]
+pub use clock;
+#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use counting::Counting;
 #[doc(hidden)]

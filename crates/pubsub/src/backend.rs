@@ -17,6 +17,6 @@ pub mod frame;
 pub use crate::{
     hub::{Closed, DeliveryBatch, Full, Hub},
     message::{Acknowledge, MessageBuilder, Publisher, Receipt},
-    store::Capability,
+    store::{Capability, DynBus},
     subscription::SubscriptionHook,
 };

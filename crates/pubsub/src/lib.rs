@@ -43,6 +43,7 @@ extern crate self as pubsub;
 pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod connection;
 mod deprecated;
 mod event;
 #[cfg(any(test, fuzzing))]
@@ -72,11 +73,16 @@ mod topic;
 mod trie;
 
 #[cfg(feature = "kafka")]
-pub use crate::kafka::{Compression, KafkaBuilder, KafkaBus, KafkaStats};
+pub use crate::kafka::KafkaBus;
+#[cfg(feature = "kafka")]
+#[doc(hidden)]
+pub use crate::kafka::{Compression, KafkaBuilder, KafkaStats};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisBus;
 #[doc(hidden)]
 pub use backend::frame;
+#[doc(hidden)]
+pub use connection::*;
 pub use event::{Cause, Event};
 pub use headers::Headers;
 pub use memory::Memory;
@@ -89,9 +95,9 @@ pub use reexports::*;
 pub use request::{Requester, reply};
 #[doc(hidden)]
 pub use routes::Routes;
+pub use store::Bus;
 #[doc(hidden)]
-pub use store::{BoxFuture, Capability};
-pub use store::{Bus, DynBus};
+pub use store::{BoxFuture, Capability, DynBus};
 pub use subscription::{Stats, Subscription};
 pub use topic::Topic;
 #[doc(hidden)]

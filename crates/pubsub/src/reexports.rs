@@ -1,11 +1,7 @@
 //! Re-exports of the `backends` crate, so that users need only this one as a dependency.
 
-#[cfg(feature = "kafka")]
-pub use backends::Kafka;
-#[cfg(feature = "redis")]
-pub use backends::Redis;
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-pub use backends::{Backend, Config, Error, ErrorKind, Result, Retry};
+pub use backends::{Backend, Error, ErrorKind, Result, Retry};

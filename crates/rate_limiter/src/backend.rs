@@ -9,5 +9,5 @@ pub use crate::{
     bucket::BucketState,
     limit::LimitState,
     rule::{Rule, State},
-    store::{BatchStore, BoxFuture, Capability, DynStore, Remaining, Store},
+    store::{BatchStore, BoxFuture, Capability, DynStore, Remaining, Request, Response, Store},
 };

@@ -52,6 +52,7 @@ pub mod backend;
 mod bucket;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod connection;
 mod decision;
 mod deprecated;
 mod direct;
@@ -108,6 +109,8 @@ pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
 #[doc(hidden)]
 pub use backend::{BoxFuture, BucketState, LimitState, Rule, State};
+#[doc(hidden)]
+pub use connection::*;
 pub use decision::Decision;
 #[doc(hidden)]
 #[expect(deprecated, reason = "the former names stay at their paths")]
@@ -123,8 +126,8 @@ pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
 pub use reservation::{Refusal, Reservation};
 
+pub use store::Store;
 #[doc(hidden)]
-pub use store::{BatchStore, Capability};
-pub use store::{DynStore, Request, Response, Store};
+pub use store::{BatchStore, Capability, DynStore, Request, Response};
 #[cfg(feature = "wait")]
 pub use wait::KeyedWait;

@@ -1,16 +1,15 @@
 //! What users need of the crates below, so that one dependency is enough.
 
-#[cfg(feature = "scylla")]
-pub use backends::Cql;
-#[cfg(feature = "postgres")]
-pub use backends::Postgres;
-#[cfg(feature = "redis")]
-pub use backends::Redis;
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-pub use backends::{Backend, Config, Error, ErrorKind, Result, Retry};
+pub use backends::{Backend, Error, ErrorKind, Result, Retry};
+// The crate itself, because a module of this name would be ambiguous with it after a glob import.
+#[doc(inline)]
+pub use clock;
 #[cfg(feature = "tokio")]
+#[doc(hidden)]
 pub use clock::TokioClock;
+#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};

@@ -42,6 +42,7 @@ mod call;
 mod codec;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+pub mod connection;
 mod crashes;
 mod deprecated;
 #[cfg(feature = "disk")]
@@ -84,8 +85,12 @@ pub use crate::redis::RedisLog;
 pub use crate::scylla::CqlLog;
 pub use action::Handler;
 pub use backoff::Backoff;
-pub use barrier::{Admission, Barrier, Mark, admit};
+pub use barrier::Barrier;
+#[doc(hidden)]
+pub use barrier::{Admission, Mark, admit};
 pub use call::{Call, Key};
+#[doc(hidden)]
+pub use connection::*;
 #[doc(hidden)]
 pub use deprecated::*;
 #[cfg(feature = "disk")]

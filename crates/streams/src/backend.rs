@@ -17,5 +17,5 @@ pub use crate::{
     algorithm::{assignor::Assignor, attempts::Attempts},
     health::Watchlist,
     member::{Assignment, Entry, FetchRequest, FetchResponse, Member, Reread, RereadRecord},
-    store::{BoxFuture, Capability},
+    store::{BoxFuture, Capability, DynStream},
 };

@@ -98,12 +98,16 @@ pub use crate::postgres::PostgresStream;
 pub use crate::redis::RedisStream;
 pub use algorithm::meter::Meter;
 #[doc(hidden)]
-pub use backend::{Attempts, BoxFuture, Capability, Entry, Member};
+pub use backend::{Attempts, BoxFuture, Capability, DynStream, Entry, Member};
 /// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
 pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};
+// The crate itself, because a module of this name would be ambiguous with it after a glob import.
+#[doc(inline)]
+pub use clock;
+#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use consumer::{Consumer, Stats};
 pub use dead::{DeadLetter, DeadLetters, Origin, Redriven, redrive};
@@ -122,6 +126,6 @@ pub use options::Options;
 pub use record::Record;
 pub use relay::relay;
 pub use shaper::Shaper;
-pub use store::{DynStream, Stream};
+pub use store::Stream;
 #[cfg(feature = "metrics")]
 pub use telemetry::report_backlog;
