@@ -12,7 +12,7 @@ use cache::{Fill, Version};
 use filters::{Answer, Bloom, Keyed, Local, Membership as _, Plan, Xxh3};
 use pubsub::{Bus as _, Event, Message, Topic};
 use rate_limiter::Limit;
-use saga::{Call, Engine, Saga, SagaOutcome, StepResult, no_undo, step};
+use saga::{Call, Engine, HandlerResult, Saga, SagaOutcome, Step};
 use streams::{Consumer, Record};
 use tokio::runtime::{Builder, Runtime};
 use url_shortener::{CreateRequest, Key, Numbering, Shortener};
@@ -180,18 +180,14 @@ fn patterns(items: u64) -> Result<Cost, Error> {
     meter.cost(items)
 }
 
-async fn act(_: &mut u64, _: &Call<()>) -> StepResult {
+async fn act(_: &mut u64, _: &Call<()>) -> HandlerResult {
     Ok(())
 }
 
 fn sagas(items: u64) -> Result<Cost, Error> {
     let runtime = runtime()?;
     let meter = Meter::start()?;
-    let saga = Saga::new([
-        step("a", act, no_undo),
-        step("b", act, no_undo),
-        step("c", act, no_undo),
-    ]);
+    let saga = Saga::new([Step::new("a", act), Step::new("b", act), Step::new("c", act)]);
     let engine = Engine::new(saga, (), saga::Memory::with_capacity(usize::MAX))?;
     runtime.block_on(async {
         for n in 0..items {

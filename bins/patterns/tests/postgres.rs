@@ -10,7 +10,7 @@ use cqrs::{EventStore as _, NewEvents, StreamId};
 use notification::ServerQueue;
 use rate_limiter::{Limit, RateLimiter};
 use saga::{
-    Engine, Key, PostgresLog, Saga, SagaLog as _, SagaOutcome, StepResult, no_undo, step,
+    Engine, HandlerResult, Key, PostgresLog, Saga, SagaLog as _, SagaOutcome, Step,
     tokio_postgres_0_7::PostgresBarrier,
 };
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
@@ -112,7 +112,7 @@ async fn run(program: &str) -> Result<(), Failed> {
     barrier.forget(u64::MAX).await?;
 
     let log = PostgresLog::open(app, "orders")?;
-    let engine = Engine::new(Saga::new([step("charge", charge, no_undo)]), (), log.clone())?;
+    let engine = Engine::new(Saga::new([Step::new("charge", charge)]), (), log.clone())?;
     assert!(matches!(
         engine.execute("order-1", 0).await?,
         SagaOutcome::Completed(_)
@@ -165,7 +165,7 @@ async fn a_keyword_is_a_schema(server: &PostgresServer) -> Result<(), Failed> {
     Ok(())
 }
 
-async fn charge(_: &mut i32, _: &saga::Call<()>) -> StepResult {
+async fn charge(_: &mut i32, _: &saga::Call<()>) -> HandlerResult {
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 //! The names of earlier releases, which keep working. Each forwards to its replacement.
 
+#![expect(deprecated, reason = "the old signatures are built on each other")]
+
 use std::sync::Arc;
 
 use crate::{
@@ -21,6 +23,11 @@ pub type Token = Checkpoint;
 /// Like [`EventHandler`](crate::EventHandler), with this crate's error. Every error with [`Retry::Never`]
 /// parks the stream of the event. A replay or a start ends the delay that an error has named.
 #[doc(hidden)]
+#[deprecated(
+    since = "0.1.3",
+    note = "use `EventHandler`. There, an error with a delay is retried after that delay even if it is \
+            permanent, and a replay or restart does not shorten the delay"
+)]
 pub trait Reaction: Send + Sync + 'static {
     fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> impl Future<Output = Result<()>> + Send;
 }
@@ -52,6 +59,11 @@ impl Reactor {
     /// this function need not close the reactor, so a new instance takes over at once if the owner has no
     /// work in progress. That costs a second write for each batch.
     #[doc(hidden)]
+    #[deprecated(
+        since = "0.1.3",
+        note = "use `Reactor::builder(name).start(..)`, and call `close` before you exit, or the next \
+                instance waits for the lease to expire"
+    )]
     pub async fn start<R: Reaction>(
         name: &str,
         store: &(impl Feed + Clone + 'static),

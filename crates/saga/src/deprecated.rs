@@ -3,6 +3,8 @@
 //! Steps that return a [`StepError`] take errors that borrow, and those cannot be downcast. So their conversion
 //! goes by the names of types, and by the side channels of `Display`.
 
+#![expect(deprecated, reason = "the old signatures are built on each other")]
+
 use std::{
     any::{TypeId, type_name},
     error::Error,
@@ -24,6 +26,11 @@ pub use crate::{EntryKind as What, ListFilter as Which, SagaOutcome as Ended, St
 
 /// A step and its compensation, which are never postponed. [`Step::new`] replaces it.
 #[doc(hidden)]
+#[deprecated(
+    since = "0.1.3",
+    note = "use `Step::new(name, action).undo(undo)`. There, an error with a delay postpones the step, \
+            and an error with a permanent source is a refusal unless you mark it with `after_effect`"
+)]
 pub fn step<T, S, A, U>(name: &str, action: A, undo: U) -> Step<T, S>
 where
     T: 'static,
@@ -43,12 +50,18 @@ where
 
 /// Stands in for a compensation if the step has no effect to undo.
 #[doc(hidden)]
+#[deprecated(since = "0.1.3", note = "use `Step::new` without `undo`")]
 pub fn no_undo<T, S>(_: &mut T, _: &Call<S>) -> Ready<StepResult> {
     ready(Ok(()))
 }
 
 /// The pivot, or a step behind it. [`Forward::new`] replaces it.
 #[doc(hidden)]
+#[deprecated(
+    since = "0.1.3",
+    note = "use `Forward::new`. There, an error with a delay postpones the step, and an error with a \
+            permanent source is a refusal unless you mark it with `after_effect`"
+)]
 pub fn forward<T, S, A>(name: &str, action: A) -> Forward<T, S>
 where
     T: 'static,
@@ -64,6 +77,10 @@ fn type_of<F: 'static>(_: &F) -> TypeId {
 
 /// Any `async fn(&mut T, &Call<S>) -> StepResult`. [`Handler`](crate::Handler) replaces it.
 #[doc(hidden)]
+#[deprecated(
+    since = "0.1.3",
+    note = "use `Handler`, whose functions return a `HandlerResult`"
+)]
 pub trait Action<'a, T: 'static, S: 'static>: Send + Sync + 'static {
     /// The future that the function returns.
     type Future: Future<Output = StepResult> + Send + 'a;

@@ -37,6 +37,12 @@ pub type Seen = InboxStats;
 /// is found while it is displayed. `process` and `process_until` replace these.
 impl Consumer {
     #[doc(hidden)]
+    #[deprecated(
+        since = "0.1.3",
+        note = "use `process`, whose handler returns a `HandlerResult`. It classifies an error by its \
+                sources, not by what it displays"
+    )]
+    #[expect(deprecated, reason = "it forwards to the other old signature")]
     pub async fn run<Fut, E>(&self, handle: impl Fn(Delivery) -> Fut) -> crate::Result<()>
     where
         Fut: Future<Output = Result<(), E>>,
@@ -46,6 +52,11 @@ impl Consumer {
     }
 
     #[doc(hidden)]
+    #[deprecated(
+        since = "0.1.3",
+        note = "use `process_until`, whose handler returns a `HandlerResult`. It classifies an error by its \
+                sources, not by what it displays"
+    )]
     pub async fn run_until<Fut, E>(
         &self,
         stop: impl Future,

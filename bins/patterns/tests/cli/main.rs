@@ -484,7 +484,9 @@ async fn write_dead_letters(directory: &str) -> anyhow::Result<()> {
     };
 
     let refuse = async |order: Delivery| Err(Error::permanent("no\nmailbox")).context(order.id().position.1);
-    Ok(mails.run_until(stop, refuse).await?)
+    #[expect(deprecated, reason = "the old signature is covered, too")]
+    mails.run_until(stop, refuse).await?;
+    Ok(())
 }
 
 fn an_operator_lists_sends_back_and_deletes_dead_letters() {

@@ -1,5 +1,7 @@
 //! The log messages that explain why a message was not sent.
 
+#![expect(deprecated, reason = "these tests also cover `Reaction`")]
+
 use std::{fmt, sync::Arc};
 
 use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result, View};

@@ -1,5 +1,7 @@
 //! Reactions to events: messages that are published in order, and commands that are executed once.
 
+#![expect(deprecated, reason = "these tests also cover `Reaction`")]
+
 use std::{
     collections::HashMap,
     sync::{

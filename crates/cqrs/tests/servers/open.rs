@@ -1,5 +1,7 @@
 //! One read model on every storage, which is chosen by a string alone.
 
+#![expect(deprecated, reason = "these tests also cover `Reaction`")]
+
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},

@@ -1,5 +1,7 @@
 //! A cancel undoes a saga at every step, during a pause and after a crash.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;

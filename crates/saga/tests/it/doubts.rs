@@ -1,5 +1,7 @@
 //! A refusal after a lost response: the earlier call may have had the effect that causes the refusal.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;

@@ -1,5 +1,7 @@
 //! What `?` makes of the errors in a step.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{error, fmt, io, rc::Rc};
 
 use anyhow::anyhow;

@@ -1,5 +1,7 @@
 //! Parallel steps, and sagas inside sagas.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;

@@ -1,5 +1,7 @@
 //! Sagas that a process left unfinished, in any log.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     env,
     sync::{

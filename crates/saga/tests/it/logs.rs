@@ -1,5 +1,7 @@
 //! The log messages that explain why an order is not done.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;

@@ -1,5 +1,7 @@
 //! The simple case, and the consequences of each result of a step.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::time::Duration;
 
 use parking_lot::Mutex;

@@ -1,5 +1,7 @@
 //! A step or compensation that keeps failing waits for an operator.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     sync::{
         Arc,

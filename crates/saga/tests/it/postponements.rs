@@ -1,5 +1,7 @@
 //! How long a saga waits for a service that is busy, and for its deadline.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::time::Duration;
 
 use saga::{

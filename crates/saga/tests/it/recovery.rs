@@ -1,5 +1,7 @@
 //! Unfinished sagas of another process are finished completely, by a single owner, also by another release.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     sync::{
         Arc,

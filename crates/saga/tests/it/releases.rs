@@ -1,5 +1,7 @@
 //! What the conformance cases about releases and crash loops leave out, since no log has a part in it.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{future::pending, sync::Arc, time::Duration};
 
 use saga::{

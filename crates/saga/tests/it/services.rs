@@ -1,6 +1,8 @@
 //! Code that services write and that has to compile, with a log that is chosen at run time: in a spawned
 //! task, and in the handler of a web server. Also the longest possible durations.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{sync::Arc, time::Duration};
 
 use saga::{

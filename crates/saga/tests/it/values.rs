@@ -1,6 +1,8 @@
 //! Values that JSON does not represent exactly: they are rejected only where a saga depends on reading them
 //! back.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use saga::{
     Backoff, Call, Cause, Engine, ErrorKind, Memory, Operator, Saga, SagaOutcome, StepError, StepResult,
     branch, no_undo, parallel, step,

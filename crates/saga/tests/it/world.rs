@@ -1,6 +1,8 @@
 //! Sagas that fail in every way, participants that count their effects, and a process that may end between
 //! any two operations.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     collections::BTreeMap,
     sync::{

@@ -1,7 +1,7 @@
 //! One saga on every storage, which is chosen by a string alone.
 
 use backends::{Backend, Storage, conformance::names_separate};
-use saga::{Engine, Saga, SagaLog, SagaOutcome, StepResult, no_undo, step};
+use saga::{Engine, HandlerResult, Saga, SagaLog, SagaOutcome, Step};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -29,7 +29,7 @@ pub(crate) fn trials() -> Trials {
     suite.into()
 }
 
-async fn greet(name: &mut String, _: &saga::Call<()>) -> StepResult {
+async fn greet(name: &mut String, _: &saga::Call<()>) -> HandlerResult {
     name.insert_str(0, "hello ");
     Ok(())
 }
@@ -41,7 +41,7 @@ async fn names(text: &str) -> Result<(), Failed> {
         let log = saga::open(&backend, name).await?;
         opened.insert(name.to_owned());
         let traces = u64::from(log.load(&"visit".into()).await?.is_some());
-        let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
+        let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
         assert!(matches!(
             engine.execute("visit", "ann".to_owned()).await?,
             SagaOutcome::Completed(_)
@@ -56,7 +56,7 @@ async fn names(text: &str) -> Result<(), Failed> {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => {
             let log = saga::DiskLog::open(disk.clone(), "").await?;
-            let engine = Engine::new(Saga::new([step("greet", greet, no_undo)]), (), log)?;
+            let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
             assert!(matches!(
                 engine.execute("first", "ann".to_owned()).await?,
                 SagaOutcome::Completed(_)
@@ -93,7 +93,7 @@ async fn runs(text: &str) -> Result<(), Failed> {
         let name = name.clone();
 
         async move {
-            let saga = Saga::new([step("greet", greet, no_undo)]);
+            let saga = Saga::new([Step::new("greet", greet)]);
             let engine = Engine::new(saga, (), saga::open(&backend, &name).await?)?;
             engine.execute("first", "ann".to_owned()).await
         }

@@ -1,6 +1,8 @@
 //! What the conformance suite does not cover: effects in transactions of the service, and failures of the
 //! server.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     env,
     io::{BufRead, BufReader, Write as _},

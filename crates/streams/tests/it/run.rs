@@ -1,5 +1,7 @@
 //! The loop of a service, `Consumer::process`, which `Consumer::run` shares.
 
+#![expect(deprecated, reason = "these tests also cover `run` and `run_until`")]
+
 use std::{
     collections::HashMap,
     future::pending,

@@ -127,6 +127,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
         call("run");
         async { Ok::<_, Error>(()) }
     };
+    #[expect(deprecated, reason = "the old signature is covered, too")]
     consumer.run_until(called.notified(), handle).await.unwrap();
 
     let handoff = Handoff::builder().build(Flaky(std::sync::Once::new()), Memory::new("hints"));

@@ -10,7 +10,7 @@ use backends::Disk;
 use bench::ExitStatus;
 use clap::Parser;
 use event_peers::{Error, OnDisk, Spread, rate};
-use saga::{Call, DiskLog, Engine, Memory, Saga, SagaLog, StepResult, step};
+use saga::{Call, DiskLog, Engine, HandlerResult, Memory, Saga, SagaLog, Step};
 use tokio::runtime::Runtime;
 
 mod steno;
@@ -107,16 +107,20 @@ fn turn(args: &Args, runtime: &Runtime, tasks: u64) -> Result<(f64, f64), Error>
     Ok((ours, theirs?))
 }
 
-async fn act(_: &mut u64, _: &Call) -> StepResult {
+async fn act(_: &mut u64, _: &Call) -> HandlerResult {
     Ok(())
 }
 
-async fn undo(_: &mut u64, _: &Call) -> StepResult {
+async fn undo(_: &mut u64, _: &Call) -> HandlerResult {
     Ok(())
 }
 
 async fn ours(log: impl SagaLog, tasks: u64, slot: Duration) -> Result<f64, Error> {
-    let saga = Saga::new([step("a", act, undo), step("b", act, undo), step("c", act, undo)]);
+    let saga = Saga::new([
+        Step::new("a", act).undo(undo),
+        Step::new("b", act).undo(undo),
+        Step::new("c", act).undo(undo),
+    ]);
     let engine = Engine::new(saga, (), log)?;
     rate(tasks, slot, move |id| {
         let engine = engine.clone();

@@ -15,7 +15,7 @@ use clap::Parser;
 use clock::{Clock, PreciseClock};
 use event_peers::{Error, OnDisk, Spread};
 use saga::{
-    Backoff, Call, DiskLog, Engine, Memory, Recovered, Saga, SagaLog, StepError, StepResult, no_undo, step,
+    Backoff, Call, DiskLog, Engine, HandlerError, HandlerResult, Memory, Recovered, Saga, SagaLog, Step,
 };
 use tokio::{runtime::Runtime, sync::Notify};
 
@@ -95,11 +95,11 @@ struct Process {
     sagas: u64,
 }
 
-async fn act(_: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
+async fn act(_: &mut u64, _: &Call<Arc<Process>>) -> HandlerResult {
     Ok(())
 }
 
-async fn hang(_: &mut u64, process: &Call<Arc<Process>>) -> StepResult {
+async fn hang(_: &mut u64, process: &Call<Arc<Process>>) -> HandlerResult {
     if process.is_dying {
         if process.arrived.fetch_add(1, Ordering::Relaxed) + 1 == process.sagas {
             process.all_arrived.notify_one();
@@ -110,25 +110,25 @@ async fn hang(_: &mut u64, process: &Call<Arc<Process>>) -> StepResult {
 }
 
 /// Fails for one saga in a hundred.
-async fn decide(n: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
+async fn decide(n: &mut u64, _: &Call<Arc<Process>>) -> HandlerResult {
     if n.is_multiple_of(100) {
-        Err(StepError::refused("no"))
+        Err(HandlerError::permanent("no"))
     } else {
         Ok(())
     }
 }
 
-async fn fail(_: &mut u64, _: &Call<Arc<Process>>) -> StepResult {
-    Err(StepError::Unknown("no answer".to_owned()))
+async fn fail(_: &mut u64, _: &Call<Arc<Process>>) -> HandlerResult {
+    Err("no answer".into())
 }
 
 /// Creates unfinished sagas and recovers them. Returns the seconds of the recovery, or `None` if a saga did not end as expected.
 fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<Option<f64>, Error> {
     let few = Backoff::times(4).first(Duration::from_millis(50));
     let saga = Saga::new([
-        step("a", act, fail).retry_undo(few),
-        step("b", hang, no_undo),
-        step("c", decide, no_undo),
+        Step::new("a", act).undo(fail).retry_undo(few),
+        Step::new("b", hang),
+        Step::new("c", decide),
     ]);
     let process = Arc::new(Process {
         is_dying: true,

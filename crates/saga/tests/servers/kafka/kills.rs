@@ -1,5 +1,7 @@
 //! A process that is killed while it runs sagas, and another one that finishes them.
 
+#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+
 use std::{
     env, fs, io,
     path::{Path, PathBuf},

@@ -136,7 +136,7 @@ impl<S: Server> Service for Consumers<S> {
 
         let task = tokio::spawn(async move {
             select! {
-                result = consumer.run_until(stopped, |delivery| handle(process.clone(), delivery)) => return result,
+                result = consumer.process_until(stopped, |delivery| handle(process.clone(), delivery)) => return result,
                 _ = killed => {}
             }
             consumer.abandon();
@@ -243,12 +243,14 @@ impl<S: Server> Service for Consumers<S> {
     }
 }
 
-async fn handle(process: Process, delivery: Delivery) -> Result<()> {
+async fn handle(process: Process, delivery: Delivery) -> streams::HandlerResult {
     match process.handle(id(&delivery), Some(delivery.attempt())).await {
         Outcome::Done => Ok(()),
-        Outcome::Failed => Err(Error::transient("the call has failed")),
-        Outcome::Refused => Err(Error::permanent("the record is refused")),
-        Outcome::Deferred(delay) => Err(Error::transient("the service is busy").with_retry_after(delay)),
+        Outcome::Failed => Err(Error::transient("the call has failed").into()),
+        Outcome::Refused => Err(Error::permanent("the record is refused").into()),
+        Outcome::Deferred(delay) => Err(Error::transient("the service is busy")
+            .with_retry_after(delay)
+            .into()),
     }
 }
 
