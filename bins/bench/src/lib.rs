@@ -15,7 +15,7 @@ Examples:
   bench calibrate              measure the overhead of the load runner
   bench noop --duration 1s     run operations that do nothing";
 
-/// Reports: compare runs, or render them as HTML
+/// Compare load test reports, or render them as HTML
 #[derive(Debug, Parser)]
 #[command(name = "bench", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
@@ -25,11 +25,11 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run operations that do nothing, to see the overhead of the load runner
+    /// Run empty operations to show the load runner's overhead
     Noop(Box<NoopArgs>),
     /// Measure the overhead of the load runner on this machine
     Calibrate,
-    /// Compare reports with a test of significance; exit with 4 when B is worse
+    /// Compare reports with a significance test, and exit with code 4 if B is worse
     Compare(CompareArgs),
     /// Render a JSON report as one HTML page
     Render {

@@ -56,7 +56,7 @@ pub(crate) struct FilterArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) folder: Option<PathBuf>,
     /// Compare every kind of filter on the same keys, without a cache; --fail-on applies to each kind,
-    /// --hgrm to that of --filter
+    /// --hgrm only to the --filter kind
     #[arg(long)]
     pub(crate) compare_filters: bool,
 }
@@ -93,7 +93,7 @@ pub(crate) struct FaultArgs {
     /// Latency of the simulated database
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) db_latency: Option<Duration>,
-    /// Fault: leave this share of the rows out of the filter; the check at the end must find it
+    /// Fault: leave this share of the rows out of the filter. The final check must detect it
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     pub(crate) lose_keys: Option<f64>,
 }

@@ -51,7 +51,7 @@ Examples:
   cache-filter --compare-filters --items 10M    all kinds of filters on the same keys
   cache-filter --report out/cache-filter.html   a report as one HTML page with plots";
 
-/// Bloom and other filters in front of a cache
+/// Load test a Bloom filter or a similar filter in front of a cache
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["filter", "bits", "items", "compare-filters", "trace"])))]

@@ -69,7 +69,7 @@ pub(crate) struct FaultArgs {
     /// Serve this share of the loads from a replica that is behind by this time, like 50%:20ms
     #[arg(long, value_name = "SHARE:TIME")]
     pub(crate) replica_lag: Option<ReplicaLag>,
-    /// Evict this many keys a second
+    /// Evict this many keys per second
     #[arg(long, value_name = "N/s", value_parser = parse_rate)]
     pub(crate) evict: Option<f64>,
     /// Lose this share of the invalidations on their way to the cache

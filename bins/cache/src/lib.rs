@@ -57,7 +57,7 @@ Examples:
                                                 rows in PostgreSQL; needs cargo's --features postgres
   cache --report out/cache.html                 a report as one HTML page with plots";
 
-/// Cache-aside without stale entries, in memory or on Redis
+/// Load test cache-aside in memory or on Redis, and check for stale entries
 #[derive(Debug, Parser)]
 #[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["protocol", "capacity", "policy", "ttl", "rows", "trace"])))]

@@ -39,10 +39,11 @@ Examples:
 
 const SCRIPT_HELP: &str = "\
 The simulated service is healthy, slow, healthy, failing, healthy, flapping, recovering and healthy again. Slow calls \
-take 300 to 800 ms. Failing ones are refused at once or time out after 1 s, and a few hang until long after the \
-recovery. Rejected calls are judged, too: a bad call would have been slow or failed, a good one would have succeeded.";
+take 300 to 800 ms. Failing ones return an error at once or time out after 1 s, and a few hang until long \
+after the recovery. Rejected calls are judged, too: a bad call would have been slow or failed, a good one \
+would have succeeded.";
 
-/// Circuit breaker: stops calls to a failing or slow service
+/// Load test a circuit breaker in front of a failing or slow service
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["consecutive", "failures", "window", "open-for", "fleet"])))]

@@ -49,7 +49,7 @@ pub(crate) struct ShopArgs {
     /// After every Nth command on an account, read the account from its read model
     #[arg(long, value_name = "N", default_value = "10k", value_parser = positive)]
     pub(crate) read_back: u64,
-    /// Fault: let the read model of accounts skip its Nth event; the check at the end must find it
+    /// Fault: let the read model of accounts skip its Nth event. The final check must detect it
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) skip_event: Option<u64>,
 }

@@ -41,7 +41,7 @@ Examples:
   cqrs --rate 100k --arrivals poisson    latency at a given load
   cqrs --report out/cqrs.html            a report as one HTML page with plots";
 
-/// Event sourcing and CQRS: an event store and read models
+/// Load test event sourcing and CQRS with an event store and read models
 #[derive(Debug, Parser)]
 #[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]

@@ -41,7 +41,7 @@ const BACKENDS: [&str; 6] = [
 
 const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 
-/// Hinted handoff: stores requests while a service is down
+/// Load test hinted handoff, which stores requests while a service is down
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "hinted-handoff",
@@ -74,7 +74,7 @@ pub struct Args {
     /// stored and replayed
     #[arg(long, conflicts_with_all = ["outages", "outage", "kill"])]
     pub(crate) all_hints: bool,
-    /// End the process by SIGKILL halfway, and continue with what is on disk
+    /// Kill the process with SIGKILL halfway, and resume from the data on disk
     #[arg(long, conflicts_with = "duration")]
     pub(crate) kill: bool,
     /// Bits per request in the Bloom filter that finds duplicates

@@ -13,7 +13,7 @@ use crate::payload;
 
 const EXAMPLES: &str = "\
 Examples:
-  leaky-bucket                                 100k publishers send bursts; 100k entries a second depart
+  leaky-bucket                                 100k publishers send bursts; 100k records per second depart
   leaky-bucket --publishers 10M --burst 1 --rate 1M
                                                ten million publishers
   leaky-bucket --rate 20 --publishers 50       a low rate
@@ -37,7 +37,7 @@ const MAX_PUBLISHERS: u64 = 100_000_000;
 const MAX_FLOOD: u64 = MAX_PUBLISHERS;
 const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 
-/// Traffic shaping: bursts go in, a constant rate comes out
+/// Load test a traffic shaper that smooths bursts to a constant rate
 #[derive(Clone, Debug, Parser)]
 #[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["publishers", "burst", "rate", "consumers"])))]
@@ -60,7 +60,7 @@ pub struct Args {
     /// Entries in a burst
     #[arg(long, default_value = "4", value_name = "N", value_parser = positive)]
     pub(crate) burst: u64,
-    /// Departures a second over all consumers [default: 100k in memory, else 20k]
+    /// Departures per second over all consumers [default: 100k in memory, else 20k]
     #[arg(long, value_name = "PER_SECOND", value_parser = positive)]
     pub(crate) rate: Option<u64>,
     /// Number of consumers, which share the rate

@@ -51,7 +51,7 @@ pub(crate) struct ChannelArgs {
     /// Enable Web Push, with this contact address for push services, like mailto:admin@example.com
     #[arg(long, value_name = "CONTACT")]
     push: Option<String>,
-    /// Allow another push service beside those of the major browsers
+    /// Allow a push service in addition to the major browsers' own
     #[arg(long, value_name = "ORIGIN", requires = "push")]
     push_service: Vec<String>,
     /// Rate limit for the server of a channel, like 'email 100/s'

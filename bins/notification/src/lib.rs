@@ -23,7 +23,7 @@ Examples:
   notification bench                               10M notifications to three channels, while recipients opt out and in
   notification bench --help                        other loads: urgent ones ahead of a backlog, reminders, failures";
 
-/// Notification service: e-mail, SMS, push; retries, opt-outs
+/// Run or load test a notification service for email, SMS and push
 #[derive(Debug, Parser)]
 #[command(name = "notification", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
@@ -33,9 +33,9 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the service, with an HTTP interface and a live page
+    /// Run the service with an HTTP API and a live dashboard
     Serve(Box<serve::ServeArgs>),
-    /// Run a load test, and check that each recipient got what was sent and nothing after an opt-out
+    /// Run a load test, and check that notifications are delivered and opt-outs are honored
     Bench(Box<drive::BenchArgs>),
 }
 

@@ -48,7 +48,7 @@ use results::Results;
 
 pub(crate) fn command(name: &'static str) -> Command {
     Args::augment_args(Command::new(name))
-        .about("Compare the algorithms and backends of a pattern on this machine, in one table")
+        .about("Benchmark a pattern's algorithms and backends side by side")
         .after_help(args::help())
         // A replay has no runs that these flags could shape.
         .mut_arg("trace", |trace| {

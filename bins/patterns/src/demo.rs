@@ -16,7 +16,7 @@ use crate::child::{POLL_INTERVAL, Runner};
 
 const EXAMPLES: &str = "\
 Examples:
-  patterns demo            takes about half a minute
+  patterns demo            takes about 30 seconds
   patterns demo --short    takes some seconds
 
 ";
@@ -65,7 +65,7 @@ pub(crate) fn command(name: &'static str) -> Command {
         .help("Do a tenth of the work");
 
     Command::new(name)
-        .about("Four patterns at work, in half a minute: start here")
+        .about("Run a 30-second demo of four patterns (start here)")
         .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
         .arg(short)
 }

@@ -15,7 +15,7 @@ pub(crate) fn command(name: &'static str) -> Command {
         .value_parser(value_parser!(PathBuf));
 
     Command::new(name)
-        .about("Write completions for shells and manual pages into a directory")
+        .about("Write shell completions and man pages to a directory")
         .arg(directory)
         .hide(true)
 }

@@ -18,7 +18,7 @@ const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
 
 pub(crate) fn command(name: &'static str) -> Command {
     Command::new(name)
-        .about("Ask a service whether it is healthy; for health checks of containers")
+        .about("Check whether a service is healthy, for example from a container")
         .after_help(format!(
             "Examples:\n  patterns {name}                                 the service on this machine answers\n  \
              patterns {name} http://127.0.0.1:8090/readyz    it and its storage can answer requests\n\n{}",

@@ -26,10 +26,10 @@ const STREAMS: &str = "streams";
 
 const EXAMPLES: &str = "\
 Examples:
-  patterns demo                          four patterns at work, in half a minute; no server needed
-  patterns compare rate-limiter          which algorithm to choose, and what it costs
-  patterns rate-limiter --requests 1M    a run of the rate limiter, with its report
-  patterns cache --help                  all flags of a command, with examples
+  patterns demo                          a 30-second demo that needs no server
+  patterns compare rate-limiter          compare the rate limiting algorithms
+  patterns rate-limiter --requests 1M    load test the rate limiter and print a report
+  patterns cache --help                  show all flags of a command, with examples
 
 ";
 
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
 fn command() -> Command {
     Command::new("patterns")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("Distributed-system patterns under load: each command runs one, and checks its guarantees")
+        .about("Run distributed-system patterns under load and check their guarantees")
         .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
         .subcommand(demo::command(DEMO))
         .subcommand(compare::command(COMPARE))

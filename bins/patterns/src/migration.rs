@@ -62,7 +62,7 @@ pub(crate) fn command(name: &'static str) -> Command {
         .help("Schema of the tables: lower-case letters, digits and _");
 
     Command::new(name)
-        .about("Print the SQL that creates the tables of patterns in PostgreSQL")
+        .about("Print the SQL migration that creates the PostgreSQL tables")
         .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
         .arg(patterns)
         .arg(schema)

@@ -23,7 +23,7 @@ Examples:
   patterns streams --backend redis://127.0.0.1 groups orders                    groups, their lag and their consumers
   patterns streams --backend redis://127.0.0.1 dead orders                      dead letters, with origin and reason
   patterns streams --backend redis://127.0.0.1 redrive orders --id 3/1700-0     sends one back to the group that failed
-  patterns streams --backend ./data redrive orders --group mails                sends back those of a group
+  patterns streams --backend ./data redrive orders --group mails                redelivers one group's letters
   patterns streams --backend ./data drop orders --all                           deletes all
   patterns streams --backend ./data blocked orders --group mails                keys that wait for a retry
   patterns streams --backend ./data hurry orders --group mails --key ann        retries one now
@@ -49,7 +49,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the groups of a stream, with their lag and their consumers
+    /// List a stream's consumer groups with their lag and consumers
     Groups {
         /// Name of the stream
         stream: String,
@@ -59,7 +59,7 @@ enum Action {
         json: bool,
     },
 
-    /// List dead letters, and leave them where they are
+    /// List dead letters without removing them
     Dead {
         #[command(flatten)]
         selection: Selection,
@@ -73,13 +73,13 @@ enum Action {
         json: bool,
     },
 
-    /// Send dead letters back, each to the group that gave it up
+    /// Redeliver each dead letter to the group that failed to process it
     Redrive(Change),
 
     /// Delete dead letters
     Drop(Change),
 
-    /// List the keys whose oldest record waits for a retry in a group
+    /// List a group's keys that are blocked by a record waiting for a retry
     Blocked {
         /// Name of the stream
         stream: String,
@@ -97,10 +97,10 @@ enum Action {
         json: bool,
     },
 
-    /// End the pause of a blocked key, so that its next attempt starts now
+    /// Retry a blocked key now, skipping the rest of its backoff
     Hurry(KeyInGroup),
 
-    /// Discard the records of a key that a group has not handled, without dead letters
+    /// Discard a key's unprocessed records for a group, without creating dead letters
     DropKey(KeyInGroup),
 }
 
@@ -156,7 +156,7 @@ struct Change {
 
 pub(crate) fn command(name: &'static str) -> Command {
     Arguments::augment_args(Command::new(name))
-        .about("Show the groups of a stream; manage its dead letters and blocked keys")
+        .about("List consumer groups, and manage dead letters and blocked keys")
         .after_help(format!("{EXAMPLES}{}", ExitStatus::HELP))
 }
 

@@ -59,7 +59,7 @@ pub(crate) struct FaultArgs {
     /// Let the first subscriber read one message and then nothing for this long
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) stall_subscriber: Option<Duration>,
-    /// Fault: let the first subscriber discard its Nth message; the check at the end must find it
+    /// Fault: let the first subscriber discard its Nth message. The final check must detect it
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
     pub(crate) lose_message: Option<usize>,
 }

@@ -35,7 +35,7 @@ Examples:
   pubsub --backend redis-cluster --batch 64 --publishers 8
                                           over a cluster, 64 messages in a round trip
   pubsub --backend kafka --batch 1000     over Apache Kafka; needs cargo's --features kafka
-  pubsub --rate 100k --arrivals poisson   latency at 100k messages a second
+  pubsub --rate 100k --arrivals poisson   latency at 100k messages per second
   pubsub --report out/pubsub.html         a report as one HTML page with plots";
 
 const TIMES: &str = "\
@@ -46,7 +46,7 @@ Times:
   delivery    from the call to when a subscriber has the message
   end to end  from when the message was due to when a subscriber has it; in an open loop only";
 
-/// Publish/subscribe with wildcards and queue groups
+/// Load test publish/subscribe with wildcards and queue groups
 #[derive(Clone, Debug, Parser)]
 #[command(name = "pubsub", version, after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["subscribers", "patterns", "overflow", "rate"])))]

@@ -52,7 +52,7 @@ Examples:
   rate-limiter --report out/rate-limiter.html   a report as one HTML page with plots
   rate-limiter --virtual-time --seed 7          a simulated clock: the same outcome each time";
 
-/// Rate limiter: token bucket, GCRA, leaky bucket, windows
+/// Load test a rate limiter (token bucket, GCRA, leaky bucket, windows)
 #[derive(Clone, Debug, Parser)]
 #[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]

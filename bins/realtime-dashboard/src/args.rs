@@ -31,7 +31,7 @@ Times:
   to open page  from the previous read of the board until a page has the next one, so no update took longer;
                 on Kafka, updates are on their way to the board before that";
 
-/// Real-time leaderboard of millions, with a live page
+/// Run or load test a real-time leaderboard
 #[derive(Debug, Parser)]
 #[command(name = "realtime-dashboard", version, args_conflicts_with_subcommands = true, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["participants", "k"])))]
@@ -83,7 +83,7 @@ pub struct Args {
 pub(crate) enum Command {
     /// Run the leaderboard service until Ctrl-C
     Serve(ServeArgs),
-    /// Report points to a running service at full speed, and check that each counts once
+    /// Send points to a running service at full speed, and check that each is counted once
     #[command(alias = "load")]
     Bench(Box<BenchArgs>),
 }

@@ -24,7 +24,7 @@ pub(crate) struct ShopArgs {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
-    /// Share of the orders whose last step is refused, so that payment and stock are compensated
+    /// Share of the orders whose last step is rejected, so that payment and stock are compensated
     #[arg(long, default_value = "5%", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) refused: f64,
     /// Share of the responses that are lost after the step has taken effect
@@ -33,7 +33,7 @@ pub(crate) struct FaultArgs {
     /// Share of the orders that are cancelled while they run
     #[arg(long, default_value = "1%", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) cancelled: f64,
-    /// Share of the orders whose last step is refused and whose refund fails every time
+    /// Share of the orders whose last step is rejected and whose refund fails every time
     #[arg(long, default_value = "0", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) stuck: f64,
     /// Crash the coordinator after this many writes to its log, and let another one take over

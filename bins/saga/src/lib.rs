@@ -27,7 +27,7 @@ use operator_commands::Command;
 
 const EXAMPLES: &str = "\
 Examples:
-  saga                                     10M orders in memory; some are refused, some responses are lost
+  saga                                     10M orders in memory; some are rejected, some responses are lost
   saga --crash-every 100k                  the coordinator crashes now and then, and another takes over
   saga --folder out/shop --requests 100k --concurrency 256
                                            on disk: stop it with kill -9, then run it again
@@ -43,7 +43,7 @@ Examples:
                                            the same in ScyllaDB or Cassandra
   saga --report out/saga.html              an HTML page with plots and the timeline of a saga";
 
-/// Sagas: distributed transactions with compensation
+/// Load test sagas (transactions with compensation), or manage stored sagas
 #[derive(Clone, Debug, Parser)]
 #[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]

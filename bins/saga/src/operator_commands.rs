@@ -28,7 +28,7 @@ pub(crate) const LOG: &str = "orders";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the sagas in a directory, or on a server
+    /// List the sagas in a directory or on a server
     List {
         #[command(flatten)]
         log: LogArgs,
@@ -46,14 +46,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         log: LogArgs,
     },
-    /// Try the parked step of a saga again at the next recovery
+    /// Retry a saga's parked step at the next recovery
     Retry {
         /// Id of the saga
         id: String,
         #[command(flatten)]
         log: LogArgs,
     },
-    /// State that the parked step of a saga had no effect: the steps before it are compensated
+    /// Mark a parked step as having had no effect, and compensate the earlier steps
     Refuse {
         /// Id of the saga
         id: String,
@@ -66,7 +66,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         log: LogArgs,
     },
-    /// Give up a saga that is parked before its pivot: that step and those before it are compensated
+    /// Abort a saga parked before its pivot, and compensate the parked and earlier steps
     Undo {
         /// Id of the saga
         id: String,
@@ -76,7 +76,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         log: LogArgs,
     },
-    /// Park a saga that no process runs any more, to settle it by hand
+    /// Park a saga that no process is running, so that you can resolve it manually
     Park {
         /// Id of the saga
         id: String,
@@ -86,7 +86,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         log: LogArgs,
     },
-    /// Mark the parked step of a saga as done by hand
+    /// Mark a saga's parked step as completed manually
     Resolve {
         /// Id of the saga
         id: String,

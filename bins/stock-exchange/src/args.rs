@@ -42,7 +42,7 @@ Examples of load runs, which need no service:
                                              the engine stops, and is restored from its journal
   stock-exchange --rate 50k --duration 20s   latency at a given load";
 
-/// Stock exchange: a service with a live page, and load runs of its engine
+/// Run a stock exchange, or load test its matching engine
 #[derive(Debug, Parser)]
 #[command(name = "stock-exchange", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]

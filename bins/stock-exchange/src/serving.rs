@@ -17,7 +17,7 @@ use crate::symbols::Symbols;
 #[command(mut_args(bench::in_summary(&["symbols", "cash", "shares", "public-url"])))]
 pub(crate) struct Args {
     /// Symbols to trade, separated by commas, or their number; new ones are added to an existing exchange
-    /// [default: 8, or those of the journal]
+    /// [default: 8, or the journal's symbols]
     #[arg(long, value_name = "NAMES|N")]
     symbols: Option<Symbols>,
     /// Cash that each trader begins with, in ticks, of which the page shows 100 as 1.00 [default:

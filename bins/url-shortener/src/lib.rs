@@ -52,7 +52,7 @@ Examples:
   url-shortener bench --data out/bench --requests 100k --concurrency 256
                                                links on disk, which survive kill -9";
 
-/// URL shortener: a web service, and its load test
+/// Run or load test a URL shortener
 #[derive(Debug, Parser)]
 #[command(name = "url-shortener", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
@@ -64,14 +64,14 @@ pub struct Args {
 enum Command {
     /// Run the service until Ctrl-C
     Serve(serving::Args),
-    /// Create the links in a CSV file of YOURLS, shlink, kutt, Bitly or this service, or in any other with a
-    /// column of URLs
+    /// Import links from a CSV export of YOURLS, shlink, kutt, Bitly or this service, or from any CSV file
+    /// with a URL column
     Import(transfer::ImportArgs),
     /// Write all links as CSV to standard output
     Export(transfer::ExportArgs),
-    /// Give all links of one owner, or those without an owner, to another
+    /// Transfer one owner's links, or all links without an owner, to another owner
     Reassign(transfer::ReassignArgs),
-    /// Create links and follow them at full speed, and check each
+    /// Create and follow links at full speed, and check every redirect
     Bench(driving::Args),
 }
 

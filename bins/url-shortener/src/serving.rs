@@ -31,10 +31,10 @@ pub(crate) struct Args {
     /// Quota of new links per owner; without tokens, per client address
     #[arg(long, value_name = "QUOTA", default_value = "600/min")]
     create_quota: Quota,
-    /// Quota of unknown codes per client address; requests beyond it are refused
+    /// Quota of unknown codes per client address. Further requests are rejected
     #[arg(long, value_name = "QUOTA", default_value = "60/min")]
     guess_quota: Quota,
-    /// Refuse links to this host; may be repeated
+    /// Reject links to this host (can be repeated)
     #[arg(long, value_name = "HOST")]
     refuse_host: Vec<String>,
     /// Status code of redirects; browsers may cache 301 and 308

@@ -49,7 +49,7 @@ pub struct RunArgs {
     /// Time every Nth operation only
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
-    /// Start this many operations a second, whether or not earlier ones have ended (an open loop); a batch is
+    /// Start this many operations per second, even if earlier ones are still running (open loop). A batch is
     /// one operation, and latency counts from when it was due
     #[arg(long, value_name = "PER_SECOND", value_parser = parse_rate)]
     pub rate: Option<f64>,
@@ -65,7 +65,7 @@ pub struct RunArgs {
     /// Exit with 5 unless this share of the operations starts within 10 ms of when it is due
     #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "0.99", value_parser = parse_share, requires = "rate", conflicts_with = "virtual_time")]
     pub hold_rate: Option<f64>,
-    /// Use a simulated clock and run operations one by one, at --rate or 10M a second: the same seed gives
+    /// Use a simulated clock and run operations one by one, at --rate or 10M per second. The same seed gives
     /// the same outcomes
     #[arg(long)]
     pub virtual_time: bool,

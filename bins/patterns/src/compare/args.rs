@@ -99,7 +99,7 @@ pub(super) struct Args {
     #[arg(long)]
     pub(super) quiet: bool,
 
-    /// Flags of the pattern's own command, for every run; they replace those of the workload
+    /// Flags of the pattern's own command, for every run. They override the workload's flags
     #[arg(value_name = "FLAGS", last = true)]
     pub(super) flags: Vec<String>,
 

@@ -70,7 +70,7 @@ impl Service {
                 "Storage for data: memory:, or the URL of a server, like {}; @FILE and env:NAME read it from a file or a variable",
                 self.example_urls().join(" or ")
             ),
-            "backend" => "memory: keeps nothing after the end of the process".to_owned(),
+            "backend" => "memory: all data is lost when the process exits".to_owned(),
             "name" if has_servers => {
                 format!("Name of this service's data on a server [default: {}]", self.name)
             }
