@@ -36,20 +36,39 @@ pub(crate) fn run<T>(steps: &[Step<T>], value: &mut T) -> Result<(), Failure> {
     Ok(())
 }
 
-fn main() {
-    for failure in [Failure::Refused, Failure::Unknown] {
-        let reserve = Step {
-            action: |_| {
-                println!("reserve a seat");
-                Ok(())
-            },
-            undo: |_| println!("release the seat"),
-        };
-        let charge = Step {
-            action: |answer_of_bank: &mut Failure| Err(*answer_of_bank),
-            undo: |_| println!("refund the payment, if there was one"),
-        };
+const RESERVE_SEAT: Step<Vec<&str>> = Step {
+    action: |history| {
+        history.push("reserve a seat");
+        Ok(())
+    },
+    undo: |history| history.push("release the seat"),
+};
 
-        println!("{:?}\n", run(&[reserve, charge], &mut { failure }));
+const DECLINED_PAYMENT: Step<Vec<&str>> = Step {
+    action: |history| {
+        history.push("charge the card: declined");
+        Err(Failure::Refused)
+    },
+    undo: refund,
+};
+
+const TIMED_OUT_PAYMENT: Step<Vec<&str>> = Step {
+    action: |history| {
+        history.push("charge the card: no answer");
+        Err(Failure::Unknown)
+    },
+    undo: refund,
+};
+
+fn refund(history: &mut Vec<&str>) {
+    history.push("refund the payment, if there was one");
+}
+
+fn main() {
+    // Both bookings release the seat. Only the second needs a refund, because the card may have been charged.
+    for payment in [DECLINED_PAYMENT, TIMED_OUT_PAYMENT] {
+        let mut history = Vec::new();
+        let result = run(&[RESERVE_SEAT, payment], &mut history);
+        println!("{result:?} after {history:#?}");
     }
 }

@@ -1,13 +1,14 @@
 //! The textbook form in `examples/` has the same hits as a cache.
 //!
 //! Eviction and expiry are compared apart: a store releases expired entries early, which leaves room that the
-//! textbook form lacks. Each load returns the number of its read, so equal values mean equal hits.
+//! textbook form lacks. Before each read, its row is set to the number of the read without an invalidation,
+//! so equal values mean equal hits.
 
 use std::time::Duration;
 
 use cache::{Fill, ManualClock, Memory, Policy, SimpleCache, Version};
 use testkit::SplitMix64;
-use textbook_cache_aside::Lru;
+use textbook_cache_aside::{Database, Lru};
 
 #[path = "../../examples/textbook_cache_aside.rs"]
 #[expect(dead_code, reason = "its `main`")]
@@ -19,6 +20,7 @@ fn lru_evicts_as_its_textbook_form() {
         let mut random = SplitMix64(seed);
         let capacity = random.of(&[1, 4, 12]);
         let mut textbook = Lru::new(capacity, 60);
+        let mut database = Database::new();
 
         let builder = Memory::builder()
             .max_capacity(capacity)
@@ -28,6 +30,7 @@ fn lru_evicts_as_its_textbook_form() {
 
         for read in 0..500 {
             let key = random.below(16);
+            database.insert(key, read);
             let cached = store.get_now(&key).and_then(|entry| entry.value);
             if cached.is_none() {
                 let fill = Fill {
@@ -41,7 +44,7 @@ fn lru_evicts_as_its_textbook_form() {
             }
 
             assert_eq!(
-                textbook.get_with(key, 0, || read),
+                textbook_cache_aside::read(&mut textbook, &database, key, 0),
                 cached.unwrap_or(read),
                 "seed {seed}"
             );
@@ -55,6 +58,7 @@ async fn entries_expire_and_are_invalidated_as_in_the_textbook_form() {
         let mut random = SplitMix64(seed);
         let lifetime = random.of(&[1, 10, 60]);
         let mut textbook = Lru::new(100, lifetime);
+        let mut database = Database::new();
 
         let clock = ManualClock::new();
         let builder = SimpleCache::builder().time_to_live(Duration::from_secs(lifetime));
@@ -67,14 +71,15 @@ async fn entries_expire_and_are_invalidated_as_in_the_textbook_form() {
             now += pause;
 
             let key = random.below(6);
+            database.insert(key, read);
             if random.below(10) == 0 {
-                textbook.remove(key);
+                textbook_cache_aside::write(&mut textbook, &mut database, key, read);
                 real.invalidate(&key).await.unwrap();
             }
 
             let value = real.get_or_insert_with(&key, async { read }).await;
             assert_eq!(
-                textbook.get_with(key, now, || read),
+                textbook_cache_aside::read(&mut textbook, &database, key, now),
                 value,
                 "seed {seed}, read {read}"
             );

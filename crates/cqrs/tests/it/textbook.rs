@@ -1,14 +1,21 @@
-//! The textbook form in `examples/` has the same events, balances and read model as aggregates and a view.
+//! The textbook form in `examples/` has the same events, balances, conflicts and read model as aggregates,
+//! a store and a view.
 
 use std::time::Duration;
 
-use cqrs::{Aggregate, Aggregates, CommandError, EventError, Kind, Memory, Projection, Recorded, View};
+use cqrs::{
+    Aggregate, Aggregates, AppendError, CommandError, EventError, EventStore, Kind, Memory, NewEvents,
+    Projection, Recorded, StreamId, View,
+};
 use testkit::SplitMix64;
-use textbook_account::{Command, Event, Log};
+use textbook_account::{Command, Event, Log, append, decide, load};
 
 #[path = "../../examples/textbook_account.rs"]
 #[expect(dead_code, reason = "its `main`")]
 mod textbook_account;
+
+const NAMES: [&str; 3] = ["ann", "bob", "cid"];
+const MINUTE: Duration = Duration::from_secs(60);
 
 impl cqrs::Event for Event {
     fn kind(&self) -> Kind {
@@ -71,8 +78,6 @@ impl Projection for Turnover {
 
 #[tokio::test(start_paused = true)]
 async fn accounts_behave_as_their_textbook_form() {
-    const NAMES: [&str; 3] = ["ann", "bob", "cid"];
-
     for seed in 0..5 {
         let mut random = SplitMix64(seed);
         let mut log = Log::new();
@@ -84,9 +89,12 @@ async fn accounts_behave_as_their_textbook_form() {
             let cents = random.below(10);
             let command = random.of(&[Command::Deposit(cents), Command::Withdraw(2 * cents)]);
 
-            let textbook = textbook_account::execute(&mut log, name, command);
-            match (accounts.execute(name, command).await, textbook) {
-                (Ok(done), Ok(event)) => assert_eq!(done.events, [event]),
+            let account = load(&log, name);
+            match (accounts.execute(name, command).await, decide(account, command)) {
+                (Ok(done), Ok(event)) => {
+                    assert_eq!(done.events, [event]);
+                    append(&mut log, name, account.version, event).unwrap();
+                }
                 (Err(CommandError::Refused(real)), Err(reason)) => assert_eq!(real, reason),
                 different => panic!("seed {seed}: {different:?}"),
             }
@@ -97,11 +105,64 @@ async fn accounts_behave_as_their_textbook_form() {
         let reloaded = Aggregates::<Account>::new(&store);
         for name in NAMES {
             let current = reloaded.current(name).await.unwrap();
-            assert_eq!(current.state.0, textbook_account::balance(&log, name));
+            let account = load(&log, name);
+            assert_eq!(
+                (current.state.0, current.version),
+                (account.balance, account.version)
+            );
         }
 
+        let mut turnover = textbook_account::Turnover::default();
+        turnover.catch_up(&log);
         let view = View::follow(&store, Turnover(0));
-        view.ready(Duration::from_secs(60)).await.unwrap();
-        assert_eq!(view.read(|turnover| turnover.0), textbook_account::turnover(&log));
+        view.ready(MINUTE).await.unwrap();
+        assert_eq!(view.read(|real| real.0), turnover.cents);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_conflict_and_a_view_follows_as_in_the_textbook_form() {
+    for seed in 0..5 {
+        let mut random = SplitMix64(seed);
+        let mut log = Log::new();
+        let mut turnover = textbook_account::Turnover::default();
+        let store = Memory::new();
+        let view = View::follow(&store, Turnover(0));
+
+        for step in 0..200 {
+            let name = random.of(&NAMES);
+            let version = load(&log, name).version;
+            let expected = random.of(&[version, version, version.saturating_sub(1), version + 1]);
+            let event = Event::Deposited(1 + random.below(10));
+
+            let textbook = append(&mut log, name, expected, event);
+            assert_eq!(textbook.is_ok(), expected == version, "seed {seed}, step {step}");
+
+            let stream = StreamId::new(Account::CATEGORY, name).unwrap();
+            let mut events = NewEvents::new();
+            events.add(&[event], None).unwrap();
+            let appended = match (store.append(&stream, expected, &events).await, textbook) {
+                (Ok(appended), Ok(())) => appended,
+                (Err(AppendError::Conflict { .. }), Err(_)) => continue,
+                different => panic!("seed {seed}, step {step}: {different:?}"),
+            };
+            assert_eq!(appended.version, load(&log, name).version);
+
+            // The textbook model catches up only now and then, so it reads several events at once.
+            let real = view
+                .read_after(appended.position, MINUTE, |real| real.0)
+                .await
+                .unwrap();
+            if random.below(3) == 0 {
+                turnover.catch_up(&log);
+                assert_eq!(turnover.cents, real, "seed {seed}, step {step}");
+            }
+        }
+
+        assert!(
+            (50..150).contains(&log.len()),
+            "seed {seed}: {} of 200 appends succeeded",
+            log.len()
+        );
     }
 }
