@@ -2,6 +2,6 @@ patterns compare rate-limiter --only token-bucket --backend memory,redis,redis-c
 patterns leaderboard --requests 1k --participants 100
 cp -r README.md docs "$out"
 scripts/tables --root "$out" "$out/a.json"
-grep -q '^| rate-limiter | Redis Cluster | 5,' "$out/docs/performance.md"
+grep -Eq '^limiter,redis-cluster,([0-9]+,){3}5[0-9]{3},1,' "$out/docs/figures/runs.csv"
 # The committed table of the peers is that of its data.
 cmp docs/figures/peers.svg "$out/docs/figures/peers.svg"

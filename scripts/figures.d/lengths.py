@@ -9,8 +9,11 @@ from series import FULL_SCALE, Series
 PROBE = ["--duration", "1s", "--warmup", "1s", "--rounds", "1"]
 
 # As multiples of `Effort.seconds`: the longest run at full scale, and the longest run that is repeated.
-LONGEST_FULL_SCALE = 6
-LONGEST_REPEATED = 2
+LONGEST_FULL_SCALE = 4
+LONGEST_REPEATED = 1 / 3
+
+# These servers run on a JVM, which needs time to compile their code.
+SLOW_STARTERS = ("kafka", "scylla")
 
 
 class Effort(NamedTuple):
@@ -36,6 +39,6 @@ def length_flags(series: Series, backend: str, per_s: float, effort: Effort) -> 
     else:
         length = ["--duration", f"{effort.seconds}s"]
 
-    warmup_s = 1 if backend == "memory" else math.ceil(effort.seconds / 3)
+    warmup_s = math.ceil(effort.seconds / 3) if backend in SLOW_STARTERS else 1
     rounds = effort.rounds if requests / per_s < LONGEST_REPEATED * effort.seconds else 1
     return [*length, "--warmup", f"{warmup_s}s", "--rounds", str(rounds)]

@@ -36,8 +36,8 @@ SERIES = [
     Series("limiter", "rate-limiter", "rate-limit decisions, 100k keys", (*CACHES, *DATABASES), "token-bucket"),
     Series("leases", "rate-limiter", "rate-limit decisions from leases of 1,000 permits, 16 keys", (*REDIS, *DATABASES), "token-bucket",
            "--quota 1M/s --keys 16 --lease 1000"),
-    Series("breaker", "circuit-breaker", "calls that a circuit passed or rejected", ("memory",), "combined", requests_per_unit=1),
-    Series("cache", "cache", "cached reads and writes; a simulated database takes 2 ms", CACHES, "lease"),
+    Series("breaker", "circuit-breaker", "calls through a circuit breaker, including rejected ones", ("memory",), "combined", requests_per_unit=1),
+    Series("cache", "cache", "cached reads and writes of a simulated database (2 ms per call)", CACHES, "lease"),
     Series("cached-database", "cache", "reads and writes of a database, cached in Redis", DATABASES, "database"),
     Series("database", "cache", "reads and writes of a database, without a cache", DATABASES, "database-alone"),
     Series("filter", "cache-filter", "look-ups in a cache, 90 % absent, behind a Bloom filter", CACHES, "bloom"),
@@ -46,12 +46,12 @@ SERIES = [
            "bloom-database"),
     Series("unfiltered-database", "cache-filter", "look-ups in Redis and a database, 90 % absent, without a filter", ("scylla",), "none"),
     Series("pubsub", "pubsub", "messages delivered to a subscriber", BROKERS),
-    Series("leaderboard", "realtime-dashboard", "scores applied to a leaderboard that is recounted all along", BROKERS),
-    Series("exchange", "stock-exchange", "orders answered; the backend carries them in bundles", BROKERS),
-    Series("bucket", "leaky-bucket", "entries that left a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
+    Series("leaderboard", "realtime-dashboard", "leaderboard updates, with continuous recounts", BROKERS),
+    Series("exchange", "stock-exchange", "orders answered (batched on the backend)", BROKERS),
+    Series("bucket", "leaky-bucket", "records consumed through a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
     Series("hints", "hinted-handoff", "hints stored and replayed", ("disk", *REDIS, "kafka", "postgres"), stores=True),
     Series("saga", "saga", "sagas finished or compensated", (*STORES, "kafka"), stores=True),
-    Series("cqrs", "cqrs", "commands stored and projected, or refused", STORES, stores=True),
+    Series("cqrs", "cqrs", "commands stored and projected, or rejected", STORES, stores=True),
     Series("links", "url-shortener", "short links created", STORES, stores=True),
     Series("redirects", "url-shortener", "short links followed, without a cache", STORES, flags="--work resolve --no-cache --links 10k",
            stores=True, preloads_requests=True),
@@ -64,6 +64,11 @@ COMPARISONS = {
         "rate-limiter --only token-bucket,sliding-window-log --backend redis,redis-cluster --masters 10 --requests 10M --rounds 1",
     "large-filter": "cache-filter --only bloom,rfilter,none --backend redis --requests 10M --rounds 1 -- --items 31M --memory 95MB",
 }
+
+
+def cpu_of(result: dict[str, Any]) -> str:
+    """`result` is the JSON of `patterns compare`."""
+    return f"{result['machine']['cpus']} CPUs ({result['machine']['cpu']})"
 
 
 def why_unpublished(pattern: str, row: dict[str, Any]) -> str | None:

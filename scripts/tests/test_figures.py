@@ -14,7 +14,7 @@ from machine import ROOT
 from test_systems import script_module
 
 # Stands in for `patterns compare`. It logs its arguments, and fails on Redis while the file `broken` exists.
-# While `flaky` exists, a few requests fail.
+# While `flaky` exists, a few requests fail. While `moved` exists, it runs on another CPU.
 PATTERNS = """\
 import json, pathlib, sys
 work = pathlib.Path(__file__).parent.parent
@@ -24,22 +24,26 @@ if "redis" in sys.argv and (work / "broken").exists():
     sys.exit("the server is full")
 completed = {"count": 500, "per_s": 500, "failure_rate": 0.002 if (work / "flaky").exists() else 0}
 row = {"outcome": "held", "figures": {"count": 500, "unit": "sagas", "error_rate": 0, "completed": completed}}
-pathlib.Path(sys.argv[sys.argv.index("--json") + 1]).write_text(json.dumps({"comparisons": [{"rows": [row], "left_out": []}]}))
+machine = {"cpus": 2, "cpu": "another" if (work / "moved").exists() else "first"}
+pathlib.Path(sys.argv[sys.argv.index("--json") + 1]).write_text(json.dumps({"machine": machine, "comparisons": [{"rows": [row], "left_out": []}]}))
 """
 
 
-def flags(name: str, per_s: float) -> str:
+def flags(name: str, per_s: float, backend: str = "redis") -> str:
     lengths = script_module("lengths")
     series = next(series for series in script_module("series").SERIES if series.name == name)
-    return " ".join(lengths.length_flags(series, "redis", per_s, lengths.Effort()))
+    return " ".join(lengths.length_flags(series, backend, per_s, lengths.Effort()))
 
 
 class Lengths(unittest.TestCase):
-    def test_a_cell_has_10m_requests_within_three_minutes_and_three_rounds_within_one(self) -> None:
-        self.assertEqual(flags("saga", 170_000), "--requests 10000000 --warmup 10s --rounds 3")
-        self.assertEqual(flags("saga", 160_000), "--requests 10000000 --warmup 10s --rounds 1")
-        self.assertEqual(flags("saga", 56_000), "--requests 10000000 --warmup 10s --rounds 1")
-        self.assertEqual(flags("saga", 55_000), "--duration 30s --warmup 10s --rounds 3")
+    def test_a_cell_has_10m_requests_within_two_minutes_and_three_rounds_within_ten_seconds(self) -> None:
+        self.assertEqual(flags("saga", 1_010_000), "--requests 10000000 --warmup 1s --rounds 3")
+        self.assertEqual(flags("saga", 990_000), "--requests 10000000 --warmup 1s --rounds 1")
+        self.assertEqual(flags("saga", 84_000), "--requests 10000000 --warmup 1s --rounds 1")
+        self.assertEqual(flags("saga", 83_000), "--duration 30s --warmup 1s --rounds 1")
+
+    def test_a_server_on_a_jvm_warms_up_for_longer(self) -> None:
+        self.assertIn("--warmup 10s", flags("saga", 1_000, "kafka"))
 
     def test_the_leaky_bucket_gets_the_publishers_for_30_seconds(self) -> None:
         self.assertIn("--requests 7500 ", flags("bucket", 1_000))
@@ -53,11 +57,24 @@ class Lengths(unittest.TestCase):
 
 
 class Cells(unittest.TestCase):
+    def setUp(self) -> None:
+        self.tables = runpy.run_path(str(ROOT / "scripts/tables"))
+        self.sample = self.tables["Run"](
+            series=self.tables["SERIES"][0], backend="redis", command="--duration 30s", requests=3_600, seconds=30, rounds=3, per_s=120,
+            min_per_s=100, max_per_s=150, concurrency=1, survives="nothing", caveats=[], cpu="first", commit="abc", date="2026-01-01",
+        )
+
     def cell(self, **changes: object) -> str:
-        tables = runpy.run_path(str(ROOT / "scripts/tables"))
-        run = tables["Run"](series=None, backend="redis", command="--duration 30s", requests=3_600, seconds=30, rounds=3, per_s=120,
-                            min_per_s=100, max_per_s=150, concurrency=1, survives="nothing", caveats=[])
-        return str(tables["cell"](run._replace(**changes)))
+        return str(self.tables["cell"](self.sample._replace(**changes)))
+
+    def test_a_loss_is_shown_as_a_share_of_the_deliveries_that_were_due(self) -> None:
+        row = {"caveats": ["lossy"], "figures": {"measures": {"lost": 25, "delivered": 75}}}
+        self.assertEqual(self.cell(caveats=self.tables["caveats"](row)), "120 (30 s, 25 % lost)")
+
+    def test_rows_may_be_from_different_cpus_but_the_cells_of_a_row_may_not(self) -> None:
+        other_cpu = self.sample._replace(cpu="another")
+        self.tables["check_rows"]([self.sample, other_cpu._replace(series=self.tables["SERIES"][1])])
+        self.assertRaisesRegex(SystemExit, "would mix", self.tables["check_rows"], [self.sample, other_cpu])
 
     def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
         self.assertEqual(self.cell(), "120 (30 s)")
@@ -92,7 +109,7 @@ class Resuming(unittest.TestCase):
     def setUp(self) -> None:
         self.work = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.work)
-        shutil.copytree(ROOT / "docs", self.work / "docs")
+        shutil.copytree(ROOT / "docs", self.work / "docs", ignore=shutil.ignore_patterns("runs"))
 
         self.binary = self.work / "patterns"
         self.binary.write_text(f"#!{sys.executable}\n{PATTERNS}")
@@ -124,7 +141,13 @@ class Resuming(unittest.TestCase):
         self.assertIn("still to do", self.figures("saga.disk").stdout)
         self.assertEqual((self.work / "docs/performance.md").read_text(), (ROOT / "docs/performance.md").read_text())
 
-    def test_figures_of_two_builds_are_not_mixed(self) -> None:
+    def test_a_cell_from_another_cpu_discards_the_rest_of_its_row_only(self) -> None:
+        self.figures("saga.disk", "saga.redis", "cqrs.disk")
+        (self.work / "moved").touch()
+        self.figures("saga.memory")
+        self.assertEqual({file.stem for file in (self.work / "docs/figures/runs").iterdir()}, {"saga.memory", "cqrs.disk"})
+
+    def test_one_directory_of_results_keeps_to_one_build(self) -> None:
         self.figures("saga.disk")
         self.binary.write_text(self.binary.read_text() + "# another build\n")
         self.assertIn("belongs to another build", self.figures("saga.memory").stderr)
