@@ -3,9 +3,9 @@
 //! A command adds an entry to its report under a *name*. `Label::new(id, name)` gives that entry an id. A `*`
 //! in the name matches any text, and the first label that matches counts.
 //!
-//! Scripts look entries up by id or by name, so neither may change: docs/report-ids.md lists both, and a test
-//! compares it with this file. To reword an entry, leave its name in the command as it is, and give it a text
-//! here by [`Label::shown_as`]. A class of outcomes is listed only to give it such a text.
+//! Scripts look entries up by id or by name, so neither may change: crates/bench/report-ids.csv lists both,
+//! and a test compares it with this file. To reword an entry, leave its name in the command as it is, and
+//! give it a text here by [`Label::shown_as`]. A class of outcomes is listed only to give it such a text.
 
 use bench::Label;
 
@@ -338,29 +338,23 @@ const ALL_COMMANDS: &[Label] = &[
 
 #[test]
 fn the_ids_and_names_are_the_published_ones() {
-    let page = include_str!("../../../../docs/report-ids.md");
-    let published: Vec<&str> = page
-        .lines()
-        .filter(|line| line.starts_with("## ") || line.starts_with("| `"))
-        .collect();
+    let file = include_str!("../../../../crates/bench/report-ids.csv");
+    let published: Vec<&str> = file.lines().collect();
 
-    let mut listed = Vec::new();
+    let mut listed = vec!["commands,id,name".to_owned()];
     for (commands, labels) in TABLES {
-        let heading = if commands.is_empty() {
-            "all commands".to_owned()
+        let commands = if commands.is_empty() {
+            "all".to_owned()
         } else {
-            commands.join(", ")
+            commands.join(" ")
         };
-        listed.push(format!("## {heading}"));
-        listed.extend(
-            labels
-                .iter()
-                .map(|label| format!("| `{}` | `{}` |", label.id(), label.name())),
-        );
+        for label in *labels {
+            listed.push(format!("{commands},{},\"{}\"", label.id(), label.name()));
+        }
     }
 
     assert_eq!(
         listed, published,
-        "add a new id to docs/report-ids.md; never change a published one"
+        "add a new id to crates/bench/report-ids.csv; never change a published one"
     );
 }
