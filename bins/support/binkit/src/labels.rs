@@ -3,9 +3,9 @@
 //! A command adds an entry to its report under a *name*. `Label::new(id, name)` gives that entry an id. A `*`
 //! in the name matches any text, and the first label that matches counts.
 //!
-//! Scripts look entries up by id or by name, so neither may change: crates/bench/report-ids.csv lists both,
-//! and a test compares it with this file. To reword an entry, leave its name in the command as it is, and
-//! give it a text here by [`Label::shown_as`]. A class of outcomes is listed only to give it such a text.
+//! Scripts look entries up by id or by name, so neither may change: docs/report-ids.csv lists both, and a
+//! test compares it with this file. To reword an entry, leave its name in the command as it is, and give it a
+//! text here by [`Label::shown_as`]. A class of outcomes is listed only to give it such a text.
 
 use bench::Label;
 
@@ -338,7 +338,7 @@ const ALL_COMMANDS: &[Label] = &[
 
 #[test]
 fn the_ids_and_names_are_the_published_ones() {
-    let file = include_str!("../../../../crates/bench/report-ids.csv");
+    let file = include_str!("../../../report-ids.csv");
     let published: Vec<&str> = file.lines().collect();
 
     let mut listed = vec!["commands,id,name".to_owned()];
@@ -355,6 +355,6 @@ fn the_ids_and_names_are_the_published_ones() {
 
     assert_eq!(
         listed, published,
-        "add a new id to crates/bench/report-ids.csv; never change a published one"
+        "add a new id to docs/report-ids.csv; never change a published one"
     );
 }

@@ -92,7 +92,7 @@ async fn log_in(server: &RedisServer, user: &str, rules: &str) -> Result<Backend
 
 /// Each pattern of the table, with the rules that it always needs and those for the options of its example.
 fn documented_rules() -> Vec<(&'static str, String)> {
-    let (_, section) = PAGE.split_once("\n## Rights\n").unwrap();
+    let (_, section) = PAGE.split_once("\n## Permissions\n").unwrap();
     let table = section
         .lines()
         .skip_while(|line| !line.starts_with("|---"))
