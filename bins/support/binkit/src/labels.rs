@@ -338,7 +338,7 @@ const ALL_COMMANDS: &[Label] = &[
 
 #[test]
 fn the_ids_and_names_are_the_published_ones() {
-    let file = include_str!("../../../report-ids.csv");
+    let file = include_str!("../../../../docs/report-ids.csv");
     let published: Vec<&str> = file.lines().collect();
 
     let mut listed = vec!["commands,id,name".to_owned()];
