@@ -8,7 +8,12 @@
 //! commands. Both use optimistic concurrency: an append names the version and the last event that the
 //! decision was based on.
 
-use std::{any::type_name, fmt, panic::resume_unwind, sync::Arc};
+use std::{
+    any::{TypeId, type_name},
+    fmt,
+    panic::resume_unwind,
+    sync::Arc,
+};
 
 use backends::{Error, ErrorKind, Result, Retry};
 use tokio::{task::coop::consume_budget, time::sleep};
@@ -79,6 +84,9 @@ struct Inner<A: Aggregate, S> {
     is_immediate: bool,
     /// Whether the store keeps stamps, and checks the event that an append builds on.
     has_stamps: bool,
+    /// Whether an append records and checks the fingerprint of the last event. That is wasted on a plain
+    /// [`Memory`], which cannot lose events, unless a snapshot outlives it.
+    needs_fingerprints: bool,
     /// How often a command is decided again after a conflict.
     retries: u32,
     snapshots: Option<Snapshots<A>>,
@@ -307,7 +315,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     /// Applies the events of the store that `loaded` lacks, and returns whether the state has changed. If the
     /// store has lost events that the state includes, rebuilds the state from the remaining ones.
     async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) -> Result<bool> {
-        let before = (loaded.last_event, loaded.fingerprint);
+        let (last_event, fingerprint) = (loaded.last_event, loaded.fingerprint);
         if loaded.last_event.version == 0
             && let Some(snapshots) = &self.snapshots
         {
@@ -323,7 +331,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             is_end = batch.is_end() || batch.is_empty();
         }
 
-        Ok((loaded.last_event, loaded.fingerprint) != before)
+        Ok(loaded.last_event != last_event || !loaded.fingerprint.agrees_with(fingerprint))
     }
 
     /// Reads from the last event of `loaded` on. Applies the further events if the store still has that one,
@@ -391,6 +399,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
             backend: capability.backend,
             is_immediate: capability.immediate,
             has_stamps: capability.stamps,
+            // Decided by the type, because a wrapper that can lose events may report the capability of `Memory`.
+            needs_fingerprints: TypeId::of::<S>() != TypeId::of::<Memory>() || snapshots.is_some(),
             store,
             retries,
             snapshots,

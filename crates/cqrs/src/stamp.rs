@@ -58,7 +58,11 @@ impl Fingerprint {
 
     /// Returns whether `event` agrees with all that is known of the remembered one.
     pub(crate) fn matches(self, event: &Recorded<'_>) -> bool {
-        let found = Self::of(event);
+        self.agrees_with(Self::of(event))
+    }
+
+    /// Returns whether the parts that both fingerprints have are equal.
+    pub(crate) fn agrees_with(self, found: Self) -> bool {
         let agree = |one: Option<u64>, other: Option<u64>| one.zip(other).is_none_or(|(a, b)| a == b);
         agree(self.stamp, found.stamp) && agree(self.digest, found.digest)
     }

@@ -13,7 +13,8 @@ use backends::{Error, ErrorKind, Result};
 
 use super::{Inner, LoadedState, Response, state_cache::key_hash};
 use crate::{
-    Aggregate, AppendError, Appended, CommandError, CommandId, CommandResult, EventStore, NewEvents, StreamId,
+    Aggregate, AppendError, Appended, CommandError, CommandId, CommandResult, EventStore, NewEvents,
+    StreamId, stamp::Fingerprint,
 };
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
@@ -36,9 +37,11 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                 Ok(events) if !events.is_empty() => {
                     buffer.clear();
                     buffer.add_command(&events, id, metadata)?;
-                    // Such a store is in this process, where a random stamp is not worth its memory.
-                    buffer.stamp = self.has_stamps.then_some(0);
-                    buffer.base = loaded.base();
+                    if self.needs_fingerprints {
+                        // Such a store is in this process, where a random stamp is not worth its memory.
+                        buffer.stamp = self.has_stamps.then_some(0);
+                        buffer.base = loaded.base();
+                    }
 
                     match self.append_and_apply(stream, loaded, &events, buffer) {
                         Ok(appended) => return Ok(CommandResult::new(events, appended)),
@@ -88,7 +91,12 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         let expected = loaded.last_event.version;
         let append = self.store.append(stream, expected, encoded);
         let appended = poll_once(append).unwrap_or_else(|| Err(self.not_immediate().into()))?;
-        loaded.advance(state, encoded, appended);
+        let fingerprint = if self.needs_fingerprints {
+            encoded.last_fingerprint()
+        } else {
+            Fingerprint::default()
+        };
+        loaded.advance(state, appended, fingerprint);
 
         if let Some(snapshots) = &self.snapshots
             && snapshots.is_interval_crossed(expected, appended.version)

@@ -9,7 +9,7 @@ use std::{
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Aggregate, Appended, Batch, NewEvents, Recorded,
+    Aggregate, Appended, Batch, Recorded,
     stamp::{Base, Fingerprint},
 };
 
@@ -36,11 +36,11 @@ impl<A: Aggregate> LoadedState<A> {
         event.position().number == self.last_event.position.number && self.fingerprint.matches(event)
     }
 
-    /// Records that `events` were appended, and have led to `state`.
-    pub(super) fn advance(&mut self, state: A, events: &NewEvents, appended: Appended) {
+    /// Records an append that has led to `state`. `fingerprint` is that of its last event.
+    pub(super) fn advance(&mut self, state: A, appended: Appended, fingerprint: Fingerprint) {
         self.state = state;
         self.last_event = appended;
-        self.fingerprint = events.last_fingerprint();
+        self.fingerprint = fingerprint;
     }
 
     /// Returns to the state before the first event. The revision of the snapshot is kept, so that the next

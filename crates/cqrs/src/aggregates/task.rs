@@ -212,7 +212,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregateTask<A, S> {
 
         let version_before = self.loaded.last_event.version;
         if let Some(state) = round.state.take() {
-            self.loaded.advance(state, &round.events, appended);
+            self.loaded
+                .advance(state, appended, round.events.last_fingerprint());
         }
 
         let deferred = self.respond_to_round(round, version_before, appended).await;

@@ -218,3 +218,19 @@ async fn direct_writes_to_the_store_are_seen() {
         3
     );
 }
+
+#[tokio::test]
+async fn a_refusal_uses_a_retry_only_if_another_writer_came_first() {
+    let store = Memory::new();
+    let ours = Aggregates::<Account, _>::builder(&store).retries(0).build();
+
+    ours.execute("a", BankCommand::Deposit(1)).await.unwrap();
+    let refused = ours.execute("a", BankCommand::Withdraw(5)).await;
+    assert!(matches!(refused, Err(CommandError::Refused(TooLittle))));
+
+    ours.execute("b", BankCommand::Deposit(1)).await.unwrap();
+    let other = Aggregates::<Account, _>::new(&store);
+    other.execute("b", BankCommand::Deposit(9)).await.unwrap();
+    let outdated = ours.execute("b", BankCommand::Withdraw(5)).await;
+    assert!(matches!(outdated, Err(CommandError::Failed(error)) if error.kind() == ErrorKind::Conflict));
+}
