@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{Error, ErrorKind, Result, lease::usable_until};
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -99,6 +99,8 @@ struct Inner<T, S, L> {
     /// The name of this engine in the leases of its sagas.
     owner: Arc<str>,
     lease_micros: u64,
+    /// For how long after the start of a lease a step may be called.
+    usable_lease_micros: u64,
     /// Limits concurrent attempts at steps of recovered sagas.
     attempt_permits: Semaphore,
     max_running: u64,
@@ -429,6 +431,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
             clock: self.clock,
             owner: self.owner.unwrap_or_else(random_owner).into(),
             lease_micros: micros(self.lease),
+            usable_lease_micros: micros(usable_until(Duration::ZERO, self.lease)),
             attempt_permits: Semaphore::new(self.recovery_concurrency),
             max_running: self.max_running,
             retention: self.retention,

@@ -10,7 +10,13 @@
 //! when it begins to undo its steps, which is possible until the *pivot*, the first step that cannot be
 //! undone.
 
-use std::{future::poll_fn, mem, pin::pin, sync::Arc, task::Poll};
+use std::{
+    future::poll_fn,
+    mem,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+};
 
 use backends::{Error, ErrorKind, Result, json};
 
@@ -279,8 +285,10 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
             if steps.is_empty() {
                 // No step can start until one of the parallel steps has ended.
-                let lease = self.journal.owned.keep_lease(self.journal.engine);
-                let finished = run_with_lease(lease, in_progress.next_finished()).await?;
+                let finished = {
+                    let lease = pin!(self.journal.owned.keep_lease(self.journal.engine));
+                    run_with_lease(lease, pin!(in_progress.next_finished())).await?
+                };
                 self.record_outcome(finished, in_progress.steps).await?;
             } else {
                 self.call_steps(steps, &mut in_progress).await?;
@@ -324,9 +332,11 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             let kind = step_call.kind;
             self.call
                 .begin(step, kind == Kind::Undo, self.inherited.contains(step));
-            let lease = self.journal.owned.keep_lease(self.journal.engine);
-            let work = step_call.run(&mut self.call, &mut self.value, &self.stored_json);
-            let outcome = run_with_lease(lease, work).await?;
+            let outcome = {
+                let lease = pin!(self.journal.owned.keep_lease(self.journal.engine));
+                let work = pin!(step_call.run(&mut self.call, &mut self.value, &self.stored_json));
+                run_with_lease(lease, work).await?
+            };
 
             let finished = FinishedStep {
                 step,
@@ -522,12 +532,12 @@ impl<T> ParallelSteps<'_, T> {
 
 /// Runs `work`. While that is pending, also polls `lease`, which renews the lease. `lease` completes only if
 /// another owner has claimed the saga: `work` is then dropped, and the error is returned.
+///
+/// The caller pins both futures, because passing them by value would copy them at every step.
 async fn run_with_lease<R>(
-    lease: impl Future<Output = Error>,
-    work: impl Future<Output = Result<R>>,
+    mut lease: Pin<&mut impl Future<Output = Error>>,
+    mut work: Pin<&mut impl Future<Output = Result<R>>>,
 ) -> Result<R> {
-    let mut lease = pin!(lease);
-    let mut work = pin!(work);
     poll_fn(|cx| match work.as_mut().poll(cx) {
         Poll::Ready(result) => Poll::Ready(result),
         Poll::Pending => lease.as_mut().poll(cx).map(Err),

@@ -8,7 +8,7 @@
 //! engine was closed. If the process ends before that, the call may be the cause. See `crashes.rs`.
 
 use std::{
-    pin::pin,
+    pin::Pin,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, Retry, lease::usable_until};
+use backends::{Error, ErrorKind, Result, Retry};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, watch},
@@ -245,12 +245,10 @@ impl OwnedSaga {
     /// Returns once the lease holds by the clock of this engine. An owner that was suspended or cut off must
     /// not call a step beside its successor.
     pub(super) async fn check_lease<T, S, L: SagaLog>(&self, engine: &Inner<T, S, L>) -> Result<()> {
-        let lease = Duration::from_micros(engine.lease_micros);
-
         // The response to a renewal may itself come too late.
         for _ in 0..MAX_ATTEMPTS {
-            let lease_end = Duration::from_micros(self.lease_end.load(Ordering::Relaxed));
-            if Duration::from_micros(engine.now()) < usable_until(lease_end.saturating_sub(lease), lease) {
+            let lease_end = self.lease_end.load(Ordering::Relaxed);
+            if engine.now() < lease_end.saturating_sub(engine.lease_micros) + engine.usable_lease_micros {
                 return Ok(());
             }
             self.renew(engine).await?;
@@ -296,9 +294,10 @@ impl OwnedSaga {
             self.records.lock().push(record);
         }
 
-        let mut probation = self.probation.lock();
-        probation.take_if(|probation| append.record.is_some() || append.at != probation.changed);
-        drop(probation);
+        if self.recovered_as.is_some() {
+            let mut probation = self.probation.lock();
+            probation.take_if(|probation| append.record.is_some() || append.at != probation.changed);
+        }
 
         // The log ignores the lease in a record that it has already.
         let may_be_ignored = append.record.is_some() && attempt > 1;
@@ -346,13 +345,13 @@ impl OwnedSaga {
     pub(super) async fn with_attempt_permit<R, T, S, L>(
         &self,
         engine: &Inner<T, S, L>,
-        attempt: impl Future<Output = R>,
+        attempt: Pin<&mut impl Future<Output = R>>,
     ) -> R {
         if self.recovered_as.is_none() {
             return attempt.await;
         }
 
-        // Boxed, so that the future of a saga that is not recovered holds the attempt only once.
+        // Boxed, so that the timers of this path do not enlarge the future of each saga.
         let result = Box::pin(self.run_with_permits(engine, attempt)).await;
         if let Some(probation) = &mut *self.probation.lock() {
             probation.has_returned = true;
@@ -364,11 +363,10 @@ impl OwnedSaga {
     async fn run_with_permits<R, T, S, L>(
         &self,
         engine: &Inner<T, S, L>,
-        attempt: impl Future<Output = R>,
+        mut attempt: Pin<&mut impl Future<Output = R>>,
     ) -> R {
         // The semaphore is never closed.
         let permit = engine.attempt_permits.acquire().await.ok();
-        let mut attempt = pin!(attempt);
         if let Ok(result) = timeout(SLOW_ATTEMPT, &mut attempt).await {
             return result;
         }

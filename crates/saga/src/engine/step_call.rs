@@ -73,12 +73,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         loop {
             // In a recovered saga, an attempt first waits for a permit. The lease and the deadline run on
             // meanwhile, so they are read inside the `async` block, which runs only after that wait.
-            let attempt = async {
-                self.owned.check_lease(self.engine).await?;
-                Ok::<_, backends::Error>(call_once(self.action, value, call, self.time_limit()).await)
+            let result = {
+                let attempt = pin!(async {
+                    self.owned.check_lease(self.engine).await?;
+                    Ok::<_, backends::Error>(call_once(self.action, value, call, self.time_limit()).await)
+                });
+                self.owned.with_attempt_permit(self.engine, attempt).await?
             };
-            let Err(Failure { class, why }) = self.owned.with_attempt_permit(self.engine, attempt).await?
-            else {
+            let Err(Failure { class, why }) = result else {
                 vitals.progress.succeeded(call.saga().as_str());
                 return Ok(StepOutcome::Done);
             };
