@@ -224,7 +224,7 @@ fn drop_clients(node: &RedisServer) -> Result<(), Failed> {
 }
 
 pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &str) -> Result<(), Failed> {
-    let cluster = RedisCluster::builder(program).masters(2).start()?;
+    let cluster = RedisCluster::builder(program).masters(3).start()?;
     let redis = patient(&cluster.url()).await?;
     let connection = redis.connection()?;
     let write = || {
@@ -232,10 +232,14 @@ pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &
         async move { increment(&mut connection, "key").await }
     };
     let owner = cluster.first_master(cluster.slot("key")?);
-    let (reused, remaining) = (cluster.node(owner), cluster.node(1 - owner));
+    let [reused, remaining @ ..] = [0, 1, 2].map(|offset| cluster.node((owner + offset) % 3));
 
-    // The other node is frozen, so that it cannot tell the client of the change.
-    remaining.freeze()?;
+    for node in remaining {
+        // Valkey fails a replaced node at once, and subscriptions avoid nodes whose cluster is down.
+        node.command(&["CONFIG", "SET", "cluster-require-full-coverage", "no"])?;
+        // A frozen node cannot tell the client of the change.
+        node.freeze()?;
+    }
     replace_by_stranger(reused).await?;
 
     // The first requests may still find the closed connection.
@@ -250,17 +254,21 @@ pub(crate) async fn another_cluster_is_used_only_when_the_own_is_gone(program: &
         look_again().await;
     }
     assert_eq!(reused.command(&["DBSIZE"])?.integer(), Some(0));
-    remaining.thaw()?;
+    for node in remaining {
+        node.thaw()?;
+    }
 
     // Subscriptions take the masters in turn.
-    for _ in 0..2 {
+    for _ in 0..3 {
         let mut subscription = redis.subscribe(&["news"], 10)?;
         until_linked(&mut subscription).await?;
         assert_eq!(subscribers(reused)?, 0);
     }
 
     // No known node is left, as when a cluster is built anew.
-    remaining.command(&["SHUTDOWN", "NOSAVE"]).ok();
+    for node in remaining {
+        node.command(&["SHUTDOWN", "NOSAVE"]).ok();
+    }
     assert_eq!(until(write).await?, 1);
     Ok(())
 }
