@@ -51,7 +51,7 @@ SERIES = [
     Series("bucket", "leaky-bucket", "records consumed through a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
     Series("hints", "hinted-handoff", "hints stored and replayed", ("disk", *REDIS, "kafka", "postgres"), stores=True),
     Series("saga", "saga", "sagas finished or compensated", (*STORES, "kafka"), stores=True),
-    Series("cqrs", "cqrs", "commands stored and projected, or rejected", STORES, stores=True),
+    Series("cqrs", "cqrs", "CQRS commands stored and projected, or rejected", STORES, stores=True),
     Series("links", "url-shortener", "short links created", STORES, stores=True),
     Series("redirects", "url-shortener", "short links followed, without a cache", STORES, flags="--work resolve --no-cache --links 10k",
            stores=True, preloads_requests=True),
