@@ -16,7 +16,7 @@ fn nothing_is_allocated() {
         CircuitBreaker::builder().slow_calls(second, 50),
     ] {
         let breaker = rule.consecutive_failures(5).build().unwrap();
-        let mut call = |outcome| {
+        let call = |outcome| {
             let info = measure(|| {
                 for _ in 0..10_000 {
                     let _ = black_box(breaker.try_acquire().map(|permit| permit.record(outcome)));
