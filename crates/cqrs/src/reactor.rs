@@ -18,6 +18,7 @@ pub(crate) mod handler;
 mod lease;
 mod register;
 mod state;
+mod upgrade;
 
 pub use builder::ReactorBuilder;
 pub use handler::{CommandIds, EventHandler};

@@ -35,8 +35,8 @@ pub trait EventHandler: Send + Sync + 'static {
 /// event that takes the position of a lost one gets other ids, because they include its
 /// [stamp](Recorded::stamp).
 ///
-/// An event keeps ids without its stamp if release 0.1.2 or an earlier one wrote it, or if it existed when
-/// the reactor took over from such a release.
+/// An event keeps ids without its stamp if release 0.1.2 or an earlier one wrote it, or if such a release was
+/// still running this reactor when the event was written.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
     /// The name of the reactor.

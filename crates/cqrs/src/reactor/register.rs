@@ -32,8 +32,7 @@ pub(super) struct StoredProgress {
     pub(super) stamps: Vec<u32>,
     /// Whether release 0.1.2 or an earlier one has written the register last.
     pub(super) is_from_earlier_release: bool,
-    /// The events that existed when the reactor took over from such a release. That release may have begun
-    /// them with ids that lack the stamp, so they keep those ids.
+    /// The events that such a release may have begun with ids that lack the stamp. They keep those ids.
     pub(super) inherited: Checkpoint,
 }
 

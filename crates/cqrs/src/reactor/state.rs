@@ -36,11 +36,11 @@ use super::{
     handler::NextAttempt,
     lease::{ALL_REVISIONS, Lease, Role},
     register::{ProgressRegister, StoredProgress},
+    upgrade::find_inherited,
 };
 use crate::{
-    Batch, BoxFuture, Checkpoint, DynFeed, Position, Recorded,
+    Batch, BoxFuture, DynFeed, Position, Recorded,
     follower::{BATCH_SIZE, EventSink, Round, Turn},
-    log_ends::find_ends,
     progress::{Parked, ParkedUntil, Pass, Progress},
     telemetry,
 };
@@ -239,7 +239,7 @@ impl ReactorState {
     /// that every later owner gives each event the same ids.
     async fn inherit(&self, work: &mut Work) -> Result<()> {
         if work.stored.is_from_earlier_release {
-            work.stored.inherited = find_ends(&*self.feed, &Checkpoint::default()).await?;
+            work.stored.inherited = find_inherited(&*self.feed, work.stored.progress.seen()).await?;
             work.stored.is_from_earlier_release = false;
             self.try_save(work).await?;
         }

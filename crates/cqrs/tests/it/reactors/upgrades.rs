@@ -59,6 +59,14 @@ fn earlier_id(position: Position) -> CommandId {
     CommandId::following("mails", position, 0)
 }
 
+/// Stores a progress as releases up to 0.1.2 do: the format 1, a round, and a checkpoint after its length.
+async fn save_earlier_progress(link: &Link, seen: Position) {
+    let text = Checkpoint::from(seen).to_string();
+    let length = (text.len() as u32).to_le_bytes();
+    let progress = [&[1][..], &[0; 8], &length, text.as_bytes()].concat();
+    link.save("reactor/mails", 0, progress).await.unwrap();
+}
+
 #[test]
 fn a_job_that_ends_without_closing_does_not_delay_its_next_run() {
     let link = Link::default();
@@ -203,9 +211,9 @@ async fn an_event_that_an_earlier_release_may_have_begun_keeps_its_ids() {
     let link = Link::default();
     let calls = Calls::default();
 
-    // The progress of 0.1.2, which has crashed while it handled an event of an upgraded writer.
-    let progress = b"\x01\0\0\0\0\0\0\0\0\0\0\0\0";
-    link.save("reactor/mails", 0, progress.to_vec()).await.unwrap();
+    // 0.1.2 has handled events of an upgraded writer and of an old one, and has crashed during the next.
+    link.deposit_stamped("ann").await;
+    save_earlier_progress(&link, link.deposit("ann").await).await;
     let begun = link.deposit_stamped("busy1").await;
 
     let reactor = calls.start(&link).await;
@@ -223,6 +231,24 @@ async fn an_event_that_an_earlier_release_may_have_begun_keeps_its_ids() {
     assert!(begun_ids.iter().all(|id| *id == earlier_id(begun)));
     assert!(later_ids.iter().all(|id| *id == later_ids[0]));
     assert_ne!(later_ids[0], earlier_id(later));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reactor_that_begins_anew_after_an_upgrade_repeats_the_same_ids() {
+    let link = Link::default();
+    let calls = Calls::default();
+
+    // 0.1.2 has stopped. The new release writes an event before it starts its reactor.
+    save_earlier_progress(&link, link.deposit("ann").await).await;
+    let written = link.deposit_stamped("bob").await;
+    calls.start(&link).await.wait(written, SOON).await.unwrap();
+
+    let anew = Reactor::start("mails", &link, &Memory::new(), calls.clone()).await;
+    anew.unwrap().wait(written, SOON).await.unwrap();
+
+    let ids = calls.ids(written);
+    assert_eq!(ids, [ids[0], ids[0]]);
+    assert_ne!(ids[0], earlier_id(written));
 }
 
 #[tokio::test(start_paused = true)]
