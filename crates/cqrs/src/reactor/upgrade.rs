@@ -14,6 +14,7 @@ pub(super) async fn find_inherited(feed: &dyn DynFeed, seen: &Checkpoint) -> Res
     if has_seen_marked_event(feed, seen).await? {
         find_ends(feed, &Checkpoint::default()).await
     } else {
+        // A marked event from before the searched batches may still be parked.
         Ok(seen.clone())
     }
 }
