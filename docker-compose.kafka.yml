@@ -1,7 +1,11 @@
 # Apache Kafka in KRaft mode, reachable from this machine only:
 #   docker compose -f docker-compose.kafka.yml up -d --wait                      both of the next two
 #   docker compose -f docker-compose.kafka.yml --profile single up -d --wait     127.0.0.1:9092
-#   docker compose -f docker-compose.kafka.yml --profile cluster up -d --wait    127.0.0.1:9192,127.0.0.1:9292, UI on http://127.0.0.1:8080
+#   docker compose -f docker-compose.kafka.yml --profile cluster up -d --wait    127.0.0.1:9192,127.0.0.1:9292
+#
+# No test needs the web UI for the cluster, so it starts only on request, on http://127.0.0.1:8080:
+#   docker compose -f docker-compose.kafka.yml --profile cluster --profile ui up -d --wait
+#   docker compose -f docker-compose.kafka.yml --profile '*' down
 #
 # Tests recognise these servers by `CLUSTER_ID`.
 
@@ -37,6 +41,7 @@ x-broker: &broker
   KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 2
   KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 1
 
+# The checks only connect, because Kafka's tools take seconds of CPU time to start. A broker opens its ports once it is ready.
 x-health: &health
   interval: 10s
   timeout: 10s
@@ -64,7 +69,7 @@ services:
       KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 1
     healthcheck:
       <<: *health
-      test: [CMD, /opt/kafka/bin/kafka-broker-api-versions.sh, --bootstrap-server, "127.0.0.1:9092"]
+      test: [CMD, bash, -c, ": > /dev/tcp/127.0.0.1/9092"]
 
   controller-1:
     <<: *kafka
@@ -103,7 +108,7 @@ services:
       KAFKA_ADVERTISED_LISTENERS: INTERNAL://broker-1:19092,EXTERNAL://127.0.0.1:9192
     healthcheck:
       <<: *health
-      test: [CMD, /opt/kafka/bin/kafka-broker-api-versions.sh, --bootstrap-server, "broker-1:19092"]
+      test: [CMD, bash, -c, ": > /dev/tcp/127.0.0.1/19092"]
 
   broker-2:
     <<: *kafka
@@ -117,12 +122,12 @@ services:
       KAFKA_ADVERTISED_LISTENERS: INTERNAL://broker-2:19092,EXTERNAL://127.0.0.1:9292
     healthcheck:
       <<: *health
-      test: [CMD, /opt/kafka/bin/kafka-broker-api-versions.sh, --bootstrap-server, "broker-2:19092"]
+      test: [CMD, bash, -c, ": > /dev/tcp/127.0.0.1/19092"]
 
+  # It keeps trying until the brokers are up. With `depends_on`, Compose would reject its profile unless you also named theirs.
   ui:
     image: kafbat/kafka-ui:v1.5.0
-    profiles: [cluster]
-    depends_on: [broker-1, broker-2]
+    profiles: [ui]
     ports: ["127.0.0.1:8080:8080"]
     environment:
       KAFKA_CLUSTERS_0_NAME: cluster

@@ -15,8 +15,13 @@ services:
     command: -c cluster_name=patterns-postgres -c max_connections=500
     # Docker's default of 64 MB is too small for parallel queries.
     shm_size: 256m
+    volumes: ["data:/var/lib/postgresql"]
     healthcheck:
       test: [CMD, pg_isready, -h, 127.0.0.1, -U, postgres]
       interval: 1s
       timeout: 5s
       retries: 60
+
+# The data outlives `down`, unless you add `--volumes`.
+volumes:
+  data:

@@ -1,5 +1,5 @@
 # Redis, reachable from this machine only, without a password:
-#   docker compose -f docker-compose.redis.yml up -d --wait                      both of the next two
+#   docker compose -f docker-compose.redis.yml up -d --wait                      all of the next three
 #   docker compose -f docker-compose.redis.yml --profile single up -d --wait     127.0.0.1:6379
 #   docker compose -f docker-compose.redis.yml --profile cluster up -d --wait    127.0.0.1:7000-7019
 #   docker compose -f docker-compose.redis.yml --profile valkey up -d --wait     Valkey on 127.0.0.1:6380

@@ -19,6 +19,8 @@ x-scylla: &scylla
     - --overprovisioned=1
     # With asynchronous I/O for its sockets, a node takes 51,026 of the usual 65,536 of fs.aio-max-nr, and a third one cannot start.
     - --reactor-backend=epoll
+    # By default, only lightweight transactions wait for the disk. Sagas and events also depend on plain writes.
+    - --commitlog-sync=batch
     # More than the defaults of 5 s, 2 s and 1 s: beside a compiler on every core, a healthy node is that slow at times.
     - --read-request-timeout-in-ms=10000
     - --write-request-timeout-in-ms=10000
@@ -38,7 +40,8 @@ services:
     command: --cluster-name patterns-scylla --broadcast-rpc-address 127.0.0.1
     healthcheck: &answers
       <<: *health
-      test: [CMD-SHELL, "cqlsh $$(hostname -i) -e 'SELECT release_version FROM system.local'"]
+      # A node opens this port once it is ready, and only on the container's address.
+      test: [CMD, bash, -c, ": > /dev/tcp/$$(hostname -i)/9042"]
 
   scylla-1:
     <<: *scylla
@@ -58,4 +61,4 @@ services:
     command: --cluster-name patterns-scylla-cluster --seeds scylla-1 --broadcast-rpc-address 127.0.0.3
     healthcheck:
       <<: *health
-      test: [CMD-SHELL, "[ $$(nodetool status | grep -c ^UN) = 2 ] && cqlsh $$(hostname -i) -e 'SELECT release_version FROM system.local'"]
+      test: [CMD, bash, -c, ": > /dev/tcp/$$(hostname -i)/9042 && [ $$(nodetool status | grep -c ^UN) = 2 ]"]

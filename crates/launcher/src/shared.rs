@@ -161,13 +161,8 @@ impl SharedServer {
     }
 
     fn start_commands(self) -> String {
-        let profile = if self.name == "valkey" {
-            " --profile valkey"
-        } else {
-            ""
-        };
         let file = self.compose_file();
-        format!("`docker compose -f {file}{profile} up -d --wait` or `scripts/backends up {self}`")
+        format!("`docker compose -f {file} up -d --wait` or `scripts/backends up {self}`")
     }
 }
 

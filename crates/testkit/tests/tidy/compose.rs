@@ -9,11 +9,11 @@ use crate::source::root;
 /// `docker compose -f FILE up -d` reads the profile from the file `.env` in the same directory; without a
 /// profile, it would start nothing.
 #[test]
-fn single_servers_and_clusters_start_where_no_profile_is_named() {
+fn every_shared_server_starts_where_no_profile_is_named() {
     assert!(
         read(".env")
             .lines()
-            .any(|line| line == "COMPOSE_PROFILES=single,cluster")
+            .any(|line| line == "COMPOSE_PROFILES=single,cluster,valkey")
     );
 
     for server in SharedServer::ALL {
