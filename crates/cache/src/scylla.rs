@@ -215,6 +215,7 @@ fn encode_key<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
             op,
             "a key cannot be empty",
         )),
+        // ScyllaDB takes only 65,533 bytes, but Cassandra takes them all, so the server decides.
         1..65_536 => Ok(bytes),
         _ => {
             let message = "a key cannot have more than 65,535 bytes";

@@ -391,11 +391,15 @@ pub(crate) async fn timestamps_that_are_no_version_are_corrupt(url: &str) -> Out
     for timestamp in [i64::MIN + 1, -1, 0, 1 << 53, i64::MAX] {
         query(url, "TRUNCATE rows").await?;
 
-        query(
-            url,
-            &format!("INSERT INTO rows (key, value) VALUES (0x6b, 0x76) USING TIMESTAMP {timestamp}"),
-        )
-        .await?;
+        let insert = format!("INSERT INTO rows (key, value) VALUES (0x6b, 0x76) USING TIMESTAMP {timestamp}");
+        if let Err(error) = query(url, &insert).await {
+            // By default, ScyllaDB rejects a timestamp that is more than three days ahead.
+            let is_too_far_ahead = error
+                .message()
+                .is_some_and(|text| text.contains("into the future"));
+            assert!(timestamp > 0 && is_too_far_ahead, "{timestamp}: {error:?}");
+            continue;
+        }
 
         let error = source.load(&key).await.unwrap_err();
         assert_eq!((error.kind(), error.retry()), (ErrorKind::Corrupt, Retry::Never));
@@ -652,9 +656,12 @@ pub(crate) async fn bad_names_tables_and_keys_are_refused(url: &str) -> Outcome 
         );
     }
 
-    let longest = "k".repeat(65_535);
-    source.store(&longest, Some(&bytes("v"))).await?;
-    assert_eq!(source.load(&longest).await?.value, Some(bytes("v")));
+    // ScyllaDB counts two bytes for the length of a key, and Cassandra does not.
+    let is_scylla = query(url, "SELECT * FROM system.scylla_local").await.is_ok();
+    let longest = if is_scylla { 65_533 } else { 65_535 };
+    let key = "k".repeat(longest);
+    source.store(&key, Some(&bytes("v"))).await?;
+    assert_eq!(source.load(&key).await?.value, Some(bytes("v")));
     Ok(())
 }
 
