@@ -41,7 +41,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, examples, models, windows, fuzz, benches, oldest-rust, install, peer-benches, features, tests]
+        step: [packages, docs, archive, examples, models, windows, fuzz, benches, oldest-rust, install, peer-benches, features, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
@@ -85,7 +85,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { file: redis, servers: "redis,redis-cluster" }
+          - { file: redis, servers: "redis,redis-cluster,valkey" }
           - { file: kafka, servers: "kafka,kafka-cluster" }
           - { file: scylladb, servers: "scylla,scylla-cluster" }
           - { file: postgres, servers: postgres }

@@ -19,6 +19,8 @@ echo "$call" >>"$LOG"
 case $call in
     "cargo tree"*) printf 'saga v0.1.0\\n\\nclock v0.1.0\\n' ;;
     "rustc -vV") echo "${COMPILER:-1.95}" ;;
+    "cargo generate-lockfile") [[ ! -e Cargo.lock ]] && echo newest >Cargo.lock ;;
+    "cargo test"*) echo "with $(cat Cargo.lock) ${REQUIRE_SERVERS-} ${POSTGRES_TEST_URL-}" >>"$LOG" ;;
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
 esac
 '''
@@ -116,3 +118,30 @@ class Full(Case):
     def test_the_workflow_runs_every_step(self) -> None:
         steps = subprocess.run([ROOT / ".ci/full", "--list"], capture_output=True, text=True, check=True).stdout.split()
         self.assertEqual(re.findall(r"step: \[(.*)\]", (ROOT / ".github/workflows/ci.yml").read_text()), [", ".join(steps)])
+
+
+class Fresh(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.lock_file = self.repository.write("Cargo.lock", "locked")
+        self.repository.commit()
+
+    def test_the_tests_run_on_a_new_resolution_and_the_lock_file_stays(self) -> None:
+        for _ in range(2):
+            status, calls = self.run_script(".ci/full", "--again", "fresh")
+            self.assertEqual((status, calls[-1]), (0, "with newest kafka none"))
+            self.assertEqual(self.lock_file.read_text(), "locked")
+
+    def test_a_broker_that_ran_before_is_left_running(self) -> None:
+        _, calls = self.run_script(".ci/full", "fresh")
+        self.assertEqual([call for call in calls if call.startswith("backends")], ["backends status kafka"])
+
+    def test_a_broker_that_the_step_started_is_stopped_even_after_a_failure(self) -> None:
+        for failing, expected in [("^backends status", 0), ("^backends status|--test metrics$", 1)]:
+            status, calls = self.run_script(".ci/full", "--again", "fresh", FAIL=failing)
+            self.assertIn("backends up kafka", calls)
+            self.assertEqual((status, calls[-1]), (expected, "backends down kafka"))
+
+    def test_no_broker_starts_if_the_build_fails(self) -> None:
+        status, calls = self.run_script(".ci/full", "fresh", FAIL="--no-run")
+        self.assertEqual((status, [call for call in calls if call.startswith("backends")]), (1, []))
