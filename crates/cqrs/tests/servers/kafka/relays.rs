@@ -132,7 +132,9 @@ pub(crate) async fn end(url: &str) -> Result<(), Failed> {
 
 /// A broker is killed while events arrive, and restarted after some of them.
 pub(crate) async fn away(jars: &str) -> Result<(), Failed> {
-    let mut broker = block_in_place(|| KafkaServer::start(jars, "", &[]))?;
+    // By default, a killed broker can return only after 9 s.
+    let settings = "broker.session.timeout.ms=1000\nbroker.heartbeat.interval.ms=200\n";
+    let mut broker = block_in_place(|| KafkaServer::start(jars, settings, &[]))?;
     let store = Memory::with_shards(SHARDS);
     let topic = Topic::new(&format!("kafka://{}", broker.addr())).await?;
     let relay = topic.relay(&store).await?;
