@@ -33,6 +33,9 @@ async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program)
         .arg("--appendonly")
         .arg(persistence)
+        // By default, each announcement would wait for up to a second.
+        .arg("--appendfsync")
+        .arg("always")
         .start()?;
 
     let ack = if remembers {
