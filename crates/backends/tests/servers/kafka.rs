@@ -19,7 +19,12 @@ use rdkafka::{
     producer::FutureRecord,
 };
 use testkit::{Failed, FaultProxy, KafkaServer, Scratch, eventually, unique};
-use tokio::{select, task::spawn_blocking, time::timeout};
+use tokio::{
+    runtime::Builder,
+    select,
+    task::{JoinHandle, spawn_blocking},
+    time::timeout,
+};
 
 use crate::warnings;
 
@@ -107,18 +112,19 @@ pub(crate) async fn a_missing_broker_is_safe_to_repeat(_url: &str) -> Result<(),
 
     // With a long timeout, the cause is told while the call still waits.
     warnings::collect();
-    // The runtime waits for the driver's call at its end, so the test lasts as long as this timeout.
     let patient = config.request_timeout(LONG / 4).connect_timeout(SHORT);
     let told = spawn_blocking(|| {
         eventually(LONG, "a warning", || {
             warnings::about("still connecting").is_some()
         });
     });
-    select! {
-        result = Kafka::connect(&patient) => return Err(format!("no warning before {result:?}").into()),
-        told = told => told?,
-    }
-    Ok(())
+    spawn_detached(async move {
+        select! {
+            result = Kafka::connect(&patient) => Err(format!("no warning before {result:?}").into()),
+            told = told => Ok(told?),
+        }
+    })
+    .await?
 }
 
 pub(crate) async fn settings_of_the_url_reach_the_driver(url: &str) -> Result<(), Failed> {
@@ -269,12 +275,18 @@ pub(crate) async fn a_login_to_kafka_is_encrypted_or_proven(jars: &str) -> Resul
     }
 
     let misdirecting = broker.addr();
-    let (wrong_password, wrong_proof, untrusted, unreachable) = tokio::join!(
-        failure(format!("kafka+ssl://app:wrong@{encrypted}?ca={ca}")),
-        failure(format!("kafka://app:wrong@{plain}")),
-        failure(format!("kafka+ssl://app:s3cret@{encrypted}")),
-        failure(format!("kafka://{misdirecting}")),
-    );
+    let (wrong_password, wrong_proof, untrusted, unreachable) = spawn_detached({
+        let ca = ca.to_string();
+        async move {
+            tokio::join!(
+                failure(format!("kafka+ssl://app:wrong@{encrypted}?ca={ca}")),
+                failure(format!("kafka://app:wrong@{plain}")),
+                failure(format!("kafka+ssl://app:s3cret@{encrypted}")),
+                failure(format!("kafka://{misdirecting}")),
+            )
+        }
+    })
+    .await?;
 
     for (error, kind, cause) in [
         (wrong_password, ErrorKind::Config, "the login was refused"),
@@ -296,4 +308,15 @@ pub(crate) async fn a_login_to_kafka_is_encrypted_or_proven(jars: &str) -> Resul
 async fn failure(url: String) -> backends::Error {
     let config = Config::parse(&url).unwrap().request_timeout(LONG);
     Kafka::connect(&config).await.unwrap_err()
+}
+
+/// Runs `future` on a runtime that does not wait for its blocking threads when it shuts down. After a failed
+/// or dropped `connect`, the driver keeps one of them until the request timeout.
+fn spawn_detached<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    spawn_blocking(move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let output = runtime.block_on(future);
+        runtime.shutdown_background();
+        output
+    })
 }
