@@ -273,6 +273,9 @@ class Kafka(Java):
     def install(self, say):
         super().install(say)
         self.link("java", self.java)
+        # The brokers that tests start need half the CPU time with an archive of their classes. It is made once, and replaced with the jars.
+        self.archive = self.jars / "classes.jsa"
+        self.class_list = self.data / "classes.txt" if FOR_TESTS and len(self.nodes) == 1 and not self.archive.exists() else None
 
     def _java(self, *arguments):
         log4j = (HERE / "kafka/log4j2.properties").as_uri()
@@ -292,7 +295,14 @@ class Kafka(Java):
 
     def command(self, node):
         heap = "512m" if node in self.brokers else "192m"
-        return self._java(f"-Xms{heap}", f"-Xmx{heap}", "-XX:+ExitOnOutOfMemoryError", "kafka.Kafka", self._config(node))
+        options = [f"-XX:DumpLoadedClassList={self.class_list}"] if self.class_list else []
+        return self._java(*options, f"-Xms{heap}", f"-Xmx{heap}", "-XX:+ExitOnOutOfMemoryError", "kafka.Kafka", self._config(node))
+
+    def form(self, until):
+        if self.class_list:
+            until(self.ready)
+            dump = self._java("-Xshare:dump", f"-XX:SharedClassListFile={self.class_list}", f"-XX:SharedArchiveFile={self.archive}")
+            subprocess.run(dump, capture_output=True, check=False)  # brokers also start without the archive
 
     def client_addresses(self):
         return [node.listens[0] for node in self.brokers]

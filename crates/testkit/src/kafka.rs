@@ -66,12 +66,21 @@ impl KafkaServer {
     ///
     /// Also returns an error if this machine lacks these addresses, as macOS does.
     pub fn find_with_others() -> Result<String, String> {
-        for ip in ["127.0.0.2", "127.0.0.3"] {
-            if TcpListener::bind((ip, 0)).is_err() {
-                return Err(format!("no address {ip}; on macOS: sudo ifconfig lo0 alias {ip}"));
-            }
-        }
+        Self::check_others().map_err(|addresses| format!("needs {addresses}"))?;
         Self::find()
+    }
+
+    /// Checks that this machine has the addresses of [`others`](Self::others). macOS does not by default.
+    ///
+    /// # Errors
+    ///
+    /// Returns what is missing, in the form that [`Setup::gated_by`](crate::Setup::gated_by) accepts.
+    pub fn check_others() -> Result<(), &'static str> {
+        for ip in ["127.0.0.2", "127.0.0.3"] {
+            TcpListener::bind((ip, 0))
+                .map_err(|_| "127.0.0.2 and 127.0.0.3, which macOS adds with `sudo ifconfig lo0 alias`")?;
+        }
+        Ok(())
     }
 
     /// Starts a broker that is its own controller. `settings` has lines of `server.properties`; the last
@@ -213,10 +222,11 @@ pub(crate) fn java() -> PathBuf {
 
 /// The options of the JVM. The optimising compiler is off: it would take 40 % of the CPU time, and a
 /// test is over before that pays. The jars have been checked against their hashes, so their classes need no
-/// verification.
-fn jvm_options(jars: &str) -> [String; 8] {
+/// verification. The archive of classes that `scripts/backends` makes for tests halves the time to start.
+fn jvm_options(jars: &str) -> Vec<String> {
+    let archive = Path::new(jars).join("classes.jsa");
     let jars = format!("{jars}/*");
-    [
+    let mut options = [
         "-XX:TieredStopAtLevel=1",
         "-XX:+UnlockDiagnosticVMOptions",
         "-XX:-BytecodeVerificationRemote",
@@ -227,6 +237,12 @@ fn jvm_options(jars: &str) -> [String; 8] {
         &jars,
     ]
     .map(str::to_owned)
+    .to_vec();
+
+    if archive.exists() {
+        options.push(format!("-XX:SharedArchiveFile={}", archive.display()));
+    }
+    options
 }
 
 /// Starts the broker with this id. The first one is the controller, too, and listens on the port `controller`
@@ -241,7 +257,7 @@ fn start_broker(jars: &str, id: u8, controller: u16, settings: &str, users: &[&s
             let _ = format_storage(jars, &file, users);
         }
 
-        let mut arguments = jvm_options(jars).to_vec();
+        let mut arguments = jvm_options(jars);
         arguments.extend(["kafka.Kafka".to_owned(), file]);
         arguments
     };

@@ -130,7 +130,8 @@ fn on_kafka() -> Suite<Test> {
     let tls_setup = Test::setup_if(
         cfg!(all(feature = "rdkafka-0_39", feature = "kafka-tls")),
         "kafka-tls",
-    );
+    )
+    .gated_by(|_| KafkaServer::check_others());
 
     let shared = tests![
         #[cfg(feature = "rdkafka-0_39")]
