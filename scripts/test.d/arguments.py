@@ -4,7 +4,7 @@ from __future__ import annotations
 import argparse
 
 import plan
-from programs import CPUS
+from programs import PROGRAMS
 
 DESCRIPTION = """\
 Runs the tests against real servers: those that need none, and those on one Redis, Kafka, CQL server and PostgreSQL.
@@ -55,7 +55,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--no-twins", action="store_true",
                         help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")
     parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
-    parser.add_argument("--programs", type=int, default=CPUS + 2, metavar="N", help="test programs that run at once (%(default)s)")
+    parser.add_argument("--programs", type=int, default=PROGRAMS, metavar="N", help="test programs that run at once (%(default)s)")
     parser.add_argument("-p", "--package", action="append", default=[], help=argparse.SUPPRESS)
 
     part = parser.add_argument_group("selecting tests", "A partial run shares its build with a complete one, and starts only the servers "

@@ -41,17 +41,27 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
     if wanted.extended and "case_studies" in names:
         provide_promtool(setup)
 
+    # Tests on servers leave the CPUs idle at times, so the unit tests and the examples are compiled while those run. This needs Linux,
+    # because cargo elsewhere replaces the binaries under the running tests, and all features, because `--test` demands those of each test.
+    builds_in_two_parts = sys.platform == "linux" and not options.is_partial and not workspace.unavailable
     if options.is_partial:
         built = build_packages(names, workspace, with_tidy=options.changed is not None)
         servers = prepare_jobs(plan.jobs(built, wanted), workspace, setup)
     else:
-        built, servers = prepare_tiers(wanted, workspace.select_all(), workspace, setup)
+        targets = ["--test=*"] if builds_in_two_parts else []
+        built, servers = prepare_tiers(wanted, [*workspace.select_all(), *targets], workspace, setup)
     seconds_to_build = time.monotonic() - start
 
     has_doctests = wanted.selects_doctests() and any(workspace.packages[name].has_library for name in names)
+    background = [plan.doctests(workspace.select(names))] if has_doctests else []
+    built_later: list[Program] = []
+    if builds_in_two_parts:
+        background.append(plan.remaining_build(workspace.select_all(), built_later))
+
     scheduler = Scheduler(servers, max(options.programs, 1))
     try:
-        scheduler.run(plan.jobs(built, wanted), plan.doctests(workspace.select(names)) if has_doctests else None)
+        scheduler.run(plan.jobs(built, wanted), background)
+        scheduler.run(plan.jobs([program for program in built_later if program not in built], wanted), [])
     finally:
         servers.stop_all_but(set())
 

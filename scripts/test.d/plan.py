@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from programs import CPUS, Outcome, Program, run_doctests, run_tests
+from programs import THREADS, Outcome, Program, build_in_spare_time, run_doctests, run_tests
 
 # The labels of trials, such as `[redis]`, in the order in which they run. All other tests belong to the family NO_SERVER.
 NO_SERVER = "none"
@@ -106,6 +106,11 @@ def doctests(selection: list[str]) -> Job:
     return Job("examples in the documentation", NO_SERVER, set(), False, partial(run_doctests, selection))
 
 
+def remaining_build(selection: list[str], built: list[Program]) -> Job:
+    """Adds all programs of `selection` to `built`."""
+    return Job("build of unit tests and examples", NO_SERVER, set(), False, partial(build_in_spare_time, selection, built))
+
+
 def jobs(programs: list[Program], wanted: Filter) -> list[Job]:
     """Returns the jobs of the selected tests in the order of their start."""
     found = []
@@ -120,7 +125,7 @@ def jobs(programs: list[Program], wanted: Filter) -> list[Job]:
         for (family, is_alone), tests in groups.items():
             name = program.name + ("" if family == NO_SERVER else f" [{family}]") + (" alone" if is_alone else "")
             servers = {kind for test in tests for kind in servers_of(program, test)}
-            found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else CPUS)))
+            found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else THREADS)))
 
     return sorted(found, key=lambda job: (FAMILIES.index(job.family), job.is_alone))
 

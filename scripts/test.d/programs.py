@@ -20,15 +20,21 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parent.parent.parent
 CARGO = os.environ.get("CARGO", "cargo")
 CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+# The scheduler reads the load from this file. Where it is missing, as on macOS, nothing holds tests back while the servers are busy, so
+# few tests run at once.
+CPU_TIMES = Path("/proc/stat")
+PROGRAMS, THREADS = (CPUS + 2, CPUS) if CPU_TIMES.exists() else (3, min(CPUS, 3))
 
 # A program that takes longer is considered to hang, and is killed.
 TIMEOUT_S = 1200
-# The examples in the documentation yield the CPUs to all other tests.
-DOCTESTS_TIMEOUT_S = 3600
+# Work in spare time yields the CPUs to all other tests, so it may take as long as they do.
+NICE = ["nice", "-n", "19"]
+SPARE_TIME_TIMEOUT_S = 3600
 # How long output is still read after a program has ended.
 LAST_OUTPUT_S = 5
 POLL_S = 0.05
 
+BUILD_ONLY = ["--no-run", "--message-format=json-render-diagnostics"]
 FINISHED = re.compile(r"test (.*?)(?: - should panic)? +\.\.\. (?:ok|FAILED|ignored)")
 SUMMARY = re.compile(r"^test result: .*?(\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
 
@@ -64,14 +70,25 @@ def cancel_on_error() -> Iterator[None]:
 
 def build(selection: list[str]) -> list[Program]:
     """Compiles the test programs. Cargo prints its progress and its errors."""
-    command = [CARGO, "test", *selection, "--no-run", "--message-format=json-render-diagnostics"]
-    cargo = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    cargo = subprocess.run([CARGO, "test", *selection, *BUILD_ONLY], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if cargo.returncode:
         sys.exit(cargo.returncode)
+    return read_programs(cargo.stdout.splitlines())
 
+
+def build_in_spare_time(selection: list[str], built: list[Program]) -> Outcome:
+    """Compiles the test programs at the lowest priority, and adds them to `built`. A failed build counts as one failed test."""
+    status, lines = execute([*NICE, CARGO, "test", *selection, *BUILD_ONLY], ROOT, dict(os.environ), SPARE_TIME_TIMEOUT_S)
+    output = "".join(line for _, line in lines if not line.startswith("{"))
+    if status == 0:
+        built += read_programs([line for _, line in lines])
+    return Outcome(lines[-1][0], output, 0, int(status != 0), 0, {})
+
+
+def read_programs(lines: list[str]) -> list[Program]:
     programs = []
     # Procedural macros and wrappers of the compiler may print other lines.
-    for message in (json.loads(line) for line in cargo.stdout.splitlines() if line.startswith("{")):
+    for message in (json.loads(line) for line in lines if line.startswith("{")):
         if message["reason"] == "compiler-artifact" and message["profile"]["test"] and message["executable"]:
             directory = Path(message["manifest_path"]).resolve().parent
             # A library and its binary have directories of the same name.
@@ -109,9 +126,9 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
 
 def run_doctests(selection: list[str]) -> Outcome:
     """Most of the time goes to compiling, so this runs at the lowest priority, beside tests that wait for servers."""
-    command = ["nice", "-n", "19", CARGO, "test", *selection, "--doc", "--no-fail-fast"]
+    command = [*NICE, CARGO, "test", *selection, "--doc", "--no-fail-fast"]
     # Cargo needs the variables of the build. With those of a test program, it would compile ring and all its dependents again.
-    status, lines = execute(command, ROOT, dict(os.environ), DOCTESTS_TIMEOUT_S)
+    status, lines = execute(command, ROOT, dict(os.environ), SPARE_TIME_TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
     passed, failed, ignored = (sum(int(counts[column]) for counts in SUMMARY.findall(output)) for column in range(3))

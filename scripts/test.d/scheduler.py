@@ -5,10 +5,9 @@ Another program starts only while the CPUs have time left. Otherwise servers ans
 from __future__ import annotations
 
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from pathlib import Path
 
 from plan import Job
-from programs import Outcome, cancel_on_error
+from programs import CPU_TIMES, Outcome, cancel_on_error, cancelled
 from servers import Servers
 
 # Another program starts once this share of the CPUs has been idle for `SAMPLE_S`.
@@ -23,13 +22,19 @@ class Scheduler:
         self.running: dict[Future[Outcome], Job] = {}
         self.outcomes: list[tuple[str, Outcome]] = []
 
-    def run(self, jobs: list[Job], background_job: Job | None) -> None:
-        """The background job needs no server and runs at a low priority, so no other job waits for it."""
+    def run(self, jobs: list[Job], background_jobs: list[Job]) -> None:
+        """The background jobs need no server and run one by one at a low priority, so no other job waits for them."""
         with ThreadPoolExecutor(self.max_programs + 1) as pool, cancel_on_error():
-            background = pool.submit(background_job.run) if background_job else None
+            background = pool.submit(self.run_in_background, background_jobs)
             self.run_in_order(jobs, pool)
-            if background_job and background:
-                self.report(background_job.name, background.result())
+            background.result()
+
+    def run_in_background(self, jobs: list[Job]) -> None:
+        for job in jobs:
+            outcome = job.run()
+            if cancelled.is_set():
+                return
+            self.report(job.name, outcome)
 
     def run_in_order(self, jobs: list[Job], pool: ThreadPoolExecutor) -> None:
         for index, job in enumerate(jobs):
@@ -72,7 +77,7 @@ def cpu_times() -> tuple[int, int]:
     The time of processes with a low priority counts as spare, since they yield to tests.
     """
     try:
-        times = [int(ticks) for ticks in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
+        times = [int(ticks) for ticks in CPU_TIMES.read_text(encoding="ascii").split("\n", 1)[0].split()[1:9]]
     except (OSError, ValueError):
         return 0, 0
 

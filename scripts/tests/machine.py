@@ -109,10 +109,17 @@ class Machine:
     def install_cargo(self) -> None:
         artifact = {"reason": "compiler-artifact", "profile": {"test": True}, "executable": str(self.install("program", PROGRAM)),
                     "manifest_path": str(ROOT / "crates/saga/Cargo.toml"), "target": {"name": "conformance"}}
+        # Cargo leaves this one out if it is asked for integration tests.
+        unit_tests = {**artifact, "executable": str(self.install("unit-tests", PROGRAM)), "target": {"name": "saga"}}
         self.install("cargo", f'''
             case "$*" in
                 metadata*) echo '{json.dumps({"packages": PACKAGES})}' ;;
                 *--no-run*) echo BUILDING >&2; echo '{json.dumps(artifact)}' ;;
+            esac
+            case "$UNIT_TESTS $*" in
+                *--test=*) ;;
+                compile*--no-run*) echo '{json.dumps(unit_tests)}' ;;
+                fail*--no-run*) echo "error: mismatched types" >&2; exit 101 ;;
             esac''')
 
     def log(self) -> str:

@@ -6,6 +6,7 @@ import importlib
 import json
 import os
 import re
+import runpy
 import sys
 import unittest
 from pathlib import Path
@@ -82,6 +83,13 @@ class Test(Case):
                       mac.log())
         self.assertIn("brew install pkgconf openssl", output)
 
+    def test_few_tests_run_at_once_where_the_load_is_unknown(self) -> None:
+        for has_cpu_times, expected in [(True, (12, 10)), (False, (3, 3))]:
+            with mock.patch.object(os, "sched_getaffinity", return_value=range(10), create=True), \
+                    mock.patch.object(Path, "exists", return_value=has_cpu_times):
+                settings = runpy.run_path(str(ROOT / "scripts/test.d/programs.py"))
+            self.assertEqual((settings["PROGRAMS"], settings["THREADS"]), expected)
+
     def test_only_root_installs_packages(self) -> None:
         for is_root in (False, True):
             with self.subTest(is_root=is_root):
@@ -93,6 +101,26 @@ class Test(Case):
                 self.assertEqual("apt-get install pkg-config libssl-dev -y" in machine.log(), is_root)
                 self.assertEqual("--all-features" in machine.log(), is_root)
                 self.assertEqual("sudo apt-get install pkg-config libssl-dev" in output, not is_root)
+
+
+@unittest.skipUnless(is_linux(), "only Linux builds in two parts")
+class SecondBuild(Case):
+    def test_unit_tests_are_compiled_while_the_others_run_and_each_test_runs_once(self) -> None:
+        linux = self.machine("linux", has_docker=False)
+        linux.variables["UNIT_TESTS"] = "compile"
+        output = self.succeeds(linux.test())
+
+        self.assertRegex(linux.log(), r"(?s)--all-features --test=\* --no-run.*--all-features --no-run")
+        self.assertEqual(re.findall(r"(?m)^(\S+) --test-threads", linux.log()), ["program", "unit-tests"])
+        self.assertIn("2 passed, 0 failed", output)
+
+    def test_a_compile_error_in_a_unit_test_is_shown_and_fails_the_run(self) -> None:
+        linux = self.machine("linux", has_docker=False)
+        linux.variables["UNIT_TESTS"] = "fail"
+        status, output = linux.test()
+
+        self.assertEqual(status, 1)
+        self.assertRegex(output, "(?s)error: mismatched types.*failed: build of unit tests and examples")
 
 
 class Backends(Case):
