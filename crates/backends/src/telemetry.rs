@@ -8,10 +8,15 @@
     doc = r#"
 # Exporters
 
-An exporter receives these metrics only if it uses the same version of the `metrics` crate, which is 0.24. With another one, it compiles, and
-counts nothing. `metrics-exporter-prometheus` 0.17 and 0.18 fit; 0.19 does not.
+An exporter receives these metrics only if you enable the feature for its version of the `metrics` crate. Otherwise it compiles, but counts
+nothing.
 
-If a service installs its recorder by this re-export, the compiler rejects an exporter that does not match:
+| feature | records to | `metrics-exporter-prometheus` | re-export |
+|---|---|---|---|
+| `metrics` | `metrics` 0.24 | 0.17 or 0.18 | `metrics` |
+| `metrics-0_25` | `metrics` 0.25, and 0.24 as well | 0.19 | `metrics_0_25` |
+
+If you install your recorder through the re-export, the compiler rejects an exporter that does not match:
 
 ```
 use backends::telemetry::metrics;
@@ -22,9 +27,12 @@ metrics::set_global_recorder(recorder()).expect("no other recorder is installed"
 "#
 )]
 
-/// The version of the `metrics` crate that all crates count with. Feature `metrics`.
+/// Version 0.24 of the `metrics` crate. Feature `metrics`.
 #[cfg(feature = "metrics")]
 pub use metrics;
+/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+#[cfg(feature = "metrics-0_25")]
+pub use metrics_0_25;
 
 /// Label for the backend, for example `redis-cluster`.
 pub const BACKEND: &str = "backend";
@@ -39,56 +47,4 @@ pub const NAME: &str = "name";
 /// Internal functions that the crates of this workspace share. They may change with any release.
 #[cfg(feature = "metrics")]
 #[doc(hidden)]
-pub mod kit {
-    use metrics::{Key, Label, Level, Metadata, with_recorder};
-
-    static METADATA: Metadata<'static> = Metadata::new("patterns", Level::INFO, None);
-
-    /// A counter whose labels are prepared, for operations that take less time than preparing them.
-    #[derive(Clone, Debug)]
-    pub struct Counter(Key);
-
-    impl Counter {
-        /// Labels with an empty value are left out. The counter begins with zero, because Prometheus computes
-        /// an increase from two values: it would miss the first event of a counter that begins with one.
-        pub fn new(metric: &'static str, labels: &[(&'static str, &str)]) -> Self {
-            let counter = Self(key(metric, labels));
-            counter.add(0);
-            counter
-        }
-
-        /// Adds to the counter of the recorder that is installed now.
-        pub fn add(&self, count: u64) {
-            with_recorder(|recorder| recorder.register_counter(&self.0, &METADATA).increment(count));
-        }
-    }
-
-    /// Adds to a counter; zero makes it visible. Labels with an empty value are left out.
-    pub fn count(metric: &'static str, labels: &[(&'static str, &str)], count: u64) {
-        Counter(key(metric, labels)).add(count);
-    }
-
-    /// Sets a gauge. Labels with an empty value are left out.
-    pub fn gauge(metric: &'static str, labels: &[(&'static str, &str)], value: f64) {
-        let key = key(metric, labels);
-        with_recorder(|recorder| recorder.register_gauge(&key, &METADATA).set(value));
-    }
-
-    /// Gives a counter its help text. Call it where the counter is registered at zero.
-    pub fn describe_counter(metric: &'static str, help: &'static str) {
-        with_recorder(|recorder| recorder.describe_counter(metric.into(), None, help.into()));
-    }
-
-    /// Gives a gauge its help text.
-    pub fn describe_gauge(metric: &'static str, help: &'static str) {
-        with_recorder(|recorder| recorder.describe_gauge(metric.into(), None, help.into()));
-    }
-
-    fn key(metric: &'static str, labels: &[(&'static str, &str)]) -> Key {
-        let labels = labels.iter().filter(|(_, value)| !value.is_empty());
-        let labels: Vec<Label> = labels
-            .map(|(name, value)| Label::new(*name, (*value).to_owned()))
-            .collect();
-        Key::from_parts(metric, labels)
-    }
-}
+pub mod kit;

@@ -16,4 +16,7 @@ pub use ::service::{Followed, Follower, Update};
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
+/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+#[cfg(feature = "metrics-0_25")]
+pub use backends::telemetry::metrics_0_25;
 pub use {exchange, leaderboard, notification, url_shortener};

@@ -21,6 +21,12 @@ async fn get(service: &mut axum::Router, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn metrics_show_what_a_service_did() {
+    // With this feature, the example installs the newer exporter, which leaves room for the older one.
+    #[cfg(feature = "metrics-0_25")]
+    let older = metrics_exporter_prometheus::PrometheusBuilder::new()
+        .install_recorder()
+        .unwrap();
+
     let mut service = example::router().unwrap();
     let (_, metrics) = get(&mut service, "/metrics").await;
     assert!(
@@ -49,5 +55,25 @@ async fn metrics_show_what_a_service_did() {
         r#"patterns_cache_events{backend="memory",outcome="hits",name="prices"} 1"#,
     ] {
         assert!(metrics.lines().any(|other| other == line), "{line}\n{metrics}");
+    }
+
+    #[cfg(feature = "metrics-0_25")]
+    {
+        use backends::telemetry::kit;
+
+        // The example has no counter of this kind, which pub/sub and CQRS use.
+        kit::count_static("requests", &[("outcome", "ok"), ("name", "")], 2);
+        let (_, metrics) = get(&mut service, "/metrics").await;
+        assert!(
+            metrics.contains("requests{outcome=\"ok\"} 2") && metrics.contains("# HELP"),
+            "{metrics}"
+        );
+
+        let lines = |text: &str| {
+            text.lines()
+                .map(str::to_owned)
+                .collect::<std::collections::BTreeSet<_>>()
+        };
+        assert_eq!(lines(&older.render()), lines(&metrics));
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn command<E, R>(backend: &'static str, response: &Result<CommandResu
             Err(CommandError::Failed(error)) => error.kind().as_str(),
         };
         let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
-        backends::telemetry::metrics::counter!("patterns.cqrs.commands", &labels).increment(1);
+        kit::count_static("patterns.cqrs.commands", &labels, 1);
     }
 
     let _ = (backend, response);
@@ -157,8 +157,7 @@ pub(crate) fn in_react_span<F: Future>(
 /// Reports an event that could not be applied, and whose stream is parked.
 pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn Display) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::metrics::counter!("patterns.cqrs.parked", "reader" => reader.to_owned())
-        .increment(1);
+    kit::count("patterns.cqrs.parked", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(
         reader, stream = event.stream(), position = %event.position(), attempt, %why, "an event was parked"
@@ -169,8 +168,7 @@ pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn
 /// Reports a failed attempt at a reaction that is retried.
 pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &str) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::metrics::counter!("patterns.cqrs.held_up", "reader" => reader.to_owned())
-        .increment(1);
+    kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(
         reader, stream = event.stream(), position = %event.position(), attempt, %error, "an attempt failed"
@@ -197,8 +195,7 @@ pub(crate) fn role_changed(lease: &str, is_owner: bool) {
 /// Reports an error that delays a reader.
 pub(crate) fn held_up(reader: &str, error: &Error) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::metrics::counter!("patterns.cqrs.held_up", "reader" => reader.to_owned())
-        .increment(1);
+    kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(reader, %error, "a reader has failed, and tries again");
     let _ = (reader, error);

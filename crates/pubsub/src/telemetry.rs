@@ -199,8 +199,8 @@ impl LossLog {
 
 #[cfg(feature = "metrics")]
 fn count(metric: &'static str, backend: &'static str, op: &'static str, outcome: &'static str, count: u64) {
-    use backends::telemetry::{BACKEND, OP, OUTCOME, metrics::counter};
+    use backends::telemetry::{BACKEND, OP, OUTCOME, kit};
 
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome)];
-    counter!(metric, &labels).increment(count);
+    kit::count_static(metric, &labels, count);
 }

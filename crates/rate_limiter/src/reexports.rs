@@ -4,6 +4,9 @@
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
+/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+#[cfg(feature = "metrics-0_25")]
+pub use backends::telemetry::metrics_0_25;
 pub use backends::{Backend, Error, ErrorKind, Result, Retry};
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]

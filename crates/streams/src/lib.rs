@@ -103,6 +103,9 @@ pub use backend::{Attempts, BoxFuture, Capability, DynStream, Entry, Member};
 /// `metrics`.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
+/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+#[cfg(feature = "metrics-0_25")]
+pub use backends::telemetry::metrics_0_25;
 pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, fs};
 use serde_json::Value;
 
 use crate::{
+    layers::{directory, metadata},
     report,
     source::{Source, root, sources},
 };
@@ -134,6 +135,37 @@ fn every_metric_on_the_page_is_counted() {
             .map(|(name, _)| format!("{PAGE}:1: {name}: nothing counts it: remove it"))
             .collect::<Vec<_>>(),
     );
+}
+
+#[test]
+fn every_metric_reaches_both_versions_of_the_facade() {
+    let mut findings = Vec::new();
+    for package in &metadata().packages {
+        if package.features.contains_key("metrics") && !package.features.contains_key("metrics-0_25") {
+            findings.push(format!(
+                "{}/Cargo.toml:1: add the feature `metrics-0_25`",
+                directory(package)
+            ));
+        }
+    }
+
+    for source in sources() {
+        // The HTTP server of the services records to an exporter that it installs itself.
+        let is_exempt = ["crates/backends/", "crates/case_studies/service/"]
+            .iter()
+            .any(|path| source.path.starts_with(path));
+        let uses_macro = ["counter!", "gauge!", "histogram!"]
+            .iter()
+            .any(|name| source.text.contains(name));
+        if source.path.contains("/src/") && uses_macro && !is_exempt {
+            findings.push(source.at(
+                1,
+                "a macro of `metrics` reaches one version only: use `telemetry::kit`",
+            ));
+        }
+    }
+
+    report(&findings);
 }
 
 #[test]
