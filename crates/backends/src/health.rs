@@ -1,8 +1,9 @@
 //! The rule by which consumers, handoffs, reactors and saga engines report their health.
 //!
-//! A health check fails for one of two reasons: the backend refuses us ([`Refusal`]), or work is due and none
-//! of it succeeds any more ([`Progress`]). Any success clears either. Both only look at recorded results, so
-//! work that is postponed, queued or still running never counts as failed.
+//! A health check fails if the backend rejects our requests ([`Refusal`]), or if work is waiting and none has
+//! succeeded for [`PERIOD`] ([`Progress`]). It does not matter whether the calls fail, hang or are never made.
+//! Any success clears the failure. Work that is postponed is not waiting, and neither is a call that is still
+//! running, so a long call with nothing behind it is healthy.
 //!
 //! All times are durations since an origin that the caller chooses.
 
@@ -11,15 +12,15 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use crate::{Error, ErrorKind, Result};
 
-/// How long attempts have to fail without a success before that is reported, and how long a refusal is
-/// reported if nothing else is tried.
+/// How long work has to wait without any success before that is reported, and how long a rejected request is
+/// reported if no other is made.
 pub const PERIOD: Duration = Duration::from_secs(30);
 
 /// The latest result of one kind of request to a backend, such as appends. Use one for each kind, because a
@@ -39,6 +40,8 @@ pub struct Refusal {
 pub struct Progress {
     /// Whether a success would change nothing in `attempts`, and so need not take the lock.
     is_steady: AtomicBool,
+    /// The time of the latest success, in milliseconds.
+    last_success_ms: AtomicU64,
     attempts: Mutex<Attempts>,
 }
 
@@ -101,7 +104,13 @@ impl Refusal {
 
 impl Progress {
     /// Records that an attempt has succeeded.
-    pub fn succeeded(&self, key: &(impl Hash + ?Sized)) {
+    pub fn succeeded(&self, now: Duration, key: &(impl Hash + ?Sized)) {
+        // Reading first limits the writes to this shared cache line to one per millisecond.
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        if self.last_success_ms.load(Ordering::Relaxed) < now_ms {
+            self.last_success_ms.fetch_max(now_ms, Ordering::Relaxed);
+        }
+
         if self.is_steady.load(Ordering::Relaxed) {
             return;
         }
@@ -113,8 +122,19 @@ impl Progress {
             .store(attempts.succeeded == Keys::Several, Ordering::Relaxed);
     }
 
-    /// Records that an attempt has failed. A postponement is not a failure.
-    pub fn failed(&self, now: Duration, key: &(impl Hash + ?Sized), reason: impl Display) {
+    /// Records that an attempt has failed. `failing_since` is the time at which this piece of work first failed.
+    /// A postponement is not a failure.
+    pub fn failed(
+        &self,
+        now: Duration,
+        failing_since: Duration,
+        key: &(impl Hash + ?Sized),
+        reason: impl Display,
+    ) {
+        if self.fails_alone(failing_since) {
+            return;
+        }
+
         let last_reason = reason.to_string();
         let mut attempts = lock(&self.attempts);
         let earlier = attempts.failures.as_ref();
@@ -128,6 +148,13 @@ impl Progress {
         self.is_steady.store(false, Ordering::Relaxed);
     }
 
+    /// Whether work that has been failing since this time is known to fail on its own, because other work has
+    /// succeeded a whole period later. Without this exception, two dead endpoints would look like an outage in
+    /// every quiet minute.
+    pub fn fails_alone(&self, failing_since: Duration) -> bool {
+        self.last_success().saturating_sub(failing_since) >= PERIOD
+    }
+
     /// Records that no failed work is left, for example because it was given up or has moved to another
     /// process. Its failures then neither fail the check nor add to later ones.
     pub fn settled(&self) {
@@ -136,30 +163,52 @@ impl Progress {
         }
     }
 
-    /// Checks that work still succeeds. `worker` is the subject of the error's text.
+    /// Checks that work still succeeds. `worker` is the subject of the error message.
+    ///
+    /// `waiting_since` is the time since which work has been ready without being started, for example because all
+    /// slots are busy. Leave out work that waits for a delay, a throttle, or earlier work of the same key.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](ErrorKind::Unavailable) with the latest reason, if attempts have kept failing for
-    /// [`PERIOD`] without a success, unless they are all of one key and another key has succeeded before.
-    pub fn check(&self, backend: &'static str, worker: impl Display) -> Result<()> {
+    /// [`Unavailable`](ErrorKind::Unavailable) if nothing has succeeded for [`PERIOD`], while work was waiting or
+    /// attempts kept failing. The failures of a single key do not count if another key has succeeded before.
+    pub fn check(
+        &self,
+        now: Duration,
+        waiting_since: Option<Duration>,
+        backend: &'static str,
+        worker: impl Display,
+    ) -> Result<()> {
         let attempts = lock(&self.attempts);
-        let Some(failures) = &attempts.failures else {
-            return Ok(());
+        let waited = waiting_since.map_or(Duration::ZERO, |since| {
+            now.saturating_sub(since.max(self.last_success()))
+        });
+
+        let (lasted, cause) = match attempts.outage() {
+            Some(outage) => outage,
+            None if waited >= PERIOD => (waited, "work is waiting, but calls hang, fail or are not made"),
+            None => return Ok(()),
         };
 
-        let lasted = failures.last_at.saturating_sub(failures.first_at);
-        let has_other_keys = attempts.succeeded != Keys::None && attempts.succeeded != failures.keys;
-        if lasted < PERIOD || (failures.keys != Keys::Several && has_other_keys) {
-            return Ok(());
-        }
-
-        let text = format!(
-            "no attempt of {worker} has succeeded for {} s: {}",
-            lasted.as_secs(),
-            failures.last_reason
-        );
+        let seconds = lasted.as_secs();
+        let text = format!("no attempt of {worker} has succeeded for {seconds} s: {cause}");
         Err(Error::new(ErrorKind::Unavailable, backend, "health", text))
+    }
+
+    fn last_success(&self) -> Duration {
+        Duration::from_millis(self.last_success_ms.load(Ordering::Relaxed))
+    }
+}
+
+impl Attempts {
+    /// If the failures suggest an outage, returns how long they have lasted and the latest reason.
+    fn outage(&self) -> Option<(Duration, &str)> {
+        let failures = self.failures.as_ref()?;
+        let lasted = failures.last_at.saturating_sub(failures.first_at);
+
+        let has_other_keys = self.succeeded != Keys::None && self.succeeded != failures.keys;
+        let is_one_bad_key = failures.keys != Keys::Several && has_other_keys;
+        (lasted >= PERIOD && !is_one_bad_key).then_some((lasted, &failures.last_reason))
     }
 }
 
@@ -184,23 +233,31 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
 
     /// Whether the check passes after `events`. `a+` is a success of the key `a`, `a-` is a failure, and `.`
-    /// lets half a period pass.
+    /// lets half a period pass. From `?` on, work is waiting to be started.
     fn is_healthy_after(events: &str) -> bool {
         let progress = Progress::default();
         let mut now = Duration::ZERO;
+        let mut failing_since = HashMap::new();
+        let mut waiting_since = None;
 
         for event in events.split(' ') {
             match event.split_at(1) {
-                (key, "+") => progress.succeeded(key),
-                (key, "-") => progress.failed(now, key, "down"),
+                (key, "+") => {
+                    failing_since.remove(key);
+                    progress.succeeded(now, key);
+                }
+                (key, "-") => progress.failed(now, *failing_since.entry(key).or_insert(now), key, "down"),
+                ("?", "") => waiting_since = Some(now),
                 (".", "") => now += PERIOD / 2,
                 _ => progress.settled(),
             }
         }
-        progress.check("memory", "the worker").is_ok()
+        progress.check(now, waiting_since, "memory", "the worker").is_ok()
     }
 
     #[test]
@@ -234,6 +291,23 @@ mod tests {
     fn one_failing_key_among_others_is_no_failure() {
         assert!(is_healthy_after("b+ a- . . a- . . a-"));
         assert!(is_healthy_after("b+ a+ a- . . a-"));
+    }
+
+    #[test]
+    fn keys_that_fail_a_whole_period_before_a_success_are_no_outage_and_hide_none() {
+        assert!(is_healthy_after("a- b- . . c+ a- b- . . a- b-"));
+        assert!(!is_healthy_after("a- b- . c+ a- b- . . a- b-"));
+        assert!(!is_healthy_after("a- b- . . c+ c- . . a- c-"));
+    }
+
+    #[test]
+    fn work_that_is_not_started_fails_the_check_after_a_period_without_success() {
+        for events in ["? . .", "a+ b+ ? . .", "? . a+ . ."] {
+            assert!(!is_healthy_after(events), "{events}");
+        }
+        for events in [". . . .", ". . . ? .", "? . a+ .", "? . . . a+"] {
+            assert!(is_healthy_after(events), "{events}");
+        }
     }
 
     #[test]
