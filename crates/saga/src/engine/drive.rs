@@ -233,10 +233,13 @@ fn check_can_begin<T, S, L: SagaLog>(engine: &Inner<T, S, L>, value: &mut T) -> 
     let error = |kind, why: String| Error::new(kind, engine.log.capability().backend, "execute", why);
 
     // The count already includes the new saga.
+    let overloaded_since = &engine.vitals.overloaded_since;
     if engine.running.count() > engine.max_running {
+        overloaded_since.set(overloaded_since.get().unwrap_or_else(|| engine.now()));
         let why = format!("{} sagas are running", engine.max_running);
         return Err(error(ErrorKind::Overloaded, why));
     }
+    overloaded_since.clear();
 
     if let Some((first, second)) = find_overlap(engine, value) {
         let why = format!("{first} and {second} run at the same time and change the same part of the value");
@@ -470,7 +473,12 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             StepOutcome::Stuck(why) => Event::parking(&self.journal.progress.state, plan, step, why),
         };
 
-        self.journal.append(&event, in_progress).await?;
+        let at = self.journal.append(&event, in_progress).await?;
+
+        // A refusal is a regular response, so it also shows that the service works.
+        if matches!(outcome, StepOutcome::Done | StepOutcome::Refused(_)) {
+            self.journal.engine.vitals.succeeded(at, &self.journal.owned.saga);
+        }
 
         match &outcome {
             // The two buffers are reused. They swap roles, since the log now has the new value.

@@ -5,7 +5,7 @@
 )]
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use backends::{
 };
 
 use super::{Engine, Inner, Value, micros, recover::assess};
-use crate::{Key, ListFilter, SagaLog};
+use crate::{Key, ListFilter, SagaId, SagaLog};
 
 /// What an engine has noticed of its own work.
 #[derive(Debug, Default)]
@@ -25,9 +25,12 @@ pub(super) struct Vitals {
     pub(super) appends: Writes,
     pub(super) claims: Writes,
     /// The results of attempts, by the id of their saga.
-    pub(super) progress: Progress,
+    progress: Progress,
     failing_calls: AtomicU64,
-    pub(super) is_watching: AtomicBool,
+    /// The time since which `execute` has rejected every saga because of `max_running`.
+    pub(super) overloaded_since: Timestamp,
+    /// The time at which `watch` should next look for due sagas. It is unset until `watch` is called.
+    pub(super) next_sweep: Timestamp,
     pub(super) failed_cleanups: AtomicU64,
 }
 
@@ -35,17 +38,21 @@ pub(super) struct Vitals {
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     refusal: Refusal,
-    /// When the last one failed, in microseconds since the Unix epoch; zero if none has.
-    failed_at: AtomicU64,
+    failed_at: Timestamp,
 }
+
+/// An optional time in microseconds since the Unix epoch. It is stored plus one, so that zero means `None`.
+#[derive(Debug, Default)]
+pub(super) struct Timestamp(AtomicU64);
 
 /// A call with a failed attempt, until it is done or given up. Failures only count while there is such a
 /// call.
 pub(super) struct FailingCall<'a>(&'a Vitals);
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// Checks that the log accepts writes and that steps succeed. Steps that are slow or postponed do not
-    /// fail the check, nor do sagas that are parked or wait for another release.
+    /// Checks that the log accepts writes and that steps succeed. A slow or postponed step does not fail the
+    /// check unless other sagas are waiting for its slot. Sagas that are parked or need another version of your
+    /// code never fail it.
     ///
     /// Cancel safe.
     ///
@@ -55,6 +62,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// - The error of a write that the log refused within the last 30 s, until such a write succeeds again.
     /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
     ///   none has succeeded. The failures of a single saga do not count if others have succeeded before.
+    ///   Neither do the failures of a step that was already failing 30 s before another one succeeded.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s while sagas were waiting. That
+    ///   is the case if [`execute`](Self::execute) has rejected a saga and all
+    ///   [`max_running`](crate::EngineBuilder::max_running) slots are still taken, or if a saga is due and
+    ///   recovery is stalled.
     /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been due for 30 s because its records are
     ///   damaged, or while this engine is idle and does not [`watch`](Self::watch). The text names the saga.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
@@ -75,7 +87,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 writes.refusal.check(Duration::from_micros(engine.now()))?;
             }
 
-            engine.vitals.progress.check(backend, "a step")?;
+            let is_full = engine.running.count() >= engine.max_running;
+            check_progress(engine, engine.vitals.overloaded_since.get().filter(|_| is_full))?;
             check_due_sagas(engine).await
         }
     }
@@ -88,17 +101,30 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 }
 
 impl Vitals {
-    pub(super) fn failing_call(&self) -> FailingCall<'_> {
+    /// Records that a call of this saga got a regular response.
+    pub(super) fn succeeded(&self, now: u64, saga: &SagaId) {
+        self.progress.succeeded(Duration::from_micros(now), saga.as_str());
+    }
+
+    /// Records a failed attempt of a call that first failed at `since`. Returns `None` if the call is known to
+    /// fail on its own, because it must not keep the failures of other calls from being cleared.
+    pub(super) fn failed(&self, now: u64, since: u64, key: Key<'_>, why: &str) -> Option<FailingCall<'_>> {
+        let since = Duration::from_micros(since);
+        if self.progress.fails_alone(since) {
+            return None;
+        }
+
         self.failing_calls.fetch_add(1, Ordering::Relaxed);
-        FailingCall(self)
+        let reason = format!("{} fails: {why}", key.step);
+        self.progress
+            .failed(Duration::from_micros(now), since, key.saga, reason);
+        Some(FailingCall(self))
     }
 
     /// Whether a write has failed at `time` or later.
     pub(super) fn has_write_failed_since(&self, time: u64) -> bool {
-        let failed_at = self
-            .writes()
-            .map(|writes| writes.failed_at.load(Ordering::Relaxed));
-        failed_at.into_iter().any(|at| at > 0 && at >= time)
+        let failed_at = self.writes().map(|writes| writes.failed_at.get());
+        failed_at.into_iter().flatten().any(|at| at >= time)
     }
 
     const fn writes(&self) -> [&Writes; 3] {
@@ -116,19 +142,26 @@ impl Writes {
             Err(error) => {
                 let now = now();
                 self.refusal.refused(Duration::from_micros(now), error);
-                self.failed_at.store(now, Ordering::Relaxed);
+                self.failed_at.set(now);
             }
         }
     }
 }
 
-impl FailingCall<'_> {
-    /// Notes a failed attempt.
-    pub(super) fn note(&self, now: u64, key: Key<'_>, why: &str) {
-        let reason = format!("{} fails: {why}", key.step);
-        self.0
-            .progress
-            .failed(Duration::from_micros(now), key.saga, reason);
+impl Timestamp {
+    pub(super) fn get(&self) -> Option<u64> {
+        self.0.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    pub(super) fn set(&self, time: u64) {
+        self.0.store(time.saturating_add(1), Ordering::Relaxed);
+    }
+
+    pub(super) fn clear(&self) {
+        // Every new saga calls this. An unconditional write would move the cache line between threads.
+        if self.get().is_some() {
+            self.0.store(0, Ordering::Relaxed);
+        }
     }
 }
 
@@ -138,6 +171,17 @@ impl Drop for FailingCall<'_> {
             self.0.progress.settled();
         }
     }
+}
+
+/// Applies the shared rule. `waiting_since` is the time since which a saga has been waiting to run.
+fn check_progress<T, S, L: SagaLog>(engine: &Inner<T, S, L>, waiting_since: Option<u64>) -> Result<()> {
+    let now = Duration::from_micros(engine.now());
+    let waiting_since = waiting_since.map(Duration::from_micros);
+    let backend = engine.log.capability().backend;
+    engine
+        .vitals
+        .progress
+        .check(now, waiting_since, backend, "a step")
 }
 
 /// Fails if a saga has been due for long, and no recovery is going to finish or park it.
@@ -151,11 +195,17 @@ async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Re
         return Ok(());
     };
 
-    let is_at_work = engine.vitals.is_watching.load(Ordering::Relaxed) || engine.running.count() > 0;
+    let next_sweep = engine.vitals.next_sweep.get();
+    let is_at_work = next_sweep.is_some() || engine.running.count() > 0;
     let cause = match assess(engine, &stored) {
         Err(error) if error.kind() == ErrorKind::Corrupt => error.to_string(),
+        Err(_) => return Ok(()),
         Ok(_) if !is_at_work => "no process calls `watch`".to_owned(),
-        _ => return Ok(()),
+        Ok(_) => {
+            // The interval of `watch` is an intended delay, so the saga only counts once a sweep is overdue.
+            let waiting_since = head.lease.until.max(next_sweep.unwrap_or(engine.started));
+            return check_progress(engine, Some(waiting_since));
+        }
     };
 
     let seconds = engine.now().saturating_sub(head.lease.until) / 1_000_000;

@@ -73,8 +73,8 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
     }
 
     /// Appends a record with the phase that results from it. The progress in memory changes only after the
-    /// append has succeeded.
-    pub(super) async fn append(&mut self, event: &Event<'_>, in_progress: StepSet) -> Result<()> {
+    /// append has succeeded. Returns the time in the record.
+    pub(super) async fn append(&mut self, event: &Event<'_>, in_progress: StepSet) -> Result<u64> {
         let Some(state) = self.progress.state_after(event, self.plan) else {
             let backend = self.engine.log.capability().backend;
             let why = format!("{event:?} does not fit saga {}", self.owned.saga);
@@ -91,7 +91,7 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
             .append(self.engine, Some(&self.record), phase, at)
             .await?;
         self.progress.advance(state, event, self.plan);
-        Ok(())
+        Ok(at)
     }
 
     /// Parks `step`, or its compensation, without a call.

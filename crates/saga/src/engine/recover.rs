@@ -113,7 +113,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             let engine = &self.0;
             let mut skewed_leases = SkewedLeases::default();
             let mut parked_sagas = ParkedSagas::default();
-            engine.vitals.is_watching.store(true, Ordering::Relaxed);
+            engine.vitals.next_sweep.set(engine.now());
 
             loop {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
@@ -131,6 +131,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 parked_sagas.visit(engine, PARKED_PER_INTERVAL).await;
                 forget_old_sagas(engine).await;
 
+                engine.vitals.next_sweep.set(engine.now() + micros(interval));
                 if engine.running.closed_within(interval).await {
                     return;
                 }

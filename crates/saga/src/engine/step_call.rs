@@ -9,6 +9,7 @@
 use std::{
     any::Any,
     future::poll_fn,
+    mem,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     task::Poll,
@@ -66,7 +67,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         value: &mut T,
         stored_json: &[u8],
     ) -> Result<StepOutcome> {
-        let vitals = &self.engine.vitals;
+        let mut failing_since = None;
         let mut failing_call = None;
         let mut first_postponed_at = None;
 
@@ -81,7 +82,6 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 self.owned.with_attempt_permit(self.engine, attempt).await?
             };
             let Err(Failure { class, why }) = result else {
-                vitals.progress.succeeded(call.saga().as_str());
                 return Ok(StepOutcome::Done);
             };
 
@@ -89,11 +89,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             // of the call, and on whether the step may have been called before.
             if let Class::Refused = class {
                 match self.kind.refusal(!call.is_first()) {
-                    Refusal::Refused => {
-                        // A refusal is a regular answer, so the service works.
-                        vitals.progress.succeeded(call.saga().as_str());
-                        return Ok(StepOutcome::Refused(why));
-                    }
+                    Refusal::Refused => return Ok(StepOutcome::Refused(why)),
                     Refusal::Unknown => {
                         let why = format!("refused, but an earlier call may have had an effect: {why}");
                         telemetry::attempt_failed(call, &why);
@@ -120,8 +116,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                     return Ok(StepOutcome::Unknown(why));
                 }
             } else {
-                let failing_call = failing_call.get_or_insert_with(|| vitals.failing_call());
-                failing_call.note(self.engine.now(), call.key(), &why);
+                let now = self.engine.now();
+                let since = *failing_since.get_or_insert(now);
+                let failure = self.engine.vitals.failed(now, since, call.key(), &why);
+                // The previous guard is dropped last, so that the call counts as failing without a gap.
+                drop(mem::replace(&mut failing_call, failure));
             }
 
             let is_retried = match self.pause_after(class, call.attempt) {

@@ -9,6 +9,7 @@ mod damage;
 mod doubts;
 mod errors;
 mod groups;
+mod health;
 #[cfg(feature = "rusqlite-0_39")]
 mod kills;
 mod left;
