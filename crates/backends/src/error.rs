@@ -89,6 +89,12 @@ impl Error {
     /// [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
+    /// The `description` of an error whose request was never sent, and whose source is a
+    /// [`RetryAfter`](crate::RetryAfter). A circuit breaker marks its errors this way, because their types are
+    /// generic and unknown to this crate. Handlers use [`HandlerError::not_sent`](crate::HandlerError::not_sent).
+    #[doc(hidden)]
+    pub const NOT_SENT: &'static str = "not sent";
+
     /// A failure of a handler that may pass, such as a service that is down. After a pause, a stream delivers
     /// the record again, a saga tries the step again, and a reactor gets the event again.
     ///

@@ -58,6 +58,7 @@ pub struct RetryAfter(pub Duration);
 struct Class {
     is_permanent: bool,
     retry_after: Option<Duration>,
+    is_not_sent: bool,
     follows_effect: bool,
 }
 
@@ -72,6 +73,27 @@ impl HandlerError {
         Error::permanent(cause).into()
     }
 
+    /// Reports that a request was never sent, for example because your own rate limit held it back. The work is
+    /// postponed by `delay`. `?` on the rejection of a circuit breaker has the same result.
+    ///
+    /// A saga does not compensate a step whose requests were all held back, and by default gives up on it after
+    /// 5 minutes. If the handler has already sent another request, add [`after_effect`](Self::after_effect).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use backends::HandlerError;
+    ///
+    /// let error = HandlerError::not_sent("over our quota at the bank", Duration::from_secs(10));
+    /// assert!(error.is_not_sent());
+    /// assert_eq!(error.retry_after(), Some(Duration::from_secs(10)));
+    /// ```
+    pub fn not_sent(cause: impl fmt::Display, delay: Duration) -> Self {
+        Self {
+            error: Error::transient(cause).with_retry_after(delay).into(),
+            class: Class::not_sent(delay),
+        }
+    }
+
     /// Converts an error that `?` does not take because it is not `Send` and `Sync`, such as the content of a
     /// `Box<dyn Error>`. The result has its meaning and its text.
     #[must_use]
@@ -82,16 +104,18 @@ impl HandlerError {
         }
     }
 
-    /// Postpones the work by `delay`, as [`Error::with_retry_after`] does.
+    /// Postpones the work by `delay`, as [`Error::with_retry_after`] does. Because the handler now chooses to
+    /// wait, the error no longer counts as [not sent](Self::not_sent).
     #[must_use]
     pub const fn with_retry_after(mut self, delay: Duration) -> Self {
         self.class.retry_after = Some(delay);
+        self.class.is_not_sent = false;
         self
     }
 
-    /// Says that the handler may have had an effect before it failed, so the failure is no
-    /// [refusal](Self::is_refusal). A step of a saga that makes several calls marks the errors of the later
-    /// ones with it, and is compensated.
+    /// Says that the handler may have had an effect before it failed. If a saga step makes several requests,
+    /// mark the errors of the later ones with this. The step is then compensated even if the last request was
+    /// [refused](Self::is_refusal) or [not sent](Self::not_sent).
     #[must_use]
     pub const fn after_effect(mut self) -> Self {
         self.class.follows_effect = true;
@@ -116,6 +140,18 @@ impl HandlerError {
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         self.is_permanent() && !self.class.follows_effect
+    }
+
+    /// Whether the request that failed was never sent. See [`not_sent`](Self::not_sent).
+    #[must_use]
+    pub const fn is_not_sent(&self) -> bool {
+        self.class.is_not_sent
+    }
+
+    /// Whether the error is marked with [`after_effect`](Self::after_effect).
+    #[must_use]
+    pub const fn is_after_effect(&self) -> bool {
+        self.class.follows_effect
     }
 
     /// The error that was converted.
@@ -158,6 +194,14 @@ impl fmt::Display for RetryAfter {
 impl error::Error for RetryAfter {}
 
 impl Class {
+    fn not_sent(delay: Duration) -> Self {
+        Self {
+            retry_after: Some(delay),
+            is_not_sent: true,
+            ..Self::default()
+        }
+    }
+
     /// The class of the outermost error that has one.
     fn of_chain(error: &(dyn error::Error + 'static)) -> Self {
         chain(error).find_map(Self::of).unwrap_or_default()
@@ -168,7 +212,7 @@ impl Class {
             return Some(Self {
                 is_permanent: error.kind() == ErrorKind::Invalid,
                 retry_after: error.retry_after(),
-                follows_effect: false,
+                ..Self::default()
             });
         }
 
@@ -179,7 +223,18 @@ impl Class {
             });
         }
 
-        // A generic type, such as the error of an aggregate, cannot be downcast to.
+        // We cannot downcast to a generic type, such as the error of a circuit breaker or of an aggregate.
+        #[expect(
+            deprecated,
+            reason = "`description` is the only method that can carry a marker"
+        )]
+        let is_not_sent = error.description() == Error::NOT_SENT;
+        if is_not_sent
+            && let Some(&RetryAfter(delay)) = error.source().and_then(|source| source.downcast_ref())
+        {
+            return Some(Self::not_sent(delay));
+        }
+
         Error::is_refusal(error).then(|| Self {
             is_permanent: true,
             ..Self::default()
@@ -313,6 +368,21 @@ mod tests {
     fn a_delay_can_be_a_source_of_its_own() {
         let error = HandlerError::from(SendFailed(RetryAfter(MINUTE).into()));
         assert_eq!(error.retry_after(), Some(MINUTE));
+    }
+
+    #[test]
+    fn a_delay_alone_does_not_mean_that_nothing_was_sent() {
+        let mut errors = wrapped(|| Error::transient("not sent").with_retry_after(MINUTE));
+        errors.push(SendFailed(RetryAfter(MINUTE).into()).into());
+        errors.push(HandlerError::not_sent("over quota", Duration::ZERO).with_retry_after(MINUTE));
+
+        for error in errors {
+            assert_eq!(
+                (error.is_not_sent(), error.retry_after()),
+                (false, Some(MINUTE)),
+                "{error}"
+            );
+        }
     }
 
     #[test]

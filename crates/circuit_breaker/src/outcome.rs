@@ -47,7 +47,8 @@ pub enum Dropped {
 }
 
 /// The rejection of a call. Its [source](Error::source) is a [`RetryAfter`], so a handler that returns it waits
-/// for the circuit without using an attempt.
+/// for the circuit without using an attempt. A saga also learns that the call was
+/// [not sent](backends::HandlerError::not_sent), and so needs no compensation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
@@ -60,6 +61,8 @@ pub struct Rejection {
     pub retry_after: Duration,
     /// A copy of `retry_after`, because a source is borrowed from its error.
     delay: RetryAfter,
+    /// Whether the rejected call was a retry, so that an earlier attempt may have had an effect.
+    pub(crate) is_retry: bool,
 }
 
 impl Rejection {
@@ -68,6 +71,7 @@ impl Rejection {
             state,
             retry_after,
             delay: RetryAfter(retry_after),
+            is_retry: false,
         }
     }
 }
@@ -88,6 +92,14 @@ impl fmt::Display for Rejection {
 impl Error for Rejection {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         Some(&self.delay)
+    }
+
+    fn description(&self) -> &str {
+        if self.is_retry {
+            "open"
+        } else {
+            backends::Error::NOT_SENT
+        }
     }
 }
 
@@ -145,10 +157,10 @@ impl<E: Error + 'static> Error for CallError<E> {
         }
     }
 
-    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
+    #[expect(deprecated, reason = "a saga recognises a refusal or an unsent call by it")]
     fn description(&self) -> &str {
         match self {
-            Self::Open(_) => "open",
+            Self::Open(rejection) => rejection.description(),
             Self::Failed(error) => error.description(),
         }
     }
@@ -178,6 +190,39 @@ mod tests {
             HandlerError::from(CallError::Failed(fmt::Error)).retry_after(),
             None
         );
+    }
+
+    #[test]
+    fn a_handler_learns_that_a_rejected_call_was_not_sent() {
+        let delay = Duration::from_secs(30);
+        let rejection = Rejection::new(State::Open, delay);
+        let open = CallError::<fmt::Error>::Open(rejection);
+        assert_eq!(
+            rejection.source().unwrap().downcast_ref(),
+            Some(&RetryAfter(delay))
+        );
+
+        for error in [
+            HandlerError::from(rejection),
+            open.into(),
+            Box::<dyn Error + Send + Sync>::from(open).into(),
+            std::io::Error::other(open).into(),
+            HandlerError::from_ref(&open),
+        ] {
+            assert_eq!(
+                (error.is_not_sent(), error.retry_after()),
+                (true, Some(delay)),
+                "{error:?}"
+            );
+        }
+
+        let busy = backends::Error::transient("429").with_retry_after(delay);
+        for error in [
+            HandlerError::from(CallError::Failed(busy)),
+            backends::Error::transient("no receipt").with_source(open).into(),
+        ] {
+            assert!(!error.is_not_sent(), "{error:?}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The functions of steps and compensations ([`Handler`]), and what their errors mean to the engine.
 //!
-//! The class of an error decides what is undone: a *refused* call had no effect, and any other may have had
-//! one.
+//! The class of an error decides what is undone. A call that was refused or never sent had no effect, and any
+//! other may have had one.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::{BoxFuture, Call};
 /// if its step never ran, or is still running. A [`Barrier`](crate::Barrier) in the called service handles
 /// these cases.
 ///
-/// A [refusal](HandlerError::is_refusal) promises that the call had no effect. If a step makes several
-/// requests, the refusal of a later one does not take back the earlier ones. Mark it with
-/// [`after_effect`](HandlerError::after_effect), so that the step is compensated:
+/// An error that is a [refusal](HandlerError::is_refusal) or was [not sent](HandlerError::not_sent) promises
+/// that the call had no effect. If a step makes several requests, that is not true for the errors of the later
+/// ones. Mark them with [`after_effect`](HandlerError::after_effect), so that the step is compensated:
 ///
 /// ```
 /// use saga::{Call, HandlerError, HandlerResult};
@@ -67,8 +67,29 @@ pub(crate) enum Class {
     Permanent,
     /// Another call may succeed.
     Transient,
-    /// The call is repeated after this delay, and uses no attempt.
+    /// The step asks to be called again after this delay, without using an attempt.
     Postponed(Duration),
+    /// The request was held back, for example by an open circuit. This also postpones the step.
+    NotSent {
+        delay: Duration,
+        /// Whether the same call has sent another request before.
+        is_after_effect: bool,
+    },
+}
+
+impl Class {
+    /// The delay, if the call is postponed.
+    pub(crate) const fn delay(self) -> Option<Duration> {
+        match self {
+            Self::Postponed(delay) | Self::NotSent { delay, .. } => Some(delay),
+            Self::Refused | Self::Permanent | Self::Transient => None,
+        }
+    }
+
+    /// Whether the call has sent no request at all.
+    pub(crate) const fn has_sent_nothing(self) -> bool {
+        matches!(self, Self::NotSent { is_after_effect, .. } if !is_after_effect)
+    }
 }
 
 impl Failure {
@@ -83,6 +104,10 @@ impl Failure {
 impl From<HandlerError> for Failure {
     fn from(error: HandlerError) -> Self {
         let class = match error.retry_after() {
+            Some(delay) if error.is_not_sent() => Class::NotSent {
+                delay,
+                is_after_effect: error.is_after_effect(),
+            },
             Some(delay) => Class::Postponed(delay),
             None if error.is_refusal() => Class::Refused,
             None if error.is_permanent() => Class::Permanent,

@@ -84,8 +84,9 @@ impl<S> Call<S> {
         self.attempt
     }
 
-    /// Whether this is the first attempt of all, also counting those of processes that have ended. So no
-    /// earlier one can have had an effect, and a [refusal](crate::HandlerError::is_refusal) needs no compensation.
+    /// Whether this is the first call of the step, counting postponed calls and those of processes that have
+    /// exited. If so, no earlier call can have had an effect, and a [refusal](crate::HandlerError::is_refusal)
+    /// needs no compensation.
     ///
     /// A step that finds the circuit of its service open refuses at once, and costs no refund. Later attempts
     /// are retried:

@@ -33,7 +33,7 @@ pub enum SagaOutcome<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A step refused, and had no effect.
+    /// A step had no effect, because it refused or its request was [never sent](crate::HandlerError::not_sent).
     Refused {
         /// The name of the step.
         step: String,

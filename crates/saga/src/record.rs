@@ -56,7 +56,7 @@ pub(crate) enum Event<'a> {
     /// The step is done. It has the value if that has changed. The record also starts the steps that can
     /// begin now.
     Done { step: usize, value: Option<&'a [u8]> },
-    /// The step refused, and had no effect.
+    /// The step had no effect, because it refused or its request was never sent.
     Refused { step: usize, why: &'a str },
     /// The step may or may not have had an effect.
     Unknown { step: usize, why: &'a str },

@@ -115,7 +115,7 @@ pub(crate) enum Refusal {
 }
 
 impl Kind {
-    /// What a refusal of this call means. `is_repeated` says whether the step may have been called before. A
+    /// What a refusal of this call means. `is_repeated` says whether a request may have been sent before. A
     /// refusal promises only that the refused call had no effect. An earlier call without a response may have
     /// had one, which may even be the reason for the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {

@@ -50,8 +50,8 @@ impl<T, S> Saga<T, S> {
 
     /// Adds steps at the end that cannot be undone. The first of them is the pivot: once it is done, the saga
     /// can no longer turn back, and the steps behind it are retried until they are done, or the saga is
-    /// parked. If the first call of the pivot refuses, the steps before it are undone. If a call of the pivot
-    /// may have had an effect, the pivot is retried, even if a later call refuses.
+    /// parked. If the pivot refuses the first request that was sent, the steps before it are undone. If a call
+    /// of the pivot may have had an effect, the pivot is retried, even if a later call refuses.
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {

@@ -100,12 +100,14 @@ impl<T, S> Step<T, S> {
         self.configure_each(|step| step.backoff = backoff)
     }
 
-    /// Limits how long the step can be [postponed](crate::Error::with_retry_after). If its next call would
-    /// come later than `limit` after the first postponement, the saga is undone. After a restart, the time counts
-    /// again. Compensations wait without a limit.
+    /// Limits how long the step can be postponed. If its next call would come later than `limit` after the
+    /// first postponement, the saga is undone. The time restarts after a crash. Compensations wait without a
+    /// limit.
     ///
-    /// The default is 5 minutes. There is no default limit if the saga has a
-    /// [deadline](crate::Saga::deadline), or if the step is retried [for ever](Backoff::forever).
+    /// By default, a step that [asks for a delay](crate::Error::with_retry_after) waits without a limit. A step
+    /// whose requests are [not sent](crate::HandlerError::not_sent), for example because a circuit is open, waits
+    /// for 5 minutes, unless the saga has a [deadline](crate::Saga::deadline) or the step is retried
+    /// [forever](Backoff::forever).
     #[must_use]
     pub fn max_postponement(self, limit: Duration) -> Self {
         self.configure_each(|step| step.max_postponement = Some(limit))

@@ -17,7 +17,8 @@ pub type StepResult = Result<(), StepError>;
 /// [`HandlerError`] of the same meaning.
 ///
 /// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`, and
-/// any other error to `Unknown`. A [delay](backends::Error::with_retry_after) is kept.
+/// any other error to `Unknown`. A [delay](backends::Error::with_retry_after) is kept, but not the fact that a
+/// request was [not sent](HandlerError::not_sent).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepError {
     /// The step refused, and promises that this call had no effect, so it needs no compensation.

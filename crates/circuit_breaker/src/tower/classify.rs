@@ -10,6 +10,11 @@ pub trait Classify<R, E> {
     /// Classifies `result`: what it shows about the service.
     #[doc(alias = "classify")]
     fn judge(&self, result: Result<&R, &E>) -> Outcome;
+
+    /// Records in `error` that it comes from a retry. The retry layer cannot do that itself, because it does
+    /// not know the type of the error.
+    #[doc(hidden)]
+    fn mark_as_retry(&self, _error: &mut E) {}
 }
 
 impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Classify<R, E> for F {
@@ -53,6 +58,12 @@ impl<R, E, Classifier: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejec
             Ok(response) => self.0.judge(Ok(response)),
             Err(CallError::Failed(error)) => self.0.judge(Err(error)),
             Err(CallError::Open(_)) => Outcome::Ignored,
+        }
+    }
+
+    fn mark_as_retry(&self, error: &mut CallError<E>) {
+        if let CallError::Open(rejection) = error {
+            rejection.is_retry = true;
         }
     }
 }

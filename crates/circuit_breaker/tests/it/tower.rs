@@ -368,8 +368,17 @@ async fn clients_judge_responses_and_retry_them() {
     assert_eq!(client.0.load(Ordering::SeqCst), 1);
     assert_eq!(ask(&mut service, 503).await.unwrap().status(), 503);
     assert_eq!(client.0.load(Ordering::SeqCst), 4);
-    assert!(matches!(ask(&mut service, 503).await, Err(CallError::Open(_))));
-    assert_eq!(client.0.load(Ordering::SeqCst), 5);
+    // The first of these calls is sent once, and its retry is rejected. The second is never sent.
+    for is_not_sent in [false, true] {
+        let Err(CallError::Open(rejection)) = ask(&mut service, 503).await else {
+            panic!("the circuit is open");
+        };
+        assert_eq!(client.0.load(Ordering::SeqCst), 5);
+
+        let error = backends::HandlerError::from(rejection);
+        assert_eq!(error.retry_after(), Some(rejection.retry_after));
+        assert_eq!(error.is_not_sent(), is_not_sent);
+    }
 }
 
 /// A store that is chosen at run time must be usable in a handler and in a task.

@@ -468,7 +468,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         let event = match &outcome {
             StepOutcome::Done if kind == Kind::Undo => Event::Undone { step, value },
             StepOutcome::Done => Event::Done { step, value },
-            StepOutcome::Refused(why) => Event::Refused { step, why },
+            StepOutcome::Refused(why) | StepOutcome::NotSent(why) => Event::Refused { step, why },
             StepOutcome::Unknown(why) => Event::Unknown { step, why },
             StepOutcome::Stuck(why) => Event::parking(&self.journal.progress.state, plan, step, why),
         };
@@ -484,7 +484,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             // The two buffers are reused. They swap roles, since the log now has the new value.
             StepOutcome::Done => mem::swap(&mut self.stored_json, &mut self.next_json),
             StepOutcome::Refused(_) => {}
-            StepOutcome::Unknown(why) | StepOutcome::Stuck(why) => {
+            StepOutcome::NotSent(why) | StepOutcome::Unknown(why) | StepOutcome::Stuck(why) => {
                 let saga = &self.journal.owned.saga;
                 let is_parked = matches!(outcome, StepOutcome::Stuck(_));
                 telemetry::given_up(saga, plan.name(step), kind == Kind::Undo, attempt, is_parked, why);

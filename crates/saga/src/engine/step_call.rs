@@ -30,8 +30,8 @@ use crate::{
 
 /// The shortest delay of a postponed call. Without one, a step that always postpones would keep a CPU busy.
 const MIN_DELAY: Duration = Duration::from_millis(1);
-/// The default of `Step::max_postponement`.
-const MAX_POSTPONEMENT: Duration = Duration::from_secs(300);
+/// How long a step waits by default while its requests are not sent.
+const MAX_NOT_SENT: Duration = Duration::from_secs(300);
 
 /// The result of a step or compensation after all attempts.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub(super) enum StepOutcome {
     Done,
     /// The step refused, and had no effect.
     Refused(String),
+    /// The step was given up before any of its requests was sent, so it had no effect.
+    NotSent(String),
     /// The step was given up, and may have had an effect.
     Unknown(String),
     /// Failed, but cannot be given up: the saga is parked.
@@ -58,6 +60,14 @@ pub(super) struct StepCall<'e, T, S, L> {
     pub(super) deadline: Option<u64>,
 }
 
+/// Since when a call has been postponed.
+#[derive(Default)]
+struct Postponements {
+    first: Option<Instant>,
+    /// The first request that was not sent, since the step last asked for a delay itself.
+    first_not_sent: Option<Instant>,
+}
+
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     /// Calls the step until it is done or given up. A failed attempt may have changed `value`, so the value
     /// is then restored from `stored_json`. Fails if the lease has ended and cannot be renewed.
@@ -69,7 +79,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     ) -> Result<StepOutcome> {
         let mut failing_since = None;
         let mut failing_call = None;
-        let mut first_postponed_at = None;
+        let mut postponements = Postponements::default();
+        // The log does not record what an earlier owner has sent, so we assume that it has sent a request.
+        let mut may_have_effect = !call.is_first();
 
         loop {
             // In a recovered saga, an attempt first waits for a permit. The lease and the deadline run on
@@ -86,9 +98,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             };
 
             // A refusal promises only that this call had no effect. What follows from it depends on the kind
-            // of the call, and on whether the step may have been called before.
+            // of the call, and on whether an earlier call may have had one.
             if let Class::Refused = class {
-                match self.kind.refusal(!call.is_first()) {
+                match self.kind.refusal(may_have_effect) {
                     Refusal::Refused => return Ok(StepOutcome::Refused(why)),
                     Refusal::Unknown => {
                         let why = format!("refused, but an earlier call may have had an effect: {why}");
@@ -101,6 +113,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             telemetry::attempt_failed(call, &why);
+            may_have_effect |= !class.has_sent_nothing();
 
             // Discards what the failed attempt has changed. Only a log in memory can have an unreadable
             // value.
@@ -108,12 +121,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 *value = stored_value;
             }
 
-            if let Class::Postponed(delay) = class {
-                let waited = first_postponed_at.get_or_insert_with(Instant::now).elapsed();
-                let postponed = waited.saturating_add(delay);
-                if let Some(limit) = self.max_postponement().filter(|limit| postponed > *limit) {
+            if let Some(delay) = class.delay() {
+                postponements.record(class);
+                if let Some((since, limit)) = self.postponement_limit(&postponements)
+                    && since.elapsed().saturating_add(delay) > limit
+                {
                     let why = format!("postponed for more than {limit:?}: {why}");
-                    return Ok(StepOutcome::Unknown(why));
+                    return Ok(self.give_up(why, may_have_effect));
                 }
             } else {
                 let now = self.engine.now();
@@ -128,19 +142,24 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 None => false,
             };
             if !is_retried {
-                // Only an ordinary step can be given up and undone. Any other call parks the saga.
-                return Ok(if self.kind == Kind::Step {
-                    StepOutcome::Unknown(why)
-                } else {
-                    StepOutcome::Stuck(why)
-                });
+                return Ok(self.give_up(why, may_have_effect));
             }
 
-            if let Class::Postponed(_) = class {
+            if class.delay().is_some() {
                 call.is_repeated = true;
             } else {
                 call.attempt = call.attempt.saturating_add(1);
             }
+        }
+    }
+
+    /// The outcome of a call that is not retried. Only an ordinary step can be undone, so any other call parks
+    /// the saga.
+    const fn give_up(&self, why: String, may_have_effect: bool) -> StepOutcome {
+        match self.kind {
+            Kind::Step if may_have_effect => StepOutcome::Unknown(why),
+            Kind::Step => StepOutcome::NotSent(why),
+            Kind::Pivot | Kind::Forward | Kind::Undo => StepOutcome::Stuck(why),
         }
     }
 
@@ -153,18 +172,24 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         match class {
-            Class::Postponed(delay) => Some(delay.max(MIN_DELAY)),
+            Class::Postponed(delay) | Class::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
             Class::Permanent => None,
             Class::Refused | Class::Transient => backoff.pause(attempt),
         }
     }
 
-    /// How long the call can be postponed. Only an ordinary step can be given up.
-    fn max_postponement(&self) -> Option<Duration> {
-        let has_default = self.deadline.is_none() && !self.step.backoff.is_unlimited();
-        let default = has_default.then_some(MAX_POSTPONEMENT);
-        let limit = self.step.max_postponement.or(default);
-        limit.filter(|_| self.kind == Kind::Step)
+    /// The limit on postponing this call, with the time from which it counts.
+    fn postponement_limit(&self, postponements: &Postponements) -> Option<(Instant, Duration)> {
+        // Only an ordinary step can be given up.
+        if self.kind != Kind::Step {
+            return None;
+        }
+
+        match self.step.max_postponement {
+            Some(limit) => Some((postponements.first?, limit)),
+            None if self.deadline.is_some() || self.step.backoff.is_unlimited() => None,
+            None => Some((postponements.first_not_sent?, MAX_NOT_SENT)),
+        }
     }
 
     /// The time limit of the next attempt.
@@ -211,6 +236,17 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
         let is_cancelled_in_pause = timeout(pause, cancelled).await.is_ok();
         !is_cancelled_in_pause
+    }
+}
+
+impl Postponements {
+    fn record(&mut self, class: Class) {
+        let now = Instant::now();
+        self.first.get_or_insert(now);
+        self.first_not_sent = match class {
+            Class::NotSent { .. } => self.first_not_sent.or(Some(now)),
+            _ => None,
+        };
     }
 }
 

@@ -15,6 +15,7 @@ mod kills;
 mod left;
 #[cfg(feature = "tracing")]
 mod logs;
+mod not_sent;
 mod operations;
 mod orders;
 mod outcomes;

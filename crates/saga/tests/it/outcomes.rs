@@ -56,7 +56,6 @@ fn engine(mut errors: Vec<HandlerError>) -> Engine<bool, Script> {
 
     let charge = Step::new("charge", scripted)
         .undo(refund)
-        .max_postponement(Duration::MAX)
         .retry(Backoff::times(2));
     Engine::new(Saga::new([charge]), script, Memory::new()).unwrap()
 }
@@ -78,6 +77,7 @@ async fn run(errors: Vec<HandlerError>) -> (String, Vec<u32>) {
 async fn the_source_of_an_error_decides() {
     let declined = || HandlerError::from(Bank(Error::permanent("declined")));
     let down = || HandlerError::from(Bank(Error::transient("down")));
+    let not_sent = || HandlerError::not_sent("the circuit is open", MINUTE);
 
     for (errors, outcome, attempts) in [
         (vec![declined()], "the bank failed: declined", vec![1]),
@@ -91,6 +91,24 @@ async fn the_source_of_an_error_decides() {
         ),
         // The postponed call may have had an effect.
         (vec![busy().into(), declined()], "refunded", vec![1, 1]),
+        // A request that was never sent changes nothing about the calls around it.
+        (
+            vec![not_sent(), declined()],
+            "the bank failed: declined",
+            vec![1, 1],
+        ),
+        (
+            vec![not_sent().after_effect(), declined()],
+            "refunded",
+            vec![1, 1],
+        ),
+        (
+            vec![busy().into(), not_sent(), declined()],
+            "refunded",
+            vec![1; 3],
+        ),
+        (vec![down(), not_sent(), declined()], "refunded", vec![1, 2, 2]),
+        (vec![not_sent(), down(), declined()], "refunded", vec![1, 1, 2]),
     ] {
         assert_eq!(run(errors).await, (outcome.to_owned(), attempts));
     }

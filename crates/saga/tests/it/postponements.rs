@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use saga::{
-    Backoff, Call, Cause, Engine, Error, Forward, HandlerResult, Memory, Saga, SagaOutcome, Step, StepResult,
-    TokioClock, no_undo, step, sub,
+    Backoff, Call, Cause, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome,
+    Step, StepResult, TokioClock, no_undo, step, sub,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,6 +19,14 @@ fn busy() -> Error {
 
 async fn postpone(_: &mut u32, _: &Call) -> HandlerResult {
     Err(busy().into())
+}
+
+fn open_circuit() -> HandlerError {
+    HandlerError::not_sent("the circuit is open", MINUTE)
+}
+
+async fn hold_back(_: &mut u32, _: &Call) -> HandlerResult {
+    Err(open_circuit())
 }
 
 async fn add_one(number: &mut u32, _: &Call) -> HandlerResult {
@@ -70,7 +78,8 @@ fn a_refusal_with_a_delay_converts_to_a_refusal() {
 
 #[tokio::test(start_paused = true)]
 async fn a_step_before_the_pivot_is_given_up_after_its_limit() {
-    let charge = || Step::new("charge", postpone);
+    let charge = || Step::new("charge", hold_back);
+    let ask = || Step::new("ask", postpone);
     let limited = || charge().max_postponement(MINUTE * 5 / 2);
 
     for (saga, minutes) in [
@@ -83,6 +92,10 @@ async fn a_step_before_the_pivot_is_given_up_after_its_limit() {
         (Saga::new([charge().retry(Backoff::forever())]), None),
         (Saga::new([limited()]).deadline(HOUR), Some(2)),
         (Saga::new([limited().retry(Backoff::forever())]), Some(2)),
+        // The default does not apply to a delay that the step asks for.
+        (Saga::new([ask()]), None),
+        (Saga::new([ask()]).deadline(MINUTE * 41 / 2), Some(20)),
+        (Saga::new([ask().max_postponement(MINUTE * 5 / 2)]), Some(2)),
     ] {
         assert_eq!(minutes_until_undone(saga).await, minutes);
     }
@@ -90,7 +103,8 @@ async fn a_step_before_the_pivot_is_given_up_after_its_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_step_that_is_given_up_is_compensated_also_on_the_wall_clock() {
-    let saga = Saga::new([Step::new("charge", postpone).undo(add_one)]);
+    let charge = Step::new("charge", postpone).max_postponement(5 * MINUTE);
+    let saga = Saga::new([charge.undo(add_one)]);
     let engine = Engine::new(saga, (), Memory::new()).unwrap();
 
     let outcome = timeout(HOUR, engine.execute("x", 0)).await.unwrap().unwrap();
@@ -111,6 +125,11 @@ async fn compensations_and_steps_from_the_pivot_on_wait_without_a_limit() {
 
     for saga in [
         Saga::new([refund, Step::new("ship", refuse)]),
+        Saga::new([
+            Step::new("charge", add_one).undo(hold_back),
+            Step::new("ship", refuse),
+        ]),
+        Saga::new([]).pivot([Forward::new("ship", hold_back)]),
         Saga::new([]).pivot([Forward::new("ship", postpone)]),
         Saga::new([]).pivot([Forward::new("ship", add_one), Forward::new("mail", postpone)]),
     ] {
@@ -123,7 +142,7 @@ async fn the_time_that_a_step_runs_before_its_first_postponement_does_not_count(
     async fn export(_: &mut u32, call: &Call) -> HandlerResult {
         if call.is_first() {
             sleep(10 * MINUTE).await;
-            return Err(busy().into());
+            return Err(open_circuit().after_effect());
         }
         Ok(())
     }
