@@ -1,12 +1,10 @@
 //! A cancel undoes a saga at every step, during a pause and after a crash.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Engine, Memory, Saga, SagaOutcome, StepError, StepResult, forward, no_undo, step,
+    Backoff, Call, Cause, Engine, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step,
 };
 use tokio::sync::{Notify, Semaphore};
 
@@ -34,20 +32,24 @@ impl Gate {
     }
 }
 
-async fn act(_: &mut u32, gate: &Call<Arc<Gate>>) -> StepResult {
+async fn act(_: &mut u32, gate: &Call<Arc<Gate>>) -> HandlerResult {
     gate.calls.lock().push(gate.key().step.to_owned());
     gate.arrived.add_permits(1);
     gate.go.acquire().await?.forget();
     Ok(())
 }
 
-async fn undo(_: &mut u32, gate: &Call<Arc<Gate>>) -> StepResult {
+async fn undo(_: &mut u32, gate: &Call<Arc<Gate>>) -> HandlerResult {
     gate.calls.lock().push(format!("undo {}", gate.key().step));
     Ok(())
 }
 
 fn three() -> Saga<u32, Arc<Gate>> {
-    Saga::new([step("a", act, undo), step("b", act, undo), step("c", act, undo)])
+    Saga::new([
+        Step::new("a", act).undo(undo),
+        Step::new("b", act).undo(undo),
+        Step::new("c", act).undo(undo),
+    ])
 }
 
 #[tokio::test]
@@ -130,15 +132,15 @@ async fn a_cancel_is_not_forgotten_by_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cancel_ends_the_pause_between_attempts() {
-    async fn fails(_: &mut u32, tried: &Call<Arc<Notify>>) -> StepResult {
+    async fn fails(_: &mut u32, tried: &Call<Arc<Notify>>) -> HandlerResult {
         tried.notify_one();
-        Err(StepError::Unknown("no answer".into()))
+        Err(HandlerError::transient("no answer"))
     }
 
     let hour = Duration::from_secs(3600);
     let patient = Backoff::forever().first(hour).max_delay(hour);
     let tried = Arc::new(Notify::new());
-    let saga = Saga::new([step("a", fails, no_undo).retry(patient)]);
+    let saga = Saga::new([Step::new("a", fails).retry(patient)]);
     let engine = Engine::new(saga, Arc::clone(&tried), Memory::new()).unwrap();
     let start = tokio::time::Instant::now();
 
@@ -155,7 +157,8 @@ async fn a_cancel_ends_the_pause_between_attempts() {
 #[tokio::test]
 async fn a_cancel_comes_too_late_behind_the_pivot() {
     let gate = Gate::new();
-    let saga = Saga::new([step("a", act, undo)]).pivot([forward("b", act), forward("c", act)]);
+    let saga =
+        Saga::new([Step::new("a", act).undo(undo)]).pivot([Forward::new("b", act), Forward::new("c", act)]);
     let engine = Engine::new(saga, Arc::clone(&gate), Memory::new()).unwrap();
 
     let cancel = async {

@@ -1,13 +1,11 @@
 //! A refusal after a lost response: the earlier call may have had the effect that causes the refusal.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Engine, ErrorKind, Memory, Operator, Saga, SagaOutcome, StepError, StepResult,
-    forward, no_undo, step,
+    Backoff, Call, Cause, Engine, ErrorKind, Forward, HandlerError, HandlerResult, Memory, Operator, Saga,
+    SagaOutcome, Step,
 };
 
 use crate::left::Leaves;
@@ -19,11 +17,11 @@ struct Seat {
     loses_first_answer: bool,
 }
 
-async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
+async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> HandlerResult {
     {
         let mut holder = seat.holder.lock();
         if holder.is_some() {
-            return Err(StepError::refused("the seat is taken"));
+            return Err(HandlerError::permanent("the seat is taken"));
         }
         *holder = Some(seat.saga().to_string());
     }
@@ -34,7 +32,7 @@ async fn book(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
     Ok(())
 }
 
-async fn free(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
+async fn free(_: &mut u64, seat: &Call<Arc<Seat>>) -> HandlerResult {
     seat.holder
         .lock()
         .take_if(|holder| holder == seat.saga().as_str());
@@ -42,10 +40,11 @@ async fn free(_: &mut u64, seat: &Call<Arc<Seat>>) -> StepResult {
 }
 
 fn trip() -> Saga<u64, Arc<Seat>> {
-    let book = step("book", book, free)
+    let book = Step::new("book", book)
+        .undo(free)
         .timeout(Duration::from_secs(1))
         .retry(Backoff::times(3));
-    Saga::new([book, step("pay", free, no_undo)])
+    Saga::new([book, Step::new("pay", free)])
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,10 +90,11 @@ async fn a_pivot_that_is_refused_after_a_lost_answer_waits_for_an_operator() {
             loses_first_answer: true,
             ..Seat::default()
         });
-        let pivot = forward("book", book)
+        let pivot = Forward::new("book", book)
             .timeout(Duration::from_secs(1))
             .retry(Backoff::times(3));
-        let saga = Saga::new([step("reserve", free, free)]).pivot([pivot, forward("tell", free)]);
+        let saga =
+            Saga::new([Step::new("reserve", free).undo(free)]).pivot([pivot, Forward::new("tell", free)]);
 
         let log = Memory::new();
         let engine = Engine::new(saga, Arc::clone(&seat), log.clone()).unwrap();

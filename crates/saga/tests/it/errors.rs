@@ -1,11 +1,9 @@
-//! What `?` makes of the errors in a step.
-
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
+//! What `?` makes of the errors in a step, and in an effect behind a barrier.
 
 use std::{error, fmt, io, rc::Rc};
 
 use anyhow::anyhow;
-use saga::{Call, Engine, Error, Memory, Saga, SagaOutcome, StepError, StepResult, step};
+use saga::{Error, StepError, StepResult};
 
 /// An error of a service that borrows, and is not `Send`.
 #[derive(Debug)]
@@ -84,14 +82,17 @@ fn an_error_type_of_the_service_is_no_refusal_because_of_its_source() {
     );
 }
 
+#[cfg(feature = "anyhow")]
 #[tokio::test]
 async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
-    async fn charge(_: &mut bool, bank: &Call<fn() -> anyhow::Result<()>>) -> StepResult {
+    use saga::{Call, Engine, HandlerResult, Memory, Saga, SagaOutcome, Step};
+
+    async fn charge(_: &mut bool, bank: &Call<fn() -> anyhow::Result<()>>) -> HandlerResult {
         bank.services()()?;
         Ok(())
     }
 
-    async fn refund(is_refunded: &mut bool, _: &Call<fn() -> anyhow::Result<()>>) -> StepResult {
+    async fn refund(is_refunded: &mut bool, _: &Call<fn() -> anyhow::Result<()>>) -> HandlerResult {
         *is_refunded = true;
         Ok(())
     }
@@ -100,7 +101,7 @@ async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
     let is_away: fn() -> anyhow::Result<()> = || Err(Error::transient("no answer").into());
 
     for (bank, needs_refund) in [(declines, false), (is_away, true)] {
-        let saga = Saga::new([step("charge", charge, refund)]);
+        let saga = Saga::new([Step::new("charge", charge).undo(refund)]);
         let ended = Engine::new(saga, bank, Memory::new())
             .unwrap()
             .execute("order", false)

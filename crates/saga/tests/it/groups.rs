@@ -1,13 +1,11 @@
 //! Parallel steps, and sagas inside sagas.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use saga::{
-    Call, Engine, ErrorKind, Memory, Saga, SagaOutcome, StepError, StepResult, branch, no_undo, nothing,
-    parallel, step, sub,
+    Call, Engine, ErrorKind, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step, branch, nothing,
+    parallel, sub,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Barrier;
@@ -29,7 +27,7 @@ struct Agency {
 
 type Call1<'a> = &'a Call<Arc<Agency>>;
 
-async fn room(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
+async fn room(trip: &mut Trip, agency: Call1<'_>) -> HandlerResult {
     agency.both.wait().await;
     trip.room = Some(format!("{} nights", trip.nights));
     // This field is not part of the branch, so the change is dropped.
@@ -37,32 +35,38 @@ async fn room(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
     Ok(())
 }
 
-async fn car(trip: &mut Trip, agency: Call1<'_>) -> StepResult {
+async fn car(trip: &mut Trip, agency: Call1<'_>) -> HandlerResult {
     agency.both.wait().await;
     trip.car = Some("a red one".to_owned());
 
     if agency.has_cars {
         Ok(())
     } else {
-        Err(StepError::refused("no cars"))
+        Err(HandlerError::permanent("no cars"))
     }
 }
 
-async fn undo(_: &mut Trip, agency: Call1<'_>) -> StepResult {
+async fn undo(_: &mut Trip, agency: Call1<'_>) -> HandlerResult {
     agency.calls.lock().push(agency.key().to_string());
     Ok(())
 }
 
-async fn pay(trip: &mut Trip, _: Call1<'_>) -> StepResult {
+async fn pay(trip: &mut Trip, _: Call1<'_>) -> HandlerResult {
     trip.paid = 100 * trip.nights;
     Ok(())
 }
 
 async fn book(has_cars: bool) -> (SagaOutcome<Trip>, Vec<String>) {
     let group = parallel([
-        branch(|trip: &mut Trip| &mut trip.room, [step("room", room, undo)]),
-        branch(|trip: &mut Trip| &mut trip.car, [step("car", car, undo)]),
-        branch(nothing, [step("weather", pay, no_undo)]),
+        branch(
+            |trip: &mut Trip| &mut trip.room,
+            [Step::new("room", room).undo(undo)],
+        ),
+        branch(
+            |trip: &mut Trip| &mut trip.car,
+            [Step::new("car", car).undo(undo)],
+        ),
+        branch(nothing, [Step::new("weather", pay)]),
     ]);
 
     let agency = Arc::new(Agency {
@@ -71,7 +75,7 @@ async fn book(has_cars: bool) -> (SagaOutcome<Trip>, Vec<String>) {
         has_cars,
     });
 
-    let saga = Saga::new([group, step("pay", pay, undo)]);
+    let saga = Saga::new([group, Step::new("pay", pay).undo(undo)]);
     let trips = Engine::new(saga, Arc::clone(&agency), Memory::new()).unwrap();
     let ended = trips
         .execute(
@@ -122,8 +126,11 @@ async fn where_one_branch_fails_the_others_are_undone() {
 #[tokio::test]
 async fn branches_that_would_lose_each_others_changes_are_refused() {
     let group = parallel([
-        branch(|trip: &mut Trip| &mut trip.room, [step("room", pay, undo)]),
-        branch(|trip: &mut Trip| trip, [step("all", pay, undo)]),
+        branch(
+            |trip: &mut Trip| &mut trip.room,
+            [Step::new("room", pay).undo(undo)],
+        ),
+        branch(|trip: &mut Trip| trip, [Step::new("all", pay).undo(undo)]),
     ]);
 
     let agency = Arc::new(Agency {
@@ -143,26 +150,29 @@ async fn branches_that_would_lose_each_others_changes_are_refused() {
 
 #[tokio::test]
 async fn a_saga_is_a_step_of_another() {
-    async fn one_more(n: &mut u32, calls: &Call<Mutex<Vec<String>>>) -> StepResult {
+    async fn one_more(n: &mut u32, calls: &Call<Mutex<Vec<String>>>) -> HandlerResult {
         calls.lock().push(calls.key().to_string());
         *n += 1;
         Ok(())
     }
 
-    async fn one_less(n: &mut u32, calls: &Call<Mutex<Vec<String>>>) -> StepResult {
+    async fn one_less(n: &mut u32, calls: &Call<Mutex<Vec<String>>>) -> HandlerResult {
         calls.lock().push(calls.key().to_string());
         *n -= 1;
         Ok(())
     }
 
-    async fn no(trip: &mut Trip, _: &Call<Mutex<Vec<String>>>) -> StepResult {
-        Err(StepError::refused(trip.nights.to_string()))
+    async fn no(trip: &mut Trip, _: &Call<Mutex<Vec<String>>>) -> HandlerResult {
+        Err(HandlerError::permanent(trip.nights.to_string()))
     }
 
-    let inner = Saga::new([step("one", one_more, one_less), step("two", one_more, one_less)]);
+    let inner = Saga::new([
+        Step::new("one", one_more).undo(one_less),
+        Step::new("two", one_more).undo(one_less),
+    ]);
     let outer = Saga::new([
         sub("nights", |trip: &mut Trip| &mut trip.nights, inner),
-        step("end", no, no_undo),
+        Step::new("end", no),
     ]);
 
     let engine = Engine::new(outer, Mutex::default(), Memory::new()).unwrap();

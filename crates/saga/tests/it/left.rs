@@ -1,7 +1,5 @@
 //! Sagas that a process left unfinished, in any log.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     env,
     sync::{
@@ -13,8 +11,8 @@ use std::{
 
 use clock::Clock;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Phase, Recovered,
-    Result, Saga, SagaId, SagaLog, StepError, StepResult, Stored, no_undo, step,
+    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, HandlerError, HandlerResult, Head, Lease,
+    ListFilter, Phase, Recovered, Result, Saga, SagaId, SagaLog, Step, Stored,
 };
 use tokio::time::Instant;
 
@@ -143,23 +141,23 @@ fn timed_out(operation: &'static str) -> Error {
     Error::new(ErrorKind::Timeout, "test", operation, "no answer came in time")
 }
 
-pub(crate) async fn act(_: &mut u64, _: &Call) -> StepResult {
+pub(crate) async fn act(_: &mut u64, _: &Call) -> HandlerResult {
     Ok(())
 }
 
 /// Refuses one in ten.
-async fn decide(n: &mut u64, _: &Call) -> StepResult {
+async fn decide(n: &mut u64, _: &Call) -> HandlerResult {
     if n.is_multiple_of(10) {
-        Err(StepError::refused("no"))
+        Err(HandlerError::permanent("no"))
     } else {
         Ok(())
     }
 }
 
 /// Fails for one in a hundred, however often it is retried.
-pub(crate) async fn undo(n: &mut u64, _: &Call) -> StepResult {
+pub(crate) async fn undo(n: &mut u64, _: &Call) -> HandlerResult {
     if n.is_multiple_of(100) {
-        Err(StepError::Unknown("no answer".into()))
+        Err(HandlerError::transient("no answer"))
     } else {
         Ok(())
     }
@@ -169,9 +167,9 @@ pub(crate) async fn undo(n: &mut u64, _: &Call) -> StepResult {
 pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> Duration {
     let few = Backoff::times(4).first(Duration::from_millis(50));
     let saga = Saga::new([
-        step("a", act, undo).retry_undo(few),
-        step("b", act, no_undo),
-        step("c", decide, no_undo),
+        Step::new("a", act).undo(undo).retry_undo(few),
+        Step::new("b", act),
+        Step::new("c", decide),
     ]);
 
     let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 2)).unwrap();

@@ -1,11 +1,9 @@
 //! The log messages that explain why an order is not done.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use saga::{Backoff, Call, Engine, Memory, Saga, SagaLog as _, StepError, StepResult, no_undo, step};
+use saga::{Backoff, Call, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog as _, Step};
 use tokio::time::timeout;
 use tracing::{
     Event, Metadata, Subscriber,
@@ -59,20 +57,20 @@ fn collect() -> (Lines, impl Drop, tracing::Dispatch) {
     (lines.clone(), tracing::subscriber::set_default(lines), second)
 }
 
-async fn reserve(_: &mut String, _: &Call) -> StepResult {
+async fn reserve(_: &mut String, _: &Call) -> HandlerResult {
     Ok(())
 }
 
-async fn fails(_: &mut String, _: &Call) -> StepResult {
-    Err(StepError::Unknown("the bank is closed".into()))
+async fn fails(_: &mut String, _: &Call) -> HandlerResult {
+    Err(HandlerError::transient("the bank is closed"))
 }
 
 #[tokio::test(start_paused = true)]
 async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
     let few = Backoff::times(2).first(Duration::from_millis(1));
     let saga = Saga::new([
-        step("seat", reserve, fails).retry_undo(few),
-        step("pay", fails, no_undo),
+        Step::new("seat", reserve).undo(fails).retry_undo(few),
+        Step::new("pay", fails),
     ]);
     let engine = Engine::new(saga, (), Memory::new()).unwrap();
     let (lines, _guard, _second) = collect();
@@ -96,7 +94,7 @@ async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
 #[tokio::test(start_paused = true)]
 async fn a_saga_that_this_release_cannot_finish_is_a_warning() {
     let log = Memory::new();
-    let saga = |name: &'static str| Saga::new([step(name, act, no_undo)]);
+    let saga = |name: &'static str| Saga::new([Step::new(name, act)]);
     let old = Engine::new(saga("seat"), (), Leaves::new(log.clone(), 1)).unwrap();
     old.execute("order-17", 1).await.unwrap_err();
 
@@ -118,7 +116,7 @@ async fn a_saga_that_this_release_cannot_finish_is_a_warning() {
 #[tokio::test(start_paused = true)]
 async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine() {
     let log = Memory::new();
-    let saga = Saga::new([step("seat", act, no_undo)]);
+    let saga = Saga::new([Step::new("seat", act)]);
     let engine = Engine::builder(saga, (), log.clone())
         .name("orders")
         .build()
@@ -148,10 +146,7 @@ fn sagas_are_counted_by_outcome_and_name() {
     use saga::{SagaOutcome, metrics::with_local_recorder};
 
     let few = Backoff::times(1);
-    let saga = Saga::new([
-        step("seat", reserve, no_undo),
-        step("pay", fails, no_undo).retry(few),
-    ]);
+    let saga = Saga::new([Step::new("seat", reserve), Step::new("pay", fails).retry(few)]);
     let engine = Engine::builder(saga, (), Memory::new())
         .name("orders")
         .build()
@@ -214,7 +209,7 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
         assert!(metrics.contains(&line), "{line} is not in {metrics:#?}");
     };
 
-    let saga = Saga::new([step("seat", reserve, fails), step("pay", fails, no_undo)]);
+    let saga = Saga::new([Step::new("seat", reserve).undo(fails), Step::new("pay", fails)]);
     let engine = Engine::builder(saga, (), Memory::new())
         .name("orders")
         .build()
@@ -258,7 +253,7 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
 async fn a_saga_keeps_its_span_after_its_caller_has_left() {
     use tracing::{Instrument as _, Level, Span};
 
-    async fn note_span(spans: &mut Vec<String>, _: &Call) -> StepResult {
+    async fn note_span(spans: &mut Vec<String>, _: &Call) -> HandlerResult {
         tokio::time::sleep(Duration::from_secs(2)).await;
         spans.extend(Span::current().metadata().map(|span| span.name().to_owned()));
         Ok(())
@@ -268,7 +263,7 @@ async fn a_saga_keeps_its_span_after_its_caller_has_left() {
     for (level, span) in [(Level::DEBUG, "patterns.saga.execute"), (Level::INFO, "request")] {
         let _guard =
             tracing::subscriber::set_default(tracing_subscriber::fmt().with_max_level(level).finish());
-        let engine = Engine::new(Saga::new([step("a", note_span, no_undo)]), (), Memory::new()).unwrap();
+        let engine = Engine::new(Saga::new([Step::new("a", note_span)]), (), Memory::new()).unwrap();
 
         let request = timeout(Duration::from_secs(1), engine.execute("x", Vec::new()));
         request

@@ -6,6 +6,7 @@ mod cancels;
 mod crashes;
 #[cfg(feature = "rusqlite-0_39")]
 mod damage;
+mod deprecated;
 mod doubts;
 mod errors;
 mod groups;

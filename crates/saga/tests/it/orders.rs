@@ -1,13 +1,11 @@
 //! The simple case, and the consequences of each result of a step.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Engine, ErrorKind, Memory, Saga, SagaOutcome, StepError, StepResult, forward,
-    no_undo, step,
+    Backoff, Call, Cause, Engine, ErrorKind, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome,
+    Step,
 };
 use serde::{Deserialize, Serialize};
 
@@ -29,20 +27,20 @@ struct Shop {
 #[derive(Clone, Copy)]
 struct Failing {
     step: &'static str,
-    how: fn() -> StepError,
+    how: fn() -> HandlerError,
     /// How many attempts fail.
     times: u32,
 }
 
 impl Shop {
-    fn failing(step: &'static str, how: fn() -> StepError, times: u32) -> Self {
+    fn failing(step: &'static str, how: fn() -> HandlerError, times: u32) -> Self {
         Self {
             fails: Some(Failing { step, how, times }),
             ..Self::default()
         }
     }
 
-    fn note(&self, call: &Call<Self>) -> StepResult {
+    fn note(&self, call: &Call<Self>) -> HandlerResult {
         let key = call.key();
         assert_eq!(
             call.is_first(),
@@ -65,36 +63,36 @@ impl Shop {
     }
 }
 
-async fn reserve(order: &mut Order, shop: &Call<Shop>) -> StepResult {
+async fn reserve(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
     shop.note(shop)?;
     order.seat = Some(7);
     Ok(())
 }
 
-async fn release(order: &mut Order, shop: &Call<Shop>) -> StepResult {
+async fn release(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
     assert_eq!(order.seat.take(), Some(7));
     shop.note(shop)
 }
 
-async fn charge(order: &mut Order, shop: &Call<Shop>) -> StepResult {
+async fn charge(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
     order.payment = Some(format!("{} for seat {:?}", order.cents, order.seat));
     shop.note(shop)
 }
 
-async fn refund(order: &mut Order, shop: &Call<Shop>) -> StepResult {
+async fn refund(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
     order.payment = None;
     shop.note(shop)
 }
 
-async fn confirm(_: &mut Order, shop: &Call<Shop>) -> StepResult {
+async fn confirm(_: &mut Order, shop: &Call<Shop>) -> HandlerResult {
     shop.note(shop)
 }
 
 fn saga() -> Saga<Order, Shop> {
     Saga::new([
-        step("reserve", reserve, release),
-        step("charge", charge, refund).retry(Backoff::times(3)),
-        step("confirm", confirm, no_undo),
+        Step::new("reserve", reserve).undo(release),
+        Step::new("charge", charge).undo(refund).retry(Backoff::times(3)),
+        Step::new("confirm", confirm),
     ])
 }
 
@@ -115,7 +113,7 @@ async fn run(shop: Shop, saga: Saga<Order, Shop>) -> (SagaOutcome<Order>, Vec<St
     (ended, calls)
 }
 
-const LOST: fn() -> StepError = || std::io::Error::other("connection lost").into();
+const LOST: fn() -> HandlerError = || std::io::Error::other("connection lost").into();
 
 #[tokio::test]
 async fn each_step_goes_on_with_what_the_last_one_found_out() {
@@ -137,7 +135,7 @@ async fn each_step_goes_on_with_what_the_last_one_found_out() {
 #[tokio::test]
 async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
     let (ended, calls) = run(
-        Shop::failing("confirm", || StepError::refused("no courier"), 1),
+        Shop::failing("confirm", || HandlerError::permanent("no courier"), 1),
         saga(),
     )
     .await;
@@ -168,7 +166,7 @@ async fn the_third_step_fails_and_the_second_is_compensated_before_the_first() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_step_is_not_compensated_and_an_unknown_one_is() {
     let (_, calls) = run(
-        Shop::failing("charge", || StepError::refused("no money"), 1),
+        Shop::failing("charge", || HandlerError::permanent("no money"), 1),
         saga(),
     )
     .await;
@@ -204,32 +202,32 @@ async fn an_attempt_that_failed_leaves_nothing_in_the_value() {
 
 #[tokio::test(start_paused = true)]
 async fn a_panic_and_a_step_that_never_answers_are_undone() {
-    async fn panics(order: &mut Order, _: &Call<Shop>) -> StepResult {
+    async fn panics(order: &mut Order, _: &Call<Shop>) -> HandlerResult {
         order.seat.map_or_else(|| panic!("no seat"), |_| Ok(()))
     }
 
-    async fn hangs(_: &mut Order, _: &Call<Shop>) -> StepResult {
+    async fn hangs(_: &mut Order, _: &Call<Shop>) -> HandlerResult {
         std::future::pending().await
     }
 
-    async fn undo(_: &mut Order, shop: &Call<Shop>) -> StepResult {
+    async fn undo(_: &mut Order, shop: &Call<Shop>) -> HandlerResult {
         shop.note(shop)
     }
 
-    let (ended, calls) = run(Shop::default(), Saga::new([step("a", panics, undo)])).await;
+    let (ended, calls) = run(Shop::default(), Saga::new([Step::new("a", panics).undo(undo)])).await;
     assert!(
         matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat")
     );
     assert_eq!(calls, ["undo a"]);
 
-    let slow = step("a", hangs, undo).timeout(Duration::from_secs(3));
+    let slow = Step::new("a", hangs).undo(undo).timeout(Duration::from_secs(3));
     let (ended, calls) = run(Shop::default(), Saga::new([slow])).await;
     assert!(
         matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s")
     );
     assert_eq!(calls, ["undo a"]);
 
-    let hurried = Saga::new([step("a", hangs, undo)]).deadline(Duration::from_secs(2));
+    let hurried = Saga::new([Step::new("a", hangs).undo(undo)]).deadline(Duration::from_secs(2));
     let start = tokio::time::Instant::now();
     let (ended, _) = run(Shop::default(), hurried).await;
     assert!(matches!(ended, SagaOutcome::Undone { .. }), "{ended:?}");
@@ -239,12 +237,12 @@ async fn a_panic_and_a_step_that_never_answers_are_undone() {
 #[tokio::test(start_paused = true)]
 async fn behind_the_pivot_a_saga_only_goes_forward() {
     let saga = || {
-        Saga::new([step("reserve", reserve, release)])
-            .pivot([forward("charge", charge), forward("confirm", confirm)])
+        Saga::new([Step::new("reserve", reserve).undo(release)])
+            .pivot([Forward::new("charge", charge), Forward::new("confirm", confirm)])
     };
 
     let (ended, calls) = run(
-        Shop::failing("confirm", || StepError::refused("not now"), 4),
+        Shop::failing("confirm", || HandlerError::permanent("not now"), 4),
         saga(),
     )
     .await;
@@ -263,7 +261,7 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
 
     // The pivot itself can refuse.
     let (ended, calls) = run(
-        Shop::failing("charge", || StepError::refused("no money"), 1),
+        Shop::failing("charge", || HandlerError::permanent("no money"), 1),
         saga(),
     )
     .await;
@@ -273,12 +271,12 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
 
 #[tokio::test]
 async fn a_saga_runs_without_an_engine() {
-    async fn double(n: &mut u32, _: &Call) -> StepResult {
+    async fn double(n: &mut u32, _: &Call) -> HandlerResult {
         *n *= 2;
         Ok(())
     }
 
-    let saga = Saga::new([step("once", double, no_undo), step("twice", double, no_undo)]);
+    let saga = Saga::new([Step::new("once", double), Step::new("twice", double)]);
     assert_eq!(saga.execute(5).await.unwrap(), SagaOutcome::Completed(20));
     assert_eq!(saga.execute(6).await.unwrap(), SagaOutcome::Completed(24));
 }
@@ -338,7 +336,7 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
     };
 
     let (cause, calls) = calls_after(|| saga::Error::permanent("no such account").into()).await;
-    assert_eq!(cause.to_string(), "charge refused: no such account (invalid)");
+    assert_eq!(cause.to_string(), "charge refused: no such account");
     assert_eq!(calls, "reserve, charge, undo reserve");
 
     let retried = "reserve, charge, charge, charge, undo charge, undo reserve";
@@ -351,7 +349,7 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
 
     // The step has had an effect before that.
     assert_eq!(
-        calls_after(|| StepError::unknown(saga::Error::permanent("no such account")))
+        calls_after(|| HandlerError::transient(saga::Error::permanent("no such account")))
             .await
             .1,
         retried
@@ -360,10 +358,10 @@ async fn an_invalid_request_refuses_the_step_at_once_and_a_store_that_is_away_do
 
 #[tokio::test]
 async fn steps_that_make_no_sense_are_refused_before_anything_runs() {
-    let twice = Saga::new([step("a", confirm, no_undo), step("a", confirm, no_undo)]);
+    let twice = Saga::new([Step::new("a", confirm), Step::new("a", confirm)]);
     let error = Engine::new(twice, Shop::default(), Memory::new()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);
     assert!(error.to_string().contains("two steps are named a"), "{error}");
-    let none: [saga::Step<Order, Shop>; 0] = [];
+    let none: [Step<Order, Shop>; 0] = [];
     assert!(Engine::new(Saga::new(none), Shop::default(), Memory::new()).is_err());
 }

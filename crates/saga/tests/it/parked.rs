@@ -1,7 +1,5 @@
 //! A step or compensation that keeps failing waits for an operator.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     sync::{
         Arc,
@@ -11,29 +9,29 @@ use std::{
 };
 
 use saga::{
-    Backoff, Call, Engine, EntryKind, ErrorKind, ListFilter, Memory, Operator, Phase, Saga, SagaId,
-    SagaOutcome, StepError, StepResult, StepState, step,
+    Backoff, Call, Engine, EntryKind, ErrorKind, HandlerError, HandlerResult, ListFilter, Memory, Operator,
+    Phase, Saga, SagaId, SagaOutcome, Step, StepState,
 };
 
 type Bank = Arc<AtomicBool>;
 
-async fn charge(_: &mut u32, _: &Call<Bank>) -> StepResult {
+async fn charge(_: &mut u32, _: &Call<Bank>) -> HandlerResult {
     Ok(())
 }
 
-async fn refund(cents: &mut u32, open: &Call<Bank>) -> StepResult {
+async fn refund(cents: &mut u32, open: &Call<Bank>) -> HandlerResult {
     if !open.load(Ordering::SeqCst) {
-        return Err(StepError::refused("the bank is closed"));
+        return Err(HandlerError::permanent("the bank is closed"));
     }
     *cents = 0;
     Ok(())
 }
 
-async fn refuses(_: &mut u32, _: &Call<Bank>) -> StepResult {
-    Err(StepError::refused("no"))
+async fn refuses(_: &mut u32, _: &Call<Bank>) -> HandlerResult {
+    Err(HandlerError::permanent("no"))
 }
 
-async fn undo(_: &mut u32, _: &Call<Bank>) -> StepResult {
+async fn undo(_: &mut u32, _: &Call<Bank>) -> HandlerResult {
     Ok(())
 }
 
@@ -42,9 +40,9 @@ async fn parked(bank: &Bank) -> (Engine<u32, Bank>, Operator<Memory>, SagaId) {
     let few = Backoff::times(3).first(Duration::from_millis(1));
 
     let steps = [
-        step("seat", charge, undo),
-        step("charge", charge, refund).retry_undo(few),
-        step("end", refuses, undo),
+        Step::new("seat", charge).undo(undo),
+        Step::new("charge", charge).undo(refund).retry_undo(few),
+        Step::new("end", refuses).undo(undo),
     ];
 
     let engine = Engine::new(Saga::new(steps), Arc::clone(bank), log.clone()).unwrap();

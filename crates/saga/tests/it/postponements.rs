@@ -1,12 +1,10 @@
 //! How long a saga waits for a service that is busy, and for its deadline.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::time::Duration;
 
 use saga::{
     Backoff, Call, Cause, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome,
-    Step, StepResult, TokioClock, no_undo, step, sub,
+    Step, TokioClock, sub,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,26 +46,6 @@ async fn minutes_until_undone(saga: Saga<u32>) -> Option<u64> {
 
     assert!(matches!(outcome, Ok(SagaOutcome::Undone { .. })), "{outcome:?}");
     Some(start.elapsed().as_secs() / 60)
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_step_with_a_step_result_uses_an_attempt_and_ignores_the_delay() {
-    async fn charge(_: &mut u32, _: &Call) -> StepResult {
-        Err(busy())?
-    }
-
-    let start = Instant::now();
-    let saga = Saga::new([step("charge", charge, no_undo).retry(Backoff::times(3))]);
-    let cause = Cause::Unknown {
-        step: "charge".to_owned(),
-        why: busy().to_string(),
-    };
-
-    assert_eq!(
-        saga.execute(0).await.unwrap(),
-        SagaOutcome::Undone { value: 0, cause }
-    );
-    assert_eq!(start.elapsed(), Duration::from_millis(300));
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Unfinished sagas of another process are finished completely, by a single owner, also by another release.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     sync::{
         Arc,
@@ -12,8 +10,8 @@ use std::{
 
 use clock::{Clock, ManualClock, Time};
 use saga::{
-    Backoff, Barrier, Call, Engine, ErrorKind, Key, ListFilter, Memory, Phase, Recovered, Saga, SagaLog,
-    SagaOutcome, StepError, StepResult, no_undo, step,
+    Backoff, Barrier, Call, Engine, ErrorKind, HandlerError, HandlerResult, Key, ListFilter, Memory, Phase,
+    Recovered, Saga, SagaLog, SagaOutcome, Step,
 };
 use tokio::{
     sync::{Notify, Semaphore},
@@ -41,13 +39,13 @@ async fn all_that_was_left_on_disk_is_finished() {
 
 #[tokio::test(start_paused = true)]
 async fn a_saga_that_its_owner_parks_during_a_take_over_is_reported_once() {
-    async fn refuse(_: &mut u64, _: &Call) -> StepResult {
-        Err(StepError::refused("no"))
+    async fn refuse(_: &mut u64, _: &Call) -> HandlerResult {
+        Err(HandlerError::permanent("no"))
     }
 
     let saga = Saga::new([
-        step("a", act, undo).retry_undo(Backoff::times(1)),
-        step("b", refuse, no_undo),
+        Step::new("a", act).undo(undo).retry_undo(Backoff::times(1)),
+        Step::new("b", refuse),
     ]);
     let log = Memory::new();
     let owner = Engine::new(saga.clone(), (), log.clone()).unwrap();
@@ -67,7 +65,7 @@ async fn a_saga_that_its_owner_parks_during_a_take_over_is_reported_once() {
 async fn one_engine_finishes_the_sagas_whose_log_failed_once_their_lease_has_ended() {
     let log = Memory::new();
     let clock = ManualClock::at(Time::from_nanos(1_000_000_000_000));
-    let saga = Saga::new([step("a", act, no_undo), step("b", act, no_undo)]);
+    let saga = Saga::new([Step::new("a", act), Step::new("b", act)]);
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1));
     let dying = dying.clock(clock.clone()).build().unwrap();
 
@@ -106,7 +104,7 @@ struct Busy {
     have_answers: Semaphore,
 }
 
-async fn ask(n: &mut u64, busy: &Call<Busy>) -> StepResult {
+async fn ask(n: &mut u64, busy: &Call<Busy>) -> HandlerResult {
     if n.is_multiple_of(10) {
         busy.have_answers.acquire().await?.forget();
         return Ok(());
@@ -129,7 +127,7 @@ async fn ask(n: &mut u64, busy: &Call<Busy>) -> StepResult {
 #[tokio::test(start_paused = true)]
 async fn recovered_sagas_take_turns_and_a_stuck_one_delays_no_other() {
     let log = Memory::new();
-    let dying = Saga::new([step("ask", act, no_undo)]);
+    let dying = Saga::new([Step::new("ask", act)]);
     let dying = Engine::new(dying, (), Leaves::new(log.clone(), 1)).unwrap();
 
     for n in 0..100 {
@@ -147,7 +145,7 @@ async fn recovered_sagas_take_turns_and_a_stuck_one_delays_no_other() {
         have_answers: Semaphore::new(0),
     };
 
-    let saga = Saga::new([step("ask", ask, no_undo)]);
+    let saga = Saga::new([Step::new("ask", ask)]);
     let engine = Engine::builder(saga, busy, log)
         .recovery_concurrency(3)
         .build()
@@ -164,7 +162,7 @@ struct Slow {
     barrier: Barrier<u32>,
 }
 
-async fn slow(effects: &mut u32, world: &Call<Arc<Slow>>) -> StepResult {
+async fn slow(effects: &mut u32, world: &Call<Arc<Slow>>) -> HandlerResult {
     world.arrived.notify_one();
     world.go.acquire().await?.forget();
     *effects = world.barrier.act(world.key(), || Ok(1))?;
@@ -178,7 +176,7 @@ const KEY: Key<'_> = Key {
 };
 
 fn slow_saga() -> Saga<u32, Arc<Slow>> {
-    Saga::new([step("slow", slow, no_undo), step("slower", slow, no_undo)])
+    Saga::new([Step::new("slow", slow), Step::new("slower", slow)])
 }
 
 fn slow_world(permits: usize) -> Arc<Slow> {
@@ -276,14 +274,18 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
 #[tokio::test]
 async fn other_releases_finish_a_saga_by_the_steps_that_it_began_with() {
     let log = Memory::new();
-    let old = Saga::new([step("a", act, undo), step("b", act, undo), step("c", act, undo)]);
+    let old = Saga::new([
+        Step::new("a", act).undo(undo),
+        Step::new("b", act).undo(undo),
+        Step::new("c", act).undo(undo),
+    ]);
     Engine::new(old, (), Leaves::new(log.clone(), 2))
         .unwrap()
         .execute("x", 1)
         .await
         .unwrap_err();
 
-    let without_c = Saga::new([step("a", act, undo), step("b", act, undo)]);
+    let without_c = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
     let before = log.load(&"x".into()).await.unwrap();
 
     let recovered = Engine::new(without_c, (), log.clone())
@@ -294,11 +296,11 @@ async fn other_releases_finish_a_saga_by_the_steps_that_it_began_with() {
 
     assert_eq!(recovered.foreign, 1, "{recovered:?}");
     // An engine that cannot read the value does not claim the saga either.
-    async fn text(_: &mut String, _: &Call) -> StepResult {
+    async fn text(_: &mut String, _: &Call) -> HandlerResult {
         Ok(())
     }
 
-    let of_text = Saga::new(["a", "b", "c"].map(|name| step(name, text, no_undo)));
+    let of_text = Saga::new(["a", "b", "c"].map(|name| Step::new(name, text)));
     let recovered = Engine::new(of_text, (), log.clone())
         .unwrap()
         .take_over()
@@ -313,15 +315,15 @@ async fn other_releases_finish_a_saga_by_the_steps_that_it_began_with() {
         "its lease is as it was"
     );
 
-    async fn never(_: &mut u64, _: &Call) -> StepResult {
+    async fn never(_: &mut u64, _: &Call) -> HandlerResult {
         unreachable!("it was not there when the saga began")
     }
 
     let newer = Saga::new([
-        step("c", act, undo),
-        step("new", never, undo),
-        step("b", act, undo),
-        step("a", act, undo),
+        Step::new("c", act).undo(undo),
+        Step::new("new", never).undo(undo),
+        Step::new("b", act).undo(undo),
+        Step::new("a", act).undo(undo),
     ]);
 
     let engine = Engine::new(newer, (), log).unwrap();
@@ -337,7 +339,7 @@ async fn other_releases_finish_a_saga_by_the_steps_that_it_began_with() {
 #[tokio::test(start_paused = true)]
 async fn an_engine_that_watches_recovers_by_itself() {
     let log = Memory::new();
-    let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
+    let saga = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
     Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1))
         .unwrap()
         .execute("x", 1)
@@ -365,7 +367,7 @@ async fn an_engine_that_watches_recovers_by_itself() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
     let log = Memory::new();
-    let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
+    let saga = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
     let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
         .clock(ahead)
@@ -388,7 +390,7 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
 #[tokio::test(start_paused = true)]
 async fn a_lease_from_a_clock_that_was_ahead_ends_although_a_load_fails() {
     let log = Memory::new();
-    let saga = Saga::new([step("a", act, undo), step("b", act, undo)]);
+    let saga = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
     let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
         .clock(ahead)

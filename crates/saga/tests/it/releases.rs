@@ -1,12 +1,10 @@
 //! What the conformance cases about releases and crash loops leave out, since no log has a part in it.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{future::pending, sync::Arc, time::Duration};
 
 use saga::{
     Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, ListFilter, ManualClock, Memory, Saga,
-    SagaLog, SagaOutcome, Step, StepResult, Time, TokioClock, branch, no_undo, parallel, step, sub,
+    SagaLog, SagaOutcome, Step, Time, TokioClock, branch, parallel, sub,
 };
 use tokio::{
     sync::Notify,
@@ -77,7 +75,7 @@ fn a_rename_that_is_not_clear_is_refused() {
 async fn watch_finishes_the_sagas_that_a_release_without_their_step_has_parked() {
     let log = Memory::new();
     let clock = TokioClock::new();
-    let known = Saga::new([step("fax", act, no_undo)]);
+    let known = Saga::new([Step::new("fax", act)]);
     let dying = Engine::builder(known.clone(), (), Leaves::new(log.clone(), 1));
     dying
         .clock(clock)
@@ -99,7 +97,7 @@ async fn watch_finishes_the_sagas_that_a_release_without_their_step_has_parked()
     };
 
     // The lease of 10 s and the 10 minutes for other releases span these restarts.
-    let other = Saga::new([step("mail", act, no_undo)]);
+    let other = Saga::new([Step::new("mail", act)]);
     for _ in 0..3 {
         assert_eq!(watch(other.clone(), 200).await, "running");
     }
@@ -112,7 +110,7 @@ async fn suspects_that_wait_for_their_turn_delay_no_other_saga() {
     /// More than are recovered at a time.
     const SUSPECTS: u64 = 4_500;
 
-    async fn hang_unless_last(n: &mut u64, _: &Call) -> StepResult {
+    async fn hang_unless_last(n: &mut u64, _: &Call) -> HandlerResult {
         if *n < SUSPECTS {
             pending::<()>().await;
         }
@@ -120,7 +118,7 @@ async fn suspects_that_wait_for_their_turn_delay_no_other_saga() {
     }
 
     let log = Memory::new();
-    let quick = Saga::new([step("call", act, no_undo)]);
+    let quick = Saga::new([Step::new("call", act)]);
     let dying = || Engine::new(quick.clone(), (), Leaves::new(log.clone(), 1)).unwrap();
     let first = dying();
     for n in 0..SUSPECTS {
@@ -136,7 +134,7 @@ async fn suspects_that_wait_for_their_turn_delay_no_other_saga() {
     }
     dying().execute("last", SUSPECTS).await.unwrap_err();
 
-    let engine = Engine::new(Saga::new([step("call", hang_unless_last, no_undo)]), (), log).unwrap();
+    let engine = Engine::new(Saga::new([Step::new("call", hang_unless_last)]), (), log).unwrap();
     timeout(Duration::from_secs(1), engine.take_over())
         .await
         .unwrap_err();
@@ -149,7 +147,7 @@ async fn suspects_that_wait_for_their_turn_delay_no_other_saga() {
 #[tokio::test]
 async fn a_recovered_saga_shows_the_name_of_its_owner() {
     let log = Memory::new();
-    let saga = Saga::new([step("a", act, no_undo)]);
+    let saga = Saga::new([Step::new("a", act)]);
     let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1)).unwrap();
     dying.execute("x", 1).await.unwrap_err();
 

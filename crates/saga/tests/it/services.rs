@@ -1,13 +1,11 @@
 //! Code that services write and that has to compile, with a log that is chosen at run time: in a spawned
 //! task, and in the handler of a web server. Also the longest possible durations.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{sync::Arc, time::Duration};
 
 use saga::{
-    Backoff, Call, DynSagaLog, Engine, Memory, Operator, Recovered, Saga, SagaLog, SagaOutcome, StepResult,
-    no_undo, step,
+    Backoff, Call, DynSagaLog, Engine, HandlerResult, Memory, Operator, Recovered, Saga, SagaLog,
+    SagaOutcome, Step,
 };
 use testkit::answered;
 
@@ -15,7 +13,7 @@ use crate::left::Leaves;
 
 type Orders = Engine<u32, (), Arc<dyn DynSagaLog>>;
 
-async fn add(number: &mut u32, _: &Call) -> StepResult {
+async fn add(number: &mut u32, _: &Call) -> HandlerResult {
     *number += 1;
     Ok(())
 }
@@ -36,7 +34,7 @@ async fn order(orders: Orders) -> bool {
 #[tokio::test]
 async fn sagas_whose_log_is_chosen_at_run_time_serve_requests() {
     let log: Arc<dyn DynSagaLog> = Arc::new(Memory::new());
-    let orders: Orders = Engine::new(Saga::new([step("add", add, no_undo)]), (), log).unwrap();
+    let orders: Orders = Engine::new(Saga::new([Step::new("add", add)]), (), log).unwrap();
     let one = orders.clone();
     let first = tokio::spawn(async move { one.execute("first", 1).await });
     assert!(matches!(first.await.unwrap().unwrap(), SagaOutcome::Completed(2)));
@@ -48,7 +46,7 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
     for longest in [Duration::from_micros(u64::MAX), Duration::MAX] {
         let log = Memory::new();
         let backoff = Backoff::forever().first(longest).max_delay(longest);
-        let step = |name| step(name, add, no_undo).timeout(longest).retry(backoff);
+        let step = |name| Step::new(name, add).timeout(longest).retry(backoff);
         let saga = Saga::new([step("one"), step("two")]).deadline(longest);
 
         let engine = |log: Arc<dyn DynSagaLog>| {

@@ -1,34 +1,32 @@
 //! Values that JSON does not represent exactly: they are rejected only where a saga depends on reading them
 //! back.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use saga::{
-    Backoff, Call, Cause, Engine, ErrorKind, Memory, Operator, Saga, SagaOutcome, StepError, StepResult,
-    branch, no_undo, parallel, step,
+    Backoff, Call, Cause, Engine, ErrorKind, HandlerError, HandlerResult, Memory, Operator, Saga,
+    SagaOutcome, Step, branch, parallel,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::troubles::Server;
 
-async fn find_offer(price: &mut f64, _: &Call) -> StepResult {
+async fn find_offer(price: &mut f64, _: &Call) -> HandlerResult {
     *price = price.min(99.0);
     Ok(())
 }
 
-async fn add_one(price: &mut f64, _: &Call) -> StepResult {
+async fn add_one(price: &mut f64, _: &Call) -> HandlerResult {
     *price += 1.0;
     Ok(())
 }
 
-async fn divide_by_zero(price: &mut f64, _: &Call) -> StepResult {
+async fn divide_by_zero(price: &mut f64, _: &Call) -> HandlerResult {
     *price /= 0.0;
     Ok(())
 }
 
 #[tokio::test]
 async fn a_saga_in_memory_runs_with_an_infinity() {
-    let search = Saga::new([step("ask", find_offer, no_undo)]);
+    let search = Saga::new([Step::new("ask", find_offer)]);
     assert_eq!(
         search.execute(f64::INFINITY).await.unwrap(),
         SagaOutcome::Completed(99.0)
@@ -40,7 +38,7 @@ async fn a_saga_in_memory_runs_with_an_infinity() {
         assert_eq!(outcome, SagaOutcome::Completed(99.0));
     }
 
-    let divide = Saga::new([step("divide", divide_by_zero, no_undo)]);
+    let divide = Saga::new([Step::new("divide", divide_by_zero)]);
     assert_eq!(
         divide.execute(1.0).await.unwrap(),
         SagaOutcome::Completed(f64::INFINITY)
@@ -49,14 +47,14 @@ async fn a_saga_in_memory_runs_with_an_infinity() {
 
 #[tokio::test(start_paused = true)]
 async fn an_infinity_in_memory_is_never_read_back_as_none() {
-    async fn second_try(_: &mut Option<f64>, call: &Call) -> StepResult {
+    async fn second_try(_: &mut Option<f64>, call: &Call) -> HandlerResult {
         if call.attempt() == 1 {
-            return Err(StepError::unknown("no answer"));
+            return Err(HandlerError::transient("no answer"));
         }
         Ok(())
     }
 
-    let saga = Saga::new([step("ask", second_try, no_undo).retry(Backoff::times(2))]);
+    let saga = Saga::new([Step::new("ask", second_try).retry(Backoff::times(2))]);
     let engine = Engine::new(saga, (), Memory::new()).unwrap();
     let value = Some(f64::INFINITY);
     assert_eq!(
@@ -76,7 +74,11 @@ async fn a_value_that_its_type_cannot_read_runs_only_in_memory() {
         items: Vec<u32>,
     }
 
-    let saga = Saga::new([step("look", no_undo::<Cart, ()>, no_undo)]);
+    async fn look(_: &mut Cart, _: &Call) -> HandlerResult {
+        Ok(())
+    }
+
+    let saga = Saga::new([Step::new("look", look)]);
     assert!(saga.execute(Cart::default()).await.unwrap().is_completed());
 
     let engine = Engine::new(saga, (), Server::default()).unwrap();
@@ -86,12 +88,12 @@ async fn a_value_that_its_type_cannot_read_runs_only_in_memory() {
 
 #[tokio::test]
 async fn a_durable_saga_accepts_some_null() {
-    async fn clear(nickname: &mut Option<serde_json::Value>, _: &Call) -> StepResult {
+    async fn clear(nickname: &mut Option<serde_json::Value>, _: &Call) -> HandlerResult {
         *nickname = Some(serde_json::Value::Null);
         Ok(())
     }
 
-    let engine = Engine::new(Saga::new([step("clear", clear, no_undo)]), (), Server::default()).unwrap();
+    let engine = Engine::new(Saga::new([Step::new("clear", clear)]), (), Server::default()).unwrap();
     let value = Some(serde_json::Value::Null);
     let outcome = engine.execute("x", value.clone()).await.unwrap();
     assert_eq!(outcome, SagaOutcome::Completed(value));
@@ -99,7 +101,7 @@ async fn a_durable_saga_accepts_some_null() {
 
 #[tokio::test]
 async fn in_a_durable_saga_a_step_that_leaves_an_infinity_is_parked_and_can_be_compensated() {
-    let saga = Saga::new([step("charge", divide_by_zero, add_one)]);
+    let saga = Saga::new([Step::new("charge", divide_by_zero).undo(add_one)]);
     let engine = Engine::new(saga, (), Server::default()).unwrap();
 
     let error = engine.execute("nan", f64::NAN).await.unwrap_err();
@@ -124,7 +126,7 @@ async fn in_a_durable_saga_a_step_that_leaves_an_infinity_is_parked_and_can_be_c
 async fn parallel_steps_need_a_readable_value_also_in_memory() {
     let saga = Saga::new([parallel([branch(
         |price| price,
-        [step("charge", divide_by_zero, add_one)],
+        [Step::new("charge", divide_by_zero).undo(add_one)],
     )])]);
     let error = saga.execute(f64::NAN).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
@@ -155,7 +157,7 @@ async fn a_barrier_rejects_a_nan_and_accepts_some_null() {
 
     let error = barrier.act(key, |_| Ok(Ok(Some(f64::NAN)))).await.unwrap_err();
     assert!(
-        matches!(&error, StepError::Unknown(why) if why.contains("cannot be stored")),
+        matches!(&error, saga::StepError::Unknown(why) if why.contains("cannot be stored")),
         "{error:?}"
     );
     assert_eq!(barrier.act(key, |_| Ok(Ok(Some(0.5)))).await, Ok(Some(0.5)));

@@ -1,8 +1,6 @@
 //! Sagas that fail in every way, participants that count their effects, and a process that may end between
 //! any two operations.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     collections::BTreeMap,
     sync::{
@@ -14,9 +12,9 @@ use std::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Backoff, Barrier, Call, Capability, DynSagaLog, Error, ErrorKind, Forward, Head, Key, Lease,
-    ListFilter, Result, Saga, SagaId, SagaLog, Step, StepError, StepResult, Stored, branch, forward,
-    parallel, step,
+    Append, Backoff, Barrier, Call, Capability, DynSagaLog, Error, ErrorKind, Forward, HandlerError,
+    HandlerResult, Head, Key, Lease, ListFilter, Result, Saga, SagaId, SagaLog, Step, StepResult, Stored,
+    branch, parallel,
 };
 use serde::{Deserialize, Serialize};
 
@@ -214,8 +212,13 @@ pub(crate) fn steps(shape: usize) -> usize {
 
 pub(crate) fn saga<P: Participants>(shape: usize) -> Saga<Trip, World<P>> {
     let quick = Backoff::times(3).first(Duration::from_millis(1));
-    let one = |n: usize| step(&format!("s{n}"), act::<P>, undo::<P>).retry_undo(quick);
-    let last = |n: usize| -> Forward<Trip, World<P>> { forward(&format!("s{n}"), act::<P>).retry(quick) };
+    let one = |n: usize| {
+        Step::new(&format!("s{n}"), act::<P>)
+            .undo(undo::<P>)
+            .retry_undo(quick)
+    };
+    let last =
+        |n: usize| -> Forward<Trip, World<P>> { Forward::new(&format!("s{n}"), act::<P>).retry(quick) };
 
     match shape {
         PARALLEL => {
@@ -288,7 +291,7 @@ fn number<P>(call: &Call<World<P>>) -> usize {
     call.key().step[1..].parse().unwrap()
 }
 
-async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepResult {
+async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> HandlerResult {
     let step = number(world);
     world.fate.goes_on()?;
 
@@ -304,8 +307,8 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
         .map(|(_, way)| way);
 
     match way {
-        Some(Way::Refuses) => return Err(StepError::refused("no")),
-        Some(Way::LostBefore) => return Err(StepError::Unknown(LOST.to_owned())),
+        Some(Way::Refuses) => return Err(HandlerError::permanent("no")),
+        Some(Way::LostBefore) => return Err(HandlerError::transient(LOST)),
         Some(Way::LostAfter) | None => {}
     }
 
@@ -313,7 +316,7 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
     world.fate.goes_on()?;
 
     if way.is_some() {
-        return Err(StepError::Unknown(LOST.to_owned()));
+        return Err(HandlerError::transient(LOST));
     }
 
     assert!(
@@ -326,12 +329,12 @@ async fn act<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepRe
     Ok(())
 }
 
-async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> StepResult {
+async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> HandlerResult {
     let step = number(world);
     world.fate.goes_on()?;
 
     if world.attempt() <= trip.plot.stubborn || trip.plot.broken == Some(step) && !world.is_mended {
-        return Err(StepError::Unknown(LOST.to_owned()));
+        return Err(HandlerError::transient(LOST));
     }
 
     world.participants.undo(world.key()).await?;

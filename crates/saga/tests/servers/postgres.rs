@@ -1,8 +1,6 @@
 //! What the conformance suite does not cover: effects in transactions of the service, and failures of the
 //! server.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     env,
     io::{BufRead, BufReader, Write as _},
@@ -19,8 +17,8 @@ use backends::{
     },
 };
 use saga::{
-    Backoff, Call, Engine, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _, SagaOutcome, StepError,
-    StepResult, no_undo, step, tokio_postgres_0_7::PostgresBarrier,
+    Backoff, Call, Engine, HandlerError, HandlerResult, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _,
+    SagaOutcome, Step, StepError, StepResult, tokio_postgres_0_7::PostgresBarrier,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Trials, tests, unique};
 use tokio::task::JoinSet;
@@ -428,19 +426,19 @@ async fn a_lost_commit_is_found_out(url: &str) -> Result<(), Failed> {
     direct.drop_schema().await
 }
 
-async fn charge(payment: &mut i64, bank: &Call<Bank>) -> StepResult {
+async fn charge(payment: &mut i64, bank: &Call<Bank>) -> HandlerResult {
     *payment = bank.charge(bank.key()).await?;
     Ok(())
 }
 
-async fn refund(_: &mut i64, bank: &Call<Bank>) -> StepResult {
-    bank.refund(bank.key()).await
+async fn refund(_: &mut i64, bank: &Call<Bank>) -> HandlerResult {
+    Ok(bank.refund(bank.key()).await?)
 }
 
 /// Refuses every third order.
-async fn ship(payment: &mut i64, _: &Call<Bank>) -> StepResult {
+async fn ship(payment: &mut i64, _: &Call<Bank>) -> HandlerResult {
     if *payment % 3 == 0 {
-        Err(StepError::refused("sold out"))
+        Err(HandlerError::permanent("sold out"))
     } else {
         Ok(())
     }
@@ -448,10 +446,11 @@ async fn ship(payment: &mut i64, _: &Call<Bank>) -> StepResult {
 
 fn engine(bank: Bank, log: PostgresLog) -> saga::Result<Engine<i64, Bank, PostgresLog>> {
     let saga = Saga::new([
-        step("charge", charge, refund)
+        Step::new("charge", charge)
+            .undo(refund)
             .retry(Backoff::times(100))
             .retry_undo(Backoff::forever()),
-        step("ship", ship, no_undo),
+        Step::new("ship", ship),
     ]);
 
     Engine::builder(saga, bank, log)

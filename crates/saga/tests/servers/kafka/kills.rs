@@ -1,7 +1,5 @@
 //! A process that is killed while it runs sagas, and another one that finishes them.
 
-#![expect(deprecated, reason = "these tests also cover the old form of steps")]
-
 use std::{
     env, fs, io,
     path::{Path, PathBuf},
@@ -10,7 +8,7 @@ use std::{
 };
 
 use saga::{
-    Call, Engine, KafkaLog, ListFilter, Operator, Recovered, Saga, SagaLog, StepError, StepResult, step,
+    Call, Engine, HandlerError, HandlerResult, KafkaLog, ListFilter, Operator, Recovered, Saga, SagaLog, Step,
 };
 use testkit::{Failed, Scratch, eventually};
 use tokio::{
@@ -29,7 +27,7 @@ const AT_ONCE: usize = 16;
 type Process = Engine<u64, PathBuf, KafkaLog>;
 
 fn process(folder: &Path, log: KafkaLog) -> saga::Result<Process> {
-    let steps = STEPS.map(|name| step(name, act, undo));
+    let steps = STEPS.map(|name| Step::new(name, act).undo(undo));
     Engine::new(Saga::new(steps), folder.to_owned(), log)
 }
 
@@ -38,14 +36,14 @@ fn file(call: &Call<PathBuf>) -> PathBuf {
 }
 
 /// Refuses one in three in the end.
-async fn act(n: &mut u64, call: &Call<PathBuf>) -> StepResult {
+async fn act(n: &mut u64, call: &Call<PathBuf>) -> HandlerResult {
     if call.key().step == STEPS[2] && n.is_multiple_of(3) {
-        return Err(StepError::refused("no van"));
+        return Err(HandlerError::permanent("no van"));
     }
     Ok(fs::write(file(call), "")?)
 }
 
-async fn undo(_: &mut u64, call: &Call<PathBuf>) -> StepResult {
+async fn undo(_: &mut u64, call: &Call<PathBuf>) -> HandlerResult {
     match fs::remove_file(file(call)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
