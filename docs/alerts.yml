@@ -32,7 +32,7 @@ groups:
         expr: sum by (job, name) (increase(patterns_saga_troubles{outcome="lost"}[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "The log of {{ $labels.name }} lost records. Check the replication of its server."
+          summary: "The log of {{ $labels.name }} lost records, or was down when a saga started. Check its server and its replication."
 
       - alert: EventsLost
         expr: sum by (job) (increase(patterns_cqrs_lost[5m])) > 0 or sum by (job) (increase(patterns_cqrs_discarded[5m])) > 0

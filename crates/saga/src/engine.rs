@@ -49,6 +49,7 @@ mod skewed_leases;
 mod step_call;
 mod suspects;
 
+use drive::Failed;
 use health::Vitals;
 use outcome::Waiters;
 pub use recover::Recovered;
@@ -178,9 +179,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// saga is forgotten, by default a week after its end ([`EngineBuilder::retention`]); after that, the
     /// saga runs again.
     ///
-    /// If the returned future is dropped, the saga continues in a task of its own. If the process ends,
-    /// another process [recovers](Self::recover) the saga. So put a timeout around the call: it limits only
-    /// how long the caller waits, and [`outcome`](Self::outcome) returns the result later.
+    /// Put a timeout around the call. If the future is dropped, the saga continues in a task of its own, and if
+    /// the process exits, another one [recovers](Self::recover) it. However, a saga does not start at all if the
+    /// log is unreachable for about 10 s. With no caller left, that is logged and counted as a loss. So after a
+    /// timeout, call `execute` again with the same id before you promise anything: an outcome or a
+    /// [`Conflict`](crate::ErrorKind::Conflict) means that the saga is in the log.
     ///
     /// # Errors
     ///
@@ -204,13 +207,16 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             // such calls does not starve the other tasks of its thread.
             consume_budget().await;
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
-            let run = telemetry::in_span(self.0.log.capability().backend, &self.0.name, run);
+            let backend = self.0.log.capability().backend;
+            let run = telemetry::in_span(backend, &self.0.name, run);
 
             // The saga runs in the caller's task, which saves a spawn. It gets a task of its own only if the
             // caller drops it.
             let run = DetachOnDrop {
                 future: Some(Box::pin(run)),
                 was_polled: false,
+                backend,
+                name: &self.0.name,
             };
             run.await
         }
@@ -348,7 +354,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     }
 
     /// Sets how many steps of recovered sagas are called at the same time, not counting calls that take
-    /// longer than 100 ms. This protects the services from a burst after a crash. The default is 256.
+    /// longer than 100 ms. This protects the services from a burst after a crash. The default is 256. Each
+    /// search for due sagas claims up to 4,096 at a time, so larger values make little difference.
     #[must_use]
     pub fn recovery_concurrency(self, recovery_concurrency: usize) -> Self {
         Self {
@@ -469,23 +476,20 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).map_or(MAX_MICROS, |micros| micros.min(MAX_MICROS))
 }
 
-/// Continues as a task of its own if it is dropped after its first poll.
-struct DetachOnDrop<F>
-where
-    F: Future<Output: Send + 'static> + Send + 'static,
-{
+/// A saga that runs in its caller's task. If it is dropped after its first poll, it continues in a new task.
+struct DetachOnDrop<'e, T: Value> {
     /// `None` once it has completed.
-    future: Option<Pin<Box<F>>>,
+    future: Option<BoxFuture<'static, Result<SagaOutcome<T>, Failed>>>,
     was_polled: bool,
+    backend: &'static str,
+    /// The name of the engine.
+    name: &'e str,
 }
 
-impl<F> Future for DetachOnDrop<F>
-where
-    F: Future<Output: Send + 'static> + Send + 'static,
-{
-    type Output = F::Output;
+impl<T: Value> Future for DetachOnDrop<'_, T> {
+    type Output = Result<SagaOutcome<T>>;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.was_polled = true;
         let Some(future) = &mut self.future else {
             return Poll::Pending;
@@ -495,14 +499,11 @@ where
         if polled.is_ready() {
             self.future = None;
         }
-        polled
+        polled.map_err(|failed| failed.error)
     }
 }
 
-impl<F> Drop for DetachOnDrop<F>
-where
-    F: Future<Output: Send + 'static> + Send + 'static,
-{
+impl<T: Value> Drop for DetachOnDrop<'_, T> {
     fn drop(&mut self) {
         // A future that was never polled has not begun its saga. Without a runtime, the saga is left to
         // recovery.
@@ -510,7 +511,19 @@ where
             && let Some(future) = self.future.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(future as BoxFuture<'static, F::Output>);
+            let backend = self.backend;
+            let name = self.name.to_owned();
+
+            runtime.spawn(async move {
+                // No caller is left to retry, and recovery cannot find a saga that is not in the log.
+                if let Err(Failed {
+                    error,
+                    not_started: Some(saga),
+                }) = future.await
+                {
+                    telemetry::not_started(backend, &name, &saga, &error);
+                }
+            });
         }
     }
 }

@@ -7,6 +7,7 @@
 //! [`docs/postgresql.md`]: #files-in-the-repository
 //! [`docs/redis.md`]: #files-in-the-repository
 //! [`docs/sagas.md`]: #files-in-the-repository
+//! [`drive.rs`]: ../src/saga/engine/drive.rs.html
 //! [`Engine`]: crate::Engine
 //! [`examples/tickets`]: #files-in-the-repository
 //! [`log1.sql`]: #files-in-the-repository

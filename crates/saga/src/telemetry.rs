@@ -31,7 +31,7 @@ pub(crate) fn register_metrics(backend: &'static str, name: &str, is_long_lived:
         );
         describe_counter(
             "patterns.saga.troubles",
-            "Failed clean-ups, and sagas whose records the log has lost",
+            "Failed clean-ups, and sagas that lost records or could not start after their caller had left",
         );
         describe_gauge("patterns.saga.parked_now", "Sagas that are parked in the log now");
 
@@ -67,8 +67,8 @@ pub(crate) fn in_span<F: Future>(
 }
 
 /// Counts a saga that `execute` has begun, or could not begin.
-pub(crate) fn executed<T>(backend: &'static str, name: &str, result: &Result<SagaOutcome<T>>) {
-    count_outcome(backend, name, "execute", result.as_ref().map(Some));
+pub(crate) fn executed<T>(backend: &'static str, name: &str, result: Result<&SagaOutcome<T>, &Error>) {
+    count_outcome(backend, name, "execute", result.map(Some));
 }
 
 /// Reports how many sagas are parked in the log.
@@ -175,6 +175,16 @@ pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, rec
     tracing::error!(%saga, records, "the log has lost records of a saga: its owner writes them again");
     count_trouble(backend, name, LOST, 1);
     let _ = (saga, records);
+}
+
+/// Reports a saga whose first record the log did not acknowledge, and whose caller is no longer waiting. After a
+/// timeout, the log may have the record anyway.
+#[cold]
+pub(crate) fn not_started(backend: &'static str, name: &str, saga: &SagaId, error: &Error) {
+    #[cfg(feature = "tracing")]
+    tracing::error!(%saga, name, %error, "a saga may not have started, and its caller has left");
+    count_trouble(backend, name, LOST, 1);
+    let _ = (saga, error);
 }
 
 fn count_trouble(backend: &str, name: &str, outcome: &str, troubles: u64) {

@@ -75,6 +75,22 @@ struct FinishedStep<T> {
     copy: Option<T>,
 }
 
+/// Why `execute` has no outcome.
+pub(super) struct Failed {
+    pub(super) error: Error,
+    /// The id of the saga, if the log has not acknowledged its first record.
+    pub(super) not_started: Option<SagaId>,
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Self {
+        Self {
+            error,
+            not_started: None,
+        }
+    }
+}
+
 /// Why a value is not stored.
 enum Unstorable {
     /// It has no JSON form, or that is too long.
@@ -88,12 +104,13 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: Arc<Inner<T, S, L>>,
     saga: SagaId,
     value: T,
-) -> Result<SagaOutcome<T>> {
+) -> Result<SagaOutcome<T>, Failed> {
     let Some(result) = run_new(&engine, &saga, value).await.transpose() else {
-        return existing_outcome(&engine, &saga).await;
+        return Ok(existing_outcome(&engine, &saga).await?);
     };
 
-    telemetry::executed(engine.log.capability().backend, &engine.name, &result);
+    let outcome = result.as_ref().map_err(|failed| &failed.error);
+    telemetry::executed(engine.log.capability().backend, &engine.name, outcome);
     result
 }
 
@@ -102,9 +119,9 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,
     mut value: T,
-) -> Result<Option<SagaOutcome<T>>> {
+) -> Result<Option<SagaOutcome<T>>, Failed> {
     let backend = engine.log.capability().backend;
-    let error = |kind, why: String| Error::new(kind, backend, "execute", why);
+    let error = |kind, why: String| Failed::from(Error::new(kind, backend, "execute", why));
     saga.check(backend)?;
 
     // While the guard lives, the saga counts as running, and `close` waits for it. The guard's number goes
@@ -150,7 +167,11 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         engine.vitals.begins.note(&result, || engine.now());
         result
     })
-    .await?;
+    .await
+    .map_err(|error| Failed {
+        error,
+        not_started: Some(saga.clone()),
+    })?;
     if !has_begun {
         return Ok(None);
     }
@@ -170,7 +191,7 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     };
 
     let result = run.drive().await;
-    conclude(engine, &owned, result).map(Some)
+    Ok(Some(conclude(engine, &owned, result)?))
 }
 
 /// Continues a saga that an earlier owner left unfinished. `value` is `None` if this release cannot read it.
