@@ -1,5 +1,7 @@
 //! The log messages that explain why an order is not done.
 
+#[cfg(feature = "metrics")]
+use std::sync::atomic::Ordering;
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -12,6 +14,8 @@ use tracing::{
 };
 
 use crate::left::{Leaves, act};
+#[cfg(feature = "metrics")]
+use crate::server::Server;
 
 /// Writes each event as a line: its level and its fields.
 #[derive(Clone, Default)]
@@ -247,6 +251,94 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
     tokio::time::sleep(60 * second).await;
     timeout(3 * second, engine.watch(2 * second)).await.unwrap_err();
     assert_has(&metrics(), "parked_now memory orders 1201");
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test(start_paused = true)]
+async fn one_watch_loads_each_parked_saga_once_and_lowers_the_gauge_when_one_is_resolved() {
+    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+    use saga::{Forward, Operator, metrics::set_default_local_recorder};
+
+    let recorder = DebuggingRecorder::new();
+    let _guard = set_default_local_recorder(&recorder);
+    let parked_now = || values_of(&recorder, "patterns.saga.parked_now", "server");
+
+    // Only sagas that were taken over are loaded, because another version may have parked them.
+    let log = Server::default();
+    let saga = Saga::new([]).pivot([Forward::new("ship", fails).retry(Backoff::ONCE)]);
+    let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 1)).unwrap();
+    for id in ["a", "b"] {
+        dying.execute(id, String::new()).await.unwrap_err();
+    }
+    let engine = Engine::new(saga, (), log.clone()).unwrap();
+    assert_eq!(engine.take_over().await.unwrap().parked, 2);
+
+    let interval = Duration::from_secs(1);
+    let mut watch = std::pin::pin!(engine.watch(interval));
+    log.loads.store(0, Ordering::SeqCst);
+    timeout(5 * interval, &mut watch).await.unwrap_err();
+    assert_eq!(log.loads.load(Ordering::SeqCst), 2);
+    assert_eq!(parked_now(), [DebugValue::Gauge(2.0.into())]);
+
+    Operator::new(log)
+        .resolve(&"a".into(), "ship", "by hand")
+        .await
+        .unwrap();
+    timeout(2 * interval, &mut watch).await.unwrap_err();
+    assert_eq!(parked_now(), [DebugValue::Gauge(1.0.into())]);
+}
+
+#[cfg(feature = "metrics")]
+#[tokio::test(start_paused = true)]
+async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
+    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+    use saga::metrics::set_default_local_recorder;
+
+    let minute = Duration::from_secs(60);
+    for (can_start, patience, losses) in [
+        (false, minute / 60, 1),
+        (false, minute, 0),
+        (true, minute / 60, 0),
+    ] {
+        let recorder = DebuggingRecorder::new();
+        let _recording = set_default_local_recorder(&recorder);
+        let (lines, _guard, _second) = collect();
+
+        let log = Server::default();
+        log.refuses_sagas.store(!can_start, Ordering::SeqCst);
+        log.is_down.store(true, Ordering::SeqCst);
+        let engine = Engine::new(Saga::new([Step::new("seat", act)]), (), log).unwrap();
+
+        let result = timeout(patience, engine.execute("order-17", 1)).await;
+        assert_eq!(result.is_ok(), patience == minute);
+        tokio::time::sleep(minute).await;
+
+        let lines = lines.0.lock();
+        let is_loss = |line: &&String| {
+            ["ERROR", "may not have started", "order-17"]
+                .iter()
+                .all(|part| line.contains(part))
+        };
+        assert_eq!(lines.iter().filter(is_loss).count(), losses, "{lines:#?}");
+        assert_eq!(
+            values_of(&recorder, "patterns.saga.troubles", "lost"),
+            [DebugValue::Counter(losses as u64)]
+        );
+    }
+}
+
+/// The values of the series of this metric that have a label with the value `label`.
+#[cfg(feature = "metrics")]
+fn values_of(
+    recorder: &metrics_util::debugging::DebuggingRecorder,
+    name: &str,
+    label: &str,
+) -> Vec<metrics_util::debugging::DebugValue> {
+    let series = recorder.snapshotter().snapshot().into_vec().into_iter();
+    series
+        .filter(|(key, ..)| key.key().name() == name && key.key().labels().any(|it| it.value() == label))
+        .map(|(.., value)| value)
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -71,9 +71,10 @@ async fn a_pivot_that_declines_its_first_request_is_not_parked() {
         HandlerError::permanent("declined"),
     ];
 
-    let outcome = engine(saga, errors, Memory::new())
-        .execute("x", vec![])
+    let engine = engine(saga, errors, Memory::new());
+    let outcome = timeout(3 * MINUTE, engine.execute("x", vec![]))
         .await
+        .unwrap()
         .unwrap();
     assert!(
         matches!(&outcome, SagaOutcome::Undone { value, .. } if value == &["reserve"]),

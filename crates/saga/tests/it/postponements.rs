@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use saga::{
-    Backoff, Call, Cause, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome,
-    Step, TokioClock, sub,
+    Backoff, Call, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step,
+    TokioClock, sub,
 };
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,23 +1,21 @@
 //! An engine whose log refuses writes, loses records, or cannot be reached: it goes on, or says why not.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, HandlerError, HandlerResult, Head, Lease,
-    ListFilter, ManualClock, Memory, Result, Saga, SagaId, SagaLog, SagaOutcome, Step, Stored, Time,
-    TokioClock, branch, parallel,
+    Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, Lease, ManualClock, Memory, Saga, SagaLog,
+    SagaOutcome, Step, Time, TokioClock, branch, parallel,
 };
 use tokio::{
     sync::{Notify, Semaphore},
     time::{sleep, timeout},
 };
+
+use crate::server::Server;
 
 const LEASE: Duration = Duration::from_secs(10);
 
@@ -344,128 +342,4 @@ async fn act(calls: &mut u32, world: &Call<Arc<World>>) -> HandlerResult {
 
     *calls += 1;
     Ok(())
-}
-
-/// A log on a server that has faults. Its responses to renewals come late.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Server(Arc<ServerState>);
-
-#[derive(Debug, Default)]
-pub(crate) struct ServerState {
-    data: Mutex<Memory>,
-    refuses_records: AtomicBool,
-    /// Whether appends and clean-ups fail.
-    is_down: AtomicBool,
-}
-
-impl std::ops::Deref for Server {
-    type Target = ServerState;
-
-    fn deref(&self) -> &ServerState {
-        &self.0
-    }
-}
-
-impl Server {
-    fn data(&self) -> Memory {
-        self.0.data.lock().clone()
-    }
-
-    /// Switches to a replica that has the first `kept` records of the saga `x`, and none of its claims.
-    async fn fail_over(&self, kept: usize) {
-        let id = SagaId::from("x");
-        let Stored { head, records } = self.load(&id).await.unwrap().unwrap();
-        let replica = Memory::new();
-
-        for (place, record) in records[..kept].iter().enumerate() {
-            let append = Append {
-                epoch: 1,
-                place: place as u64,
-                record: Some(record),
-                phase: head.phase,
-                until: None,
-                at: head.changed,
-            };
-
-            if place == 0 {
-                replica
-                    .begin(&id, &head.lease, record, head.changed)
-                    .await
-                    .unwrap();
-            } else {
-                replica.append(&id, append).await.unwrap();
-            }
-        }
-
-        *self.0.data.lock() = replica;
-    }
-
-    fn check_up(&self) -> Result<()> {
-        if self.is_down.load(Ordering::SeqCst) {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "server",
-                "write",
-                "no connection",
-            ));
-        }
-        Ok(())
-    }
-}
-
-impl SagaLog for Server {
-    fn capability(&self) -> Capability {
-        Capability::new("server").durable()
-    }
-
-    async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {
-        self.data().begin(saga, lease, record, at).await
-    }
-
-    async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        self.check_up()?;
-        if append.record.is_some() && self.refuses_records.load(Ordering::SeqCst) {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "server",
-                "append",
-                "out of memory",
-            ));
-        }
-
-        let result = self.data().append(saga, append).await;
-        if append.record.is_none() {
-            tokio::task::yield_now().await;
-        }
-        result
-    }
-
-    async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
-        self.data().claim(head, lease).await
-    }
-
-    async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
-        self.data().load(saga).await
-    }
-
-    async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        self.data().list(filter, after, limit).await
-    }
-
-    async fn cancel(&self, saga: &SagaId) -> Result<bool> {
-        self.data().cancel(saga).await
-    }
-
-    async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        self.check_up()?;
-        self.data().forget(before, limit).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        Ok(())
-    }
-
-    async fn close(&self) -> Result<()> {
-        Ok(())
-    }
 }

@@ -7,7 +7,7 @@ use saga::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::troubles::Server;
+use crate::server::Server;
 
 async fn find_offer(price: &mut f64, _: &Call) -> HandlerResult {
     *price = price.min(99.0);
