@@ -434,20 +434,24 @@ impl Consumer {
         self.shared.queue.lock().buffered_bytes()
     }
 
-    /// Checks whether the consumer makes progress, without calling the backend. Entries that are postponed, queued
-    /// or still being handled are no error, and neither are keys that fail while others succeed.
+    /// Checks that the consumer makes progress, without calling the backend.
+    ///
+    /// The check fails if records are ready and none has succeeded for 30 s, whether your handlers fail, hang or
+    /// are never called. It passes during a long call with no other record ready, while records are postponed or
+    /// wait for a [`Shaper`](crate::Shaper), and if some keys fail while others succeed.
     ///
     /// # Errors
     ///
-    /// Each names its cause. [`Stream::health`] has the first three too, for the consumers of its handle.
+    /// The message names the cause. [`Stream::health`] also reports the first three, for the consumers that
+    /// joined through its handle.
     ///
     /// | when | kind |
     /// |---|---|
     /// | the latest request to the backend, the dead letters or the permits of its shaper has failed | [`Unavailable`](ErrorKind::Unavailable) |
-    /// | the lease ended 30 s ago, and the backend does not respond | `Unavailable` |
+    /// | the lease expired 30 s ago, and the backend does not respond | `Unavailable` |
     /// | blocked keys fill the buffer | [`Overloaded`](ErrorKind::Overloaded) |
-    /// | attempts have kept failing for 30 s, without a success | `Unavailable` |
-    /// | the consumer closes | [`Closed`](ErrorKind::Closed) |
+    /// | records have been ready, or attempts have kept failing, for 30 s without a success | `Unavailable` |
+    /// | the consumer is closing or closed | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
         if self.shared.is_closing_or_closed() {
             return Err(self.closed_error("health"));
@@ -455,7 +459,10 @@ impl Consumer {
 
         let shared = &self.shared;
         shared.check_backend()?;
-        shared.queue.lock().check_progress(shared.backend, &shared.group)
+        shared
+            .queue
+            .lock()
+            .check_progress(shared.now(), shared.backend, &shared.group)
     }
 
     /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves

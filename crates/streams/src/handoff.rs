@@ -20,7 +20,7 @@ use backends::{
     Error, ErrorKind, Result, Retry,
     health::{Progress, Refusal},
 };
-use clock::{Clock, PreciseClock, WallClock};
+use clock::{Clock, PreciseClock, Time, WallClock};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -147,6 +147,8 @@ struct Inner<T> {
     next_live_probe: Mutex<Instant>,
     /// The results of deliveries. A live message that fails is left out, because its hint is tried at once.
     progress: Progress,
+    /// Since when the replay has held hints that it cannot start, by the uptime of its consumer.
+    waiting_since: Mutex<Option<Duration>>,
     /// The result of the latest message that had to be stored.
     refusal: Refusal,
     state: CachePadded<State>,
@@ -285,6 +287,7 @@ impl HandoffBuilder {
             ledger: Mutex::new(Ledger::new(inherited)),
             next_live_probe: Mutex::new(Instant::now()),
             progress: Progress::default(),
+            waiting_since: Mutex::new(None),
             refusal: Refusal::default(),
             state: CachePadded(State {
                 is_target_down: AtomicBool::new(false),
@@ -332,7 +335,7 @@ impl<T: Target> Handoff<T> {
         if shared.must_wait(key_hash) {
             untried = Some(record.clone());
         } else {
-            match shared.deliver_live(&record, key_hash).await {
+            match shared.deliver_live(&self.consumer, &record, key_hash).await {
                 Ok(()) => return Ok(Sent::Delivered),
                 Err(error) if error.retry() == Retry::Never => return Err(error),
                 // The target is unavailable, so this message becomes a hint, and later ones wait too.
@@ -348,7 +351,10 @@ impl<T: Target> Handoff<T> {
         if let Some(record) = untried
             && error.retry() != Retry::Ambiguous
             && shared.may_probe(key_hash)
-            && shared.deliver_live(&record, key_hash).await.is_ok()
+            && shared
+                .deliver_live(&self.consumer, &record, key_hash)
+                .await
+                .is_ok()
         {
             return Ok(Sent::Delivered);
         }
@@ -374,7 +380,7 @@ impl<T: Target> Handoff<T> {
     ///
     /// | when | kind |
     /// |---|---|
-    /// | hints wait, and deliveries have kept failing for 30 s, without a success | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | hints have been waiting for 30 s without a successful delivery, because calls fail or hang | [`Unavailable`](ErrorKind::Unavailable) |
     /// | the latest request to the stream of hints has failed | `Unavailable` |
     /// | the latest message could not be stored, within the last 30 s | that of the refusal |
     /// | the stream of hints was closed | [`Closed`](ErrorKind::Closed) |
@@ -389,9 +395,18 @@ impl<T: Target> Handoff<T> {
             ));
         }
 
-        self.shared.progress.check(backend, "the handoff")?;
+        // Hints wait in the replay, or still in its consumer.
+        let held_since = *self.shared.waiting_since.lock();
+        let queued_since = self.consumer.queue.lock().waiting_since(self.consumer.now());
+        let queued_since = queued_since.map(|time| time.since(Time::ZERO));
+        let waiting_since = held_since.into_iter().chain(queued_since).min();
+
+        let now = self.consumer.uptime();
         self.consumer.check_backend()?;
-        self.shared.refusal.check(self.consumer.uptime())
+        self.shared
+            .progress
+            .check(now, waiting_since, backend, "the handoff")?;
+        self.shared.refusal.check(now)
     }
 
     /// Whether the target counts as unavailable: a message has failed, and none has succeeded since. Further
@@ -475,7 +490,7 @@ impl<T> Drop for Append<'_, T> {
 
 impl<T: Target> Inner<T> {
     /// Delivers a message at once. A success is counted, and may be a sample of the latency.
-    async fn deliver_live(&self, record: &Record, key_hash: u64) -> Result<()> {
+    async fn deliver_live(&self, consumer: &ConsumerState, record: &Record, key_hash: u64) -> Result<()> {
         let start = self
             .latencies
             .begin(self.counts.delivered.load(Ordering::Relaxed));
@@ -484,7 +499,15 @@ impl<T: Target> Inner<T> {
         self.mark_target_up();
         self.latencies.end(start);
         let number = self.counts.delivered.fetch_add(1, Ordering::Relaxed);
-        self.progress.succeeded(&progress_key(key_hash, number));
+
+        // The time of a success matters only to hints, so without any we avoid reading the clock.
+        let has_hints = self.state.pending.load(Ordering::Relaxed) > 0;
+        let now = if has_hints {
+            consumer.uptime()
+        } else {
+            Duration::ZERO
+        };
+        self.progress.succeeded(now, &progress_key(key_hash, number));
         self.refusal.accepted();
         Ok(())
     }

@@ -16,6 +16,10 @@ use tokio::time::Instant;
 
 use crate::consumer_state::ConsumerState;
 
+/// How long a consumer may take no records before the check of its *stream* fails, unless its ack timeout is longer.
+/// This is longer than [`PERIOD`], because readiness probes call that check.
+const MAX_UNATTENDED: Duration = Duration::from_secs(300);
+
 /// The consumers of a stream in this process. A backend keeps one list for each handle, returns it from
 /// [`Member::watchlist`](crate::backend::Member::watchlist), and [checks](Self::check) it in
 /// [`Stream::health`](crate::Stream::health).
@@ -47,6 +51,8 @@ impl Watchlist {
     /// # Errors
     ///
     /// The errors of [`Consumer::health`](crate::Consumer::health), except those of handlers;
+    /// [`Unavailable`](backends::ErrorKind::Unavailable) if a consumer has taken none of its ready records for
+    /// five minutes;
     /// [`Overloaded`](backends::ErrorKind::Overloaded) after an append that found no space, until another one
     /// succeeds or 30 s have passed.
     pub fn check(&self) -> Result<()> {
@@ -56,6 +62,7 @@ impl Watchlist {
             .filter(|consumer| !consumer.is_closing_or_closed())
         {
             consumer.check_backend()?;
+            consumer.check_attended()?;
         }
 
         self.appends.check(self.now())
@@ -116,6 +123,18 @@ impl ConsumerState {
             return Err(self.stalled(ErrorKind::Overloaded, cause));
         }
         Ok(())
+    }
+
+    /// Checks that something still takes the consumer's records, whatever becomes of them.
+    fn check_attended(&self) -> Result<()> {
+        let unattended = self.queue.lock().unattended_for(self.now());
+        if unattended <= MAX_UNATTENDED.max(self.ack_timeout) {
+            return Ok(());
+        }
+
+        let seconds = unattended.as_secs();
+        let cause = format!("records have been ready for {seconds} s, and no handler takes them");
+        Err(self.stalled(ErrorKind::Unavailable, cause))
     }
 
     fn stalled(&self, kind: ErrorKind, cause: impl Display) -> Error {

@@ -305,6 +305,7 @@ impl DeliveryQueue {
         // The batch was begun before it was known whether it would get any entry.
         self.in_flight.release_if_empty(batch);
         self.compact_early_keys();
+        self.track_waiting(now);
         taken
     }
 
@@ -359,7 +360,10 @@ impl DeliveryQueue {
         item.attempts = item.attempts.ended(outcome, now, &self.rules.retry);
         if let Outcome::Postponed(delay) = outcome {
             // Only the queue itself postpones without a delay.
-            item.postponements = item.postponements.saturating_add(u32::from(!delay.is_zero()));
+            if !delay.is_zero() {
+                item.postponements = item.postponements.saturating_add(1);
+                self.outcomes.restart_waiting();
+            }
         } else {
             self.outcomes.failed(&mut item, now, reason);
             if self.has_jitter {
@@ -415,6 +419,7 @@ impl DeliveryQueue {
             self.resume(item);
         }
         self.unload_slow_lanes();
+        self.track_waiting(now);
 
         if now < self.next_timeout_check {
             return 0;

@@ -94,6 +94,7 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
         for attempt in replay.start_attempts(is_down, now) {
             running.push(shared.run_attempt(&consumer, attempt, now));
         }
+        replay.track_waiting(is_down, now);
 
         select! {
             biased;
@@ -197,6 +198,16 @@ impl<'a, T: Target> Replay<'a, T> {
             }
         }
         attempts
+    }
+
+    /// Tells the health check since when hints have been waiting to be started.
+    fn track_waiting(&self, is_down: bool, now: Instant) {
+        let fails_alone = |since| self.shared.progress.fails_alone(since);
+        let next = self.schedule.next_waiting(is_down, now);
+        let is_waiting = next.is_some_and(|attempt| !attempt.failing_since.is_some_and(fails_alone));
+
+        let mut since = self.shared.waiting_since.lock();
+        *since = is_waiting.then(|| since.unwrap_or_else(|| self.consumer.shared.uptime()));
     }
 
     fn next_wakeup(&self, is_down: bool, now: Instant) -> Instant {
@@ -369,11 +380,11 @@ impl BacklogTrend {
 }
 
 impl<T: Target> Inner<T> {
-    async fn run_attempt(&self, consumer: &Consumer, attempt: Attempt, started: Instant) -> Ended {
+    async fn run_attempt(&self, consumer: &Consumer, mut attempt: Attempt, started: Instant) -> Ended {
         let answered = self.answered();
         // A hint that the consumer has fetched again may have been delivered, and later ones of its key too.
         let outcome = if consumer.may_handle(&attempt.hint).await && consumer.extend(&attempt.hint) {
-            self.deliver_hint(consumer, &attempt.hint).await
+            self.deliver_hint(consumer, &mut attempt).await
         } else {
             Outcome::Revoked
         };
@@ -387,7 +398,8 @@ impl<T: Target> Inner<T> {
     }
 
     /// Delivers a hint unless it has expired.
-    async fn deliver_hint(&self, consumer: &Consumer, hint: &Delivery) -> Outcome {
+    async fn deliver_hint(&self, consumer: &Consumer, attempt: &mut Attempt) -> Outcome {
+        let hint = &attempt.hint;
         let created_millis = numeric_header(hint, CREATED_HEADER);
         // The setting may have changed since the hint was written. The shorter time applies.
         let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.settings.expiry));
@@ -405,6 +417,7 @@ impl<T: Target> Inner<T> {
         let call = async { self.target.deliver(&message).await };
         let delivered = consumer.shared.instrument(hint, call).await;
         let key = progress_key(hint.key_hash(), hint.id());
+        let now = consumer.shared.uptime();
         let counts = &self.counts;
 
         match delivered {
@@ -417,12 +430,13 @@ impl<T: Target> Inner<T> {
                 telemetry::hint_lost(self.hints.name(), hint.id(), "refused", &error);
             }
             Err(error) => {
-                self.progress.failed(consumer.shared.uptime(), &key, error);
+                let failing_since = *attempt.failing_since.get_or_insert(now);
+                self.progress.failed(now, failing_since, &key, error);
                 return Outcome::Failed;
             }
         }
 
-        self.progress.succeeded(&key);
+        self.progress.succeeded(now, &key);
         Outcome::Answered
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Attempt {
     /// Whether its failure suggests an outage. That of a hint which has failed before, or has waited through an
     /// outage, does not: many failing keys would otherwise begin one outage after the other.
     pub(super) is_witness: bool,
+    /// When its delivery first failed, by the uptime of the consumer.
+    pub(super) failing_since: Option<Duration>,
     /// The pause after its next failure.
     pause: Duration,
 }
@@ -117,13 +119,27 @@ impl Schedule {
             hint,
             purpose: Purpose::Batch,
             is_witness: !is_target_down,
+            failing_since: None,
             pause: FIRST_PAUSE,
         });
     }
 
+    /// The next hint that waits for other attempts, and not just for its pause.
+    pub(super) fn next_waiting(&self, is_target_down: bool, now: Instant) -> Option<&Attempt> {
+        let purpose = if is_target_down {
+            Purpose::RetryProbe
+        } else {
+            Purpose::Retry
+        };
+        let retry = self.failed.first_key_value();
+        let retry = retry.filter(|((due, _), _)| *due <= now && self.is_full(purpose));
+
+        self.untried.front().or(retry.map(|(_, attempt)| attempt))
+    }
+
     /// When the next attempt with this purpose may start; `None` if there is no hint or no room for it.
     pub(super) fn due(&self, purpose: Purpose, now: Instant) -> Option<Instant> {
-        if self.running[purpose as usize] >= purpose.max_running() {
+        if self.is_full(purpose) {
             return None;
         }
 
@@ -185,6 +201,10 @@ impl Schedule {
     pub(super) fn reset_probes(&mut self, now: Instant) {
         self.first_probes = Pace::new(now);
         self.retry_probes = Pace::new(now);
+    }
+
+    fn is_full(&self, purpose: Purpose) -> bool {
+        self.running[purpose as usize] >= purpose.max_running()
     }
 
     fn pace(&mut self, purpose: Purpose) -> Option<&mut Pace> {

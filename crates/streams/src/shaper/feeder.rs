@@ -202,9 +202,14 @@ impl<P: Permits> Feeder<P> {
 
         loop {
             match self.permits.lease(length).await {
-                Ok(window) => {
+                Ok((start, end)) => {
                     consumer.accepted(Activity::Permits);
-                    return Some(window);
+                    let leased_ahead = end.since(self.clock.now());
+                    consumer
+                        .queue
+                        .lock()
+                        .throttle_until(consumer.now() + leased_ahead);
+                    return Some((start, end));
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 // Nothing departs without permits.

@@ -318,3 +318,39 @@ async fn one_failing_key_is_no_outage_while_the_others_are_quiet() {
     sleep(Duration::from_secs(120)).await;
     handoff.health().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_have_failed_beside_a_success_are_no_outage() {
+    let shop = Shop::default();
+    let handoff = build(Handoff::builder(), &shop, &Memory::new("hints")).await;
+    for key in ["stuck1", "stuck2", "stuck3"] {
+        handoff.send(message(key, "stuck for 1")).await.unwrap();
+    }
+    sleep(Duration::from_secs(60)).await;
+    handoff.health().unwrap_err();
+
+    handoff.send(message("other", "fine")).await.unwrap();
+    sleep(Duration::from_secs(120)).await;
+    handoff.health().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_fails_when_hints_wait_behind_calls_that_hang() {
+    let shop = Shop::default();
+    let handoff = build(Handoff::builder(), &shop, &Memory::new("hints")).await;
+    shop.close(true);
+    handoff.send(message("a", "stuck for 3600")).await.unwrap();
+    shop.close(false);
+
+    sleep(Duration::from_secs(120)).await;
+    handoff.health().unwrap();
+
+    for key in ["b", "c", "d"] {
+        handoff.send(message(key, "stuck for 3600")).await.unwrap();
+    }
+    sleep(Duration::from_secs(29)).await;
+    handoff.health().unwrap();
+    sleep(Duration::from_secs(2)).await;
+    let error = handoff.health().unwrap_err();
+    assert!(error.to_string().contains("work is waiting"), "{error}");
+}

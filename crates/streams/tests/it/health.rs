@@ -2,7 +2,11 @@
 
 use std::{future::pending, time::Duration};
 
-use streams::{Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Memory, Options, Record, Stream};
+use streams::{
+    Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Memory, Options, Record, Shaper, Stream,
+    Time,
+    shaper::{LocalPermits, Permits},
+};
 use tokio::time::{Instant, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -34,6 +38,14 @@ async fn obey(delivery: Delivery) -> HandlerResult {
         b"fail" => Err("the bank is down".into()),
         b"postpone" => Err(HandlerError::transient("429").with_retry_after(SECOND)),
         b"hang" => pending().await,
+        b"postpone slowly" => {
+            pass(SECOND).await;
+            Err(HandlerError::transient("429").with_retry_after(SECOND))
+        }
+        b"fail slowly" => {
+            pass(20 * SECOND).await;
+            Err("the endpoint has timed out".into())
+        }
         _ => Ok(()),
     }
 }
@@ -151,15 +163,112 @@ async fn postponed_and_running_records_are_no_failures() {
     assert_eq!(closed.unwrap_err().kind(), ErrorKind::Timeout);
 }
 
-/// For example, a job that takes its records once an hour.
 #[tokio::test(start_paused = true)]
-async fn records_that_wait_for_a_handler_are_no_failure() {
+async fn it_names_records_that_no_handler_takes() {
+    let orders = Memory::new("orders");
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    pass(10 * MINUTE).await;
+    append(&orders, "a", "succeed").await;
+    expect_healthy(&consumer, 28 * SECOND).await;
+
+    pass(3 * SECOND).await;
+    let error = consumer.health().unwrap_err();
+    assert!(error.to_string().contains("work is waiting"), "{error}");
+
+    pass(4 * MINUTE).await;
+    orders.health().await.unwrap();
+    pass(MINUTE).await;
+    let error = orders.health().await.unwrap_err();
+    assert!(error.to_string().contains("no handler takes them"), "{error}");
+
+    consumer.ack_all(&consumer.take(1).await.unwrap());
+    consumer.health().unwrap();
+    orders.health().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_exits_with_its_only_record_is_reported() {
     let orders = Memory::new("orders");
     append(&orders, "a", "succeed").await;
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
 
-    expect_healthy(&consumer, 10 * MINUTE).await;
-    orders.health().await.unwrap();
+    drop(consumer.take(1).await.unwrap());
+    pass(2 * MINUTE).await;
+    consumer.health().unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_hang_are_reported_once_another_key_waits_for_their_slots() {
+    let orders = Memory::new("orders");
+    for key in ["a", "a", "b", "b"] {
+        append(&orders, key, "hang").await;
+    }
+    let options = Options::new().parallel(2).ack_timeout(HOUR);
+    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+    let watch = async {
+        expect_healthy(&consumer, 10 * MINUTE).await;
+        append(&orders, "c", "succeed").await;
+        expect_healthy(&consumer, 28 * SECOND).await;
+
+        pass(3 * SECOND).await;
+        consumer.health().unwrap_err();
+        orders.health().await.unwrap();
+    };
+    consumer.process_until(watch, obey).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_the_handler_keeps_postponing_is_no_failure() {
+    let orders = Memory::new("orders");
+    for key in 0..100 {
+        append(&orders, &key.to_string(), "postpone slowly").await;
+    }
+
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    let watch = expect_healthy(&consumer, 5 * MINUTE);
+    consumer.process_until(watch, obey).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_keys_that_wait_for_each_other_are_no_outage() {
+    let hooks = Memory::new("hooks");
+    let options = Options::new().retry_backoff(SECOND, SECOND);
+    let consumer = Consumer::join(&hooks, "g", options).await.unwrap();
+
+    let traffic = async {
+        for gone in ["gone1", "gone1", "gone2", "gone3"] {
+            append(&hooks, gone, "fail slowly").await;
+        }
+        pass(3 * MINUTE).await;
+        consumer.health().unwrap_err();
+
+        append(&hooks, "up", "succeed").await;
+        pass(2 * MINUTE).await;
+        expect_healthy(&consumer, 10 * MINUTE).await;
+    };
+    let _ = consumer.process_until(traffic, obey).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_may_wait_for_the_rate_of_a_shaper_but_not_for_one_that_hangs() {
+    #[derive(Debug)]
+    struct Silent;
+
+    impl Permits for Silent {
+        async fn lease(&self, _: Duration) -> streams::Result<(Time, Time)> {
+            pending().await
+        }
+    }
+
+    let mails = Memory::new("mails");
+    mails.append(vec![Record::new("hello"); 10]).await;
+    let join = async |group| Consumer::join(&mails, group, Options::new()).await.unwrap();
+    let slow = Shaper::start(join("slow").await, LocalPermits::default(), HOUR, |_, _| true).unwrap();
+    let stuck = Shaper::start(join("stuck").await, Silent, HOUR, |_, _| true).unwrap();
+
+    expect_healthy(slow.consumer(), 2 * MINUTE).await;
+    stuck.consumer().health().unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,6 +24,9 @@ impl DeliveryQueue {
     /// Resumes delivery until `lease_end`, and returns whether it was paused.
     pub(crate) fn renew_lease(&mut self, lease_end: Time) -> bool {
         self.lease_end = lease_end;
+        if self.is_paused {
+            self.outcomes.restart_waiting();
+        }
         mem::take(&mut self.is_paused)
     }
 

@@ -1,9 +1,8 @@
-//! Reports the results of attempts to the [rule of health](backends::health).
+//! Tells the [health rule](backends::health) how attempts end, and since when entries have been waiting.
 
-use backends::{
-    Result,
-    health::{PERIOD, Progress},
-};
+use std::time::Duration;
+
+use backends::{Result, health::Progress};
 use clock::Time;
 
 use super::{DeliveryQueue, NEVER, QueuedEntry};
@@ -12,18 +11,44 @@ use crate::record::NO_KEY_HASH;
 #[derive(Default)]
 pub(super) struct Outcomes {
     progress: Progress,
-    last_success: Time,
-    /// Whether `progress` has failures that nothing has cleared yet.
+    /// Whether `progress` may have failures that nothing has cleared yet.
     has_failures: bool,
+    last_failure: Time,
+    /// Since when there has always been an entry that a handler could take.
+    waiting_since: Option<Time>,
+    /// Until when a shaper holds entries back on purpose.
+    throttled_until: Time,
 }
 
 impl DeliveryQueue {
-    /// Checks that attempts still succeed.
-    pub(crate) fn check_progress(&mut self, backend: &'static str, group: &str) -> Result<()> {
+    /// Checks that entries still succeed, unless none are waiting or failing.
+    pub(crate) fn check_progress(&mut self, now: Time, backend: &'static str, group: &str) -> Result<()> {
         self.settle_failures();
+
+        let waiting_since = self.waiting_since(now).map(uptime);
+        let worker = format_args!("the group {group}");
         self.outcomes
             .progress
-            .check(backend, format_args!("the group {group}"))
+            .check(uptime(now), waiting_since, backend, worker)
+    }
+
+    /// Since when entries have been waiting for a handler, rather than for a delay, a throttle or their key.
+    pub(crate) fn waiting_since(&mut self, now: Time) -> Option<Time> {
+        self.track_waiting(now);
+        Some(self.outcomes.waiting_since?.max(self.outcomes.throttled_until))
+    }
+
+    /// How long entries have been waiting while no handler was running.
+    pub(crate) fn unattended_for(&mut self, now: Time) -> Duration {
+        match self.waiting_since(now) {
+            Some(since) if self.is_idle() => now.since(since.max(self.outcomes.last_failure)),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Records that entries wait for their departure, and not for a handler, until this time.
+    pub(crate) fn throttle_until(&mut self, time: Time) {
+        self.outcomes.throttled_until = time;
     }
 
     /// Clears the failures if their entries are gone, for example to the dead letters or to another consumer.
@@ -31,7 +56,7 @@ impl DeliveryQueue {
         let is_left = || {
             let retries = self.retries.items().chain(&self.unloaded_retries);
             let mut items = retries.chain(self.in_flight.items());
-            items.any(|item| self.outcomes.suggests_outage(item))
+            items.any(|item| item.failing_since != NEVER && !self.outcomes.fails_alone(item))
         };
 
         if self.outcomes.has_failures && !is_left() {
@@ -39,33 +64,50 @@ impl DeliveryQueue {
             self.outcomes.progress.settled();
         }
     }
+
+    /// Starts the waiting time if a handler could take an entry now, and clears it otherwise.
+    pub(super) fn track_waiting(&mut self, now: Time) {
+        let counts = |retry| !self.outcomes.fails_alone(retry);
+        let has_entry = !self.ready.is_empty() || self.retries.next_in_line().is_some_and(counts);
+
+        let since = self.outcomes.waiting_since.unwrap_or(now);
+        self.outcomes.waiting_since = (has_entry && now < self.lease_end).then_some(since);
+    }
 }
 
 impl Outcomes {
     pub(super) fn succeeded(&mut self, item: &QueuedEntry, now: Time) {
-        self.last_success = now;
         self.has_failures = false;
-        self.progress.succeeded(&progress_key(item.key_hash, item.id));
+        self.restart_waiting();
+        self.progress
+            .succeeded(uptime(now), &progress_key(item.key_hash, item.id));
     }
 
     pub(super) fn failed(&mut self, item: &mut QueuedEntry, now: Time, reason: &str) {
         item.failing_since = item.failing_since.min(now);
+        self.has_failures = true;
+        self.last_failure = now;
 
-        if self.suggests_outage(item) {
-            self.has_failures = true;
-            let key = progress_key(item.key_hash, item.id);
-            self.progress.failed(now.since(Time::ZERO), &key, reason);
-        }
+        let key = progress_key(item.key_hash, item.id);
+        self.progress
+            .failed(uptime(now), uptime(item.failing_since), &key, reason);
     }
 
-    /// Whether the entry has failed, and is not known to fail on its own. It is known to once another entry has
-    /// succeeded a whole period later. Two dead endpoints would otherwise look like an outage in every quiet minute.
-    fn suggests_outage(&self, item: &QueuedEntry) -> bool {
-        item.failing_since != NEVER && self.last_success.since(item.failing_since) < PERIOD
+    /// Forgets how long entries have waited so far, because that was not the fault of a handler.
+    pub(super) fn restart_waiting(&mut self) {
+        self.waiting_since = None;
+    }
+
+    fn fails_alone(&self, item: &QueuedEntry) -> bool {
+        self.progress.fails_alone(uptime(item.failing_since))
     }
 }
 
 /// What [`Progress`] knows a record by: its key, or else its id.
 pub(crate) fn progress_key<Id>(key_hash: u64, id: Id) -> (u64, Option<Id>) {
     (key_hash, (key_hash == NO_KEY_HASH).then_some(id))
+}
+
+fn uptime(time: Time) -> Duration {
+    time.since(Time::ZERO)
 }

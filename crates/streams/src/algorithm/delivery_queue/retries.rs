@@ -122,6 +122,12 @@ impl Retries {
             .chain(&self.ready)
     }
 
+    /// The entry that a handler gets next, among those that are not in a pause.
+    pub(super) fn next_in_line(&self) -> Option<&QueuedEntry> {
+        let started = self.ready.iter().chain(&self.starting);
+        started.chain(&self.last_chances).chain(self.due.values()).next()
+    }
+
     /// When the next pause ends.
     pub(super) fn next_due(&self) -> Option<Time> {
         self.paused.first_key_value().map(|((due, _), _)| *due)

@@ -38,6 +38,21 @@ async fn health_names_the_lease_and_delivery_resumes_with_it() {
     expect_ok(consumer.health());
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_time_without_a_lease_does_not_count_as_waiting() {
+    let link = link_with(3).await;
+    let consumer = expect_ok(Consumer::join(&link, "g", options().ack_timeout(10 * MINUTE)).await);
+    let _held = take_one(&consumer).await;
+
+    link.cut();
+    sleep(MINUTE).await;
+    assert!(consumer.try_take(1).is_empty());
+
+    link.heal();
+    let _next = take_one(&consumer).await;
+    expect_ok(consumer.health());
+}
+
 /// A target, and a stream, whose every call ends without a response.
 #[derive(Clone, Debug, Default)]
 struct Mute(Arc<AtomicU64>);
