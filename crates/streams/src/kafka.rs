@@ -393,9 +393,7 @@ impl Stream for KafkaStream {
 
     async fn create_group_at_end(&self, group: &str) -> Result<()> {
         self.0.check_open("join")?;
-        let shared = Arc::clone(&self.0);
-        let group = group.to_owned();
-        blocking("join", move || shared.create_group_at_end(&group)).await
+        self.0.create_group_at_end(group).await
     }
 
     async fn waiting(&self, group: &str) -> Result<u64> {

@@ -186,6 +186,10 @@ impl Options {
     ///
     /// The skipped records count as handled, so they are deleted unless another group waits for them. On Kafka,
     /// a group whose offsets have expired counts as new.
+    ///
+    /// Kafka does not let us set the offsets of a group that has members. So if one `group_id` reads several
+    /// topics, call [`Stream::create_group_at_end`] on each before the first consumer joins. Otherwise `join`
+    /// returns [`Conflict`](backends::ErrorKind::Conflict).
     pub fn start_at_end(self) -> Self {
         Self {
             starts_at_end: true,

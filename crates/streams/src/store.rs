@@ -77,7 +77,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`join`](Self::join).
+        /// The errors of [`join`](Self::join). On Kafka, [`Conflict`](backends::ErrorKind::Conflict) if a group
+        /// with a custom id has members, but no offsets for this topic.
         ///
         /// # Cancel safety
         ///

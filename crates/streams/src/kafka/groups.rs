@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use backends::{
-    Result,
+    Error, ErrorKind, Result, Retry,
     rdkafka_0_39::{
         kafka_error,
         kit::{admin, blocking},
@@ -63,30 +63,62 @@ impl Inner {
         Ok(state)
     }
 
-    /// Commits the end of each partition for a group that has neither offsets nor members. Blocks.
-    pub(super) fn create_group_at_end(&self, group: &str) -> KafkaResult<()> {
+    /// Makes a group without offsets for this topic start at its end.
+    pub(super) async fn create_group_at_end(self: &Arc<Self>, group: &str) -> Result<()> {
+        let shared = Arc::clone(self);
+        let name = group.to_owned();
+        if blocking("join", move || shared.try_create_group_at_end(&name)).await? {
+            return Ok(());
+        }
+
+        let text = format!(
+            "cannot start the group {} at the end of {} while it has members: stop them, or call \
+             `create_group_at_end` on each of its streams before the first consumer joins",
+            self.group_id(group),
+            self.name
+        );
+        Err(Error::new(ErrorKind::Conflict, BACKEND, "join", text).with_retry(Retry::Never))
+    }
+
+    /// Commits the end of each partition unless the group has offsets. Returns `false` if the group is new to
+    /// this topic, and would still read old records. Blocks.
+    fn try_create_group_at_end(&self, group: &str) -> KafkaResult<bool> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
 
         // The ends are read before the commits. So if two calls race, neither skips a record that was appended
         // after the other has returned.
         let mut ends = TopicPartitionList::new();
+        let mut is_empty = true;
         for partition in 0..self.partitions.cast_signed() {
-            let (_, end) = consumer.fetch_watermarks(&self.name, partition, self.kafka.request_timeout())?;
+            let (first, end) =
+                consumer.fetch_watermarks(&self.name, partition, self.kafka.request_timeout())?;
             ends.add_partition_offset(&self.name, partition, Offset::Offset(end))?;
+            is_empty &= first == end;
         }
 
-        for commit in self.commits(&consumer)?.elements() {
-            commit.error()?;
-            if matches!(commit.offset(), Offset::Offset(_)) {
-                return Ok(());
-            }
+        if self.has_commits(&consumer)? {
+            return Ok(true);
         }
 
         match consumer.commit(&ends, CommitMode::Sync) {
-            // The brokers refuse a commit from outside while the group has members.
-            Err(error) if is_fenced(&error) => Ok(()),
-            result => result,
+            // The brokers reject a commit from outside while the group has members. With the default id, those
+            // read this topic, so the group is not new. With a custom id, they may read other topics.
+            Err(error) if is_fenced(&error) => {
+                Ok(is_empty || !self.group_ids.contains_key(group) || self.has_commits(&consumer)?)
+            }
+            result => result.map(|()| true),
         }
+    }
+
+    /// Whether the group of `consumer` has an offset in any partition. Blocks.
+    fn has_commits(&self, consumer: &BaseConsumer) -> KafkaResult<bool> {
+        for commit in self.commits(consumer)?.elements() {
+            commit.error()?;
+            if matches!(commit.offset(), Offset::Offset(_)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// What the group of `consumer` has committed in each partition. Blocks.

@@ -28,7 +28,10 @@ pub(crate) fn trials() -> Trials {
         entries_of_a_former_member_are_claimed_at_once,
         large_ids_are_deleted_only_when_all_groups_have_handled_them,
     ];
-    let kafka = tests![|test, url| block_on_cores(test(url))?; an_existing_group_is_taken_over_by_its_id];
+    let kafka = tests![|test, url| block_on_cores(test(url))?;
+        an_existing_group_is_taken_over_by_its_id,
+        a_group_with_a_member_on_another_topic_never_starts_at_the_oldest_record_instead_of_the_end,
+    ];
     let postgres =
         tests![|test, url| block_on_cores(test(url))?; a_group_at_the_end_skips_records_without_a_position];
 
@@ -254,6 +257,46 @@ async fn an_existing_group_is_taken_over_by_its_id(url: &str) -> Result<(), Fail
     );
     assert!(stream.remove_group("billing").await?);
     Ok(stream.remove().await?)
+}
+
+async fn a_group_with_a_member_on_another_topic_never_starts_at_the_oldest_record_instead_of_the_end(
+    url: &str,
+) -> Result<(), Failed> {
+    let kafka = Arc::new(Kafka::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?);
+    let id = unique("billing");
+    let open = async || {
+        let builder = KafkaStream::builder().partitions(1).group_id("billing", &id);
+        builder.open(Arc::clone(&kafka), &unique("streams")).await
+    };
+    let (orders, refunds, prepared) = (open().await?, open().await?, open().await?);
+
+    prepared.append_one(Record::new("old")).await?;
+    prepared.create_group_at_end("billing").await?;
+    orders.append_one(Record::new("paid")).await?;
+    let member = Consumer::join(&orders, "billing", Options::new()).await?;
+    take_one(&member).await?;
+
+    // In an empty topic, the oldest record is the end.
+    refunds.create_group_at_end("billing").await?;
+
+    refunds.append_one(Record::new("old")).await?;
+    let at_end = || Options::new().start_at_end();
+    let error = Consumer::join(&refunds, "billing", at_end())
+        .await
+        .err()
+        .ok_or("joined")?;
+    assert_eq!(error.kind(), ErrorKind::Conflict);
+    assert!(error.to_string().contains(&id), "{error}");
+
+    // What the error advises works.
+    let second = Consumer::join(&prepared, "billing", at_end()).await?;
+    assert_eq!(prepared.waiting("billing").await?, 0);
+
+    drop((member, second));
+    for stream in [orders, refunds, prepared] {
+        stream.remove().await?;
+    }
+    Ok(())
 }
 
 /// Records of the SQL function get their positions only when they are first read.
