@@ -114,6 +114,9 @@ impl Consumer {
         }
         let mut member = stream.join(group, options.lease).await?;
         member.set_ack_timeout(options.rules.ack_timeout);
+        if let Some(interval) = options.idle_poll_interval {
+            member.set_idle_poll_interval(interval);
+        }
 
         let can_reread = member.rereader().is_some();
         let shared = Arc::new(ConsumerState::new(stream, group, &options, can_reread));

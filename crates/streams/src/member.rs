@@ -56,6 +56,12 @@ pub trait Member: fmt::Debug + Send + 'static {
         let _ = timeout;
     }
 
+    /// Tells the member its consumer's [`Options::idle_poll_interval`](crate::Options::idle_poll_interval), if
+    /// that is set. The default does nothing.
+    fn set_idle_poll_interval(&mut self, interval: Duration) {
+        let _ = interval;
+    }
+
     /// The time by a clock that all members of the group share. By default it is the time of day.
     fn now(&self) -> Time {
         WallClock.now()

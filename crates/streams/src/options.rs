@@ -32,6 +32,8 @@ pub struct Options {
     pub(crate) lease: Duration,
     pub(crate) rules: Rules,
     pub(crate) linger: Duration,
+    /// `None` for the default of the backend.
+    pub(crate) idle_poll_interval: Option<Duration>,
     pub(crate) drain: Duration,
     /// How long a partition that is given up waits for a handler; `None` for its time limit.
     pub(crate) handover: Option<Duration>,
@@ -62,6 +64,7 @@ impl Default for Options {
                 max_in_flight_per_key: 1,
             },
             linger: Duration::ZERO,
+            idle_poll_interval: None,
             drain: Duration::from_secs(5),
             handover: None,
             max_buffered_bytes: None,
@@ -158,6 +161,23 @@ impl Options {
     pub fn linger(self, linger: Duration) -> Self {
         Self {
             linger: linger.min(MAX_DURATION),
+            ..self
+        }
+    }
+
+    /// Sets the longest time between two polls of an idle consumer; 64 ms on Redis and 50 ms on PostgreSQL by
+    /// default. Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands
+    /// a second instead of more than 300. Other backends ignore it.
+    ///
+    /// The interval doubles with each empty poll up to this limit, and drops again with the next record. After a
+    /// quiet period, a record may wait this long if another program has appended it on Redis, or another handle on
+    /// PostgreSQL. On Redis, an idle consumer also looks for the abandoned entries of other programs only once in
+    /// 15 intervals.
+    ///
+    /// The [lease](Self::lease) is still renewed four times per lease, and on PostgreSQL each renewal also polls.
+    pub fn idle_poll_interval(self, interval: Duration) -> Self {
+        Self {
+            idle_poll_interval: Some(interval.clamp(Duration::from_millis(1), MAX_DURATION)),
             ..self
         }
     }

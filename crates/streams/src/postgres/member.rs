@@ -44,7 +44,8 @@ use crate::{
 const LIMIT_SENDING_SQL: &str = "(SELECT CASE WHEN version() LIKE '%linux%'
     THEN set_config('tcp_user_timeout', '8s', true) ELSE '' END) IS NOT NULL";
 
-/// How often a member looks for records of other processes, which do not announce them.
+/// How often a member looks for records of other processes, which do not announce them. While it finds none, the
+/// interval doubles up to the idle poll interval, which is the same by default.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of entries of one call.
@@ -65,6 +66,8 @@ pub(super) struct PostgresMember {
     /// The count of the notifier before the last fetch. `wait` returns at once if the count has changed
     /// since.
     seen_notifications: u64,
+    poll_interval: Duration,
+    idle_poll_interval: Duration,
     next_trim: Instant,
     reclaimer: Reclaimer,
     /// The partition that is read first. It rotates.
@@ -105,6 +108,8 @@ impl PostgresMember {
             was_dropped: false,
             buffered: Vec::new(),
             seen_notifications: 0,
+            poll_interval: POLL_INTERVAL,
+            idle_poll_interval: POLL_INTERVAL,
             next_trim: Instant::now() + TRIM_INTERVAL,
             reclaimer: Reclaimer::default(),
             rotation: 0,
@@ -482,6 +487,12 @@ impl Member for PostgresMember {
                 Vec::new()
             };
             let fetched = self.store_and_read(&partitions, max_entries).await?;
+            let interval = if fetched.is_empty() {
+                self.poll_interval * 2
+            } else {
+                POLL_INTERVAL
+            };
+            self.poll_interval = interval.min(self.idle_poll_interval);
             self.buffered.extend(fetched);
 
             if !self.buffered.is_empty() {
@@ -513,7 +524,7 @@ impl Member for PostgresMember {
         Box::pin(async move {
             select! {
                 () = self.shared.notifier.wait(self.seen_notifications) => {}
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep(self.poll_interval) => {}
             }
         })
     }
@@ -555,6 +566,10 @@ impl Member for PostgresMember {
 
     fn attempts(&self, id: EntryId) -> Option<Attempts> {
         self.assigned.get(&id.partition)?.progress.attempts(id.offset())
+    }
+
+    fn set_idle_poll_interval(&mut self, interval: Duration) {
+        self.idle_poll_interval = interval;
     }
 
     fn take_cleanup_error(&mut self) -> Option<Error> {

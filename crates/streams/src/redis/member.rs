@@ -39,9 +39,9 @@ mod pipeline;
 
 use cleanup::{CLEANUP_INTERVAL, Sweeps};
 
-/// Without notifications, the time between two reads doubles from the first of these to the second.
+/// Without notifications, the time between two reads doubles from this to the idle poll interval.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(64);
+const DEFAULT_IDLE_POLL_INTERVAL: Duration = Duration::from_millis(64);
 /// How long a member that leaves waits for its clean-up.
 const LAST_CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -66,6 +66,8 @@ pub(super) struct RedisMember {
     was_last_read_empty: bool,
     /// How long to wait for the next read without a notification.
     poll_interval: Duration,
+    /// The upper limit of `poll_interval`.
+    idle_poll_interval: Duration,
     next_poll: Instant,
     next_cleanup: Instant,
     /// Clean-ups before this time only trim.
@@ -93,6 +95,7 @@ impl RedisMember {
             seen_notifications: 0,
             was_last_read_empty: false,
             poll_interval: MIN_POLL_INTERVAL,
+            idle_poll_interval: DEFAULT_IDLE_POLL_INTERVAL,
             next_poll: now,
             next_cleanup: now + CLEANUP_INTERVAL,
             next_sweep: now,
@@ -253,6 +256,9 @@ impl Member for RedisMember {
             // The response of a failed exchange is kept. Its unstored acknowledgements are
             // outdated, because this request repeats them.
             self.response.unsettled.clear();
+            if !request.done.is_empty() {
+                self.schedule_cleanup();
+            }
             self.claim(request).await?;
             self.run_pipeline(request).await?;
             self.shared.check_open("take")?;
@@ -270,9 +276,14 @@ impl Member for RedisMember {
 
     fn wait(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            // A heartbeat interrupts this wait, and must not restart it. `next_poll` is in the past if the member
+            // has nothing to read from.
+            let time_left = self.next_poll.checked_duration_since(Instant::now());
+            let time_left = time_left.filter(|time| !time.is_zero());
+
             select! {
                 () = self.shared.notifier.wait(self.seen_notifications) => {}
-                () = sleep(self.poll_interval) => {}
+                () = sleep(time_left.unwrap_or(self.poll_interval)) => {}
             }
         })
     }
@@ -307,6 +318,10 @@ impl Member for RedisMember {
 
     fn set_ack_timeout(&mut self, timeout: Duration) {
         self.ack_timeout = timeout;
+    }
+
+    fn set_idle_poll_interval(&mut self, interval: Duration) {
+        self.idle_poll_interval = interval;
     }
 
     fn take_cleanup_error(&mut self) -> Option<Error> {

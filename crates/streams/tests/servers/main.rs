@@ -15,6 +15,8 @@ mod faults;
 mod foreign;
 #[cfg(all(feature = "disk", target_os = "linux"))]
 mod full_disk;
+#[cfg(all(feature = "postgres", feature = "redis"))]
+mod idle;
 #[cfg(feature = "conformance")]
 mod inbox;
 mod kills;
@@ -54,6 +56,8 @@ fn main() -> ExitCode {
     trials.add("foreign", foreign::trials());
     #[cfg(all(feature = "disk", target_os = "linux"))]
     trials.add("full_disk", full_disk::trials());
+    #[cfg(all(feature = "postgres", feature = "redis"))]
+    trials.add("idle", idle::trials());
     #[cfg(feature = "conformance")]
     trials.add("inbox", inbox::trials());
     trials.add("operations", operations::trials());

@@ -19,6 +19,8 @@ use crate::{
 
 /// How often a heartbeat also cleans up.
 pub(super) const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+/// A clean-up takes seven times as many commands as a poll, so an idle member polls at least this often between two.
+const POLLS_PER_CLEANUP: u32 = 15;
 /// The pause after an error that will come again, such as a missing right.
 const REFUSED_SWEEP_PAUSE: Duration = Duration::from_secs(60);
 /// Sweeps end after an eighth of the lease, or after this time.
@@ -40,9 +42,14 @@ struct Replies {
 }
 
 impl RedisMember {
+    /// Makes sure that acknowledged entries are deleted soon, even if the member was idle before.
+    pub(super) fn schedule_cleanup(&mut self) {
+        self.next_cleanup = self.next_cleanup.min(Instant::now() + CLEANUP_INTERVAL);
+    }
+
     /// Cleans up all partitions of the member. The next clean-up repeats what has failed.
     pub(super) async fn clean_up(&mut self, sweeps: Sweeps) -> Result<()> {
-        self.next_cleanup = Instant::now() + CLEANUP_INTERVAL;
+        self.next_cleanup = Instant::now() + CLEANUP_INTERVAL.max(self.poll_interval * POLLS_PER_CLEANUP);
         let shared = &*self.shared;
 
         let mut batch = Batch::with_capacity(4 * self.assigned.len());

@@ -14,7 +14,7 @@ use backends::{Error, Result, redis_1::Batch};
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use tokio::time::Instant;
 
-use super::{MAX_POLL_INTERVAL, MIN_POLL_INTERVAL, RedisMember};
+use super::{MIN_POLL_INTERVAL, RedisMember};
 use crate::{
     EntryId,
     backend::{Entry, FetchRequest},
@@ -158,7 +158,7 @@ impl RedisMember {
     fn schedule_poll(&mut self, was_read_empty: bool) {
         self.was_last_read_empty = was_read_empty;
         self.poll_interval = if was_read_empty {
-            (self.poll_interval * 2).min(MAX_POLL_INTERVAL)
+            (self.poll_interval * 2).min(self.idle_poll_interval)
         } else {
             MIN_POLL_INTERVAL
         };
