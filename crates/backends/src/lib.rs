@@ -64,6 +64,8 @@ mod kafka;
 #[doc(hidden)]
 pub mod lease;
 mod name;
+#[doc(hidden)]
+pub mod outage;
 #[cfg(feature = "postgres")]
 #[cfg_attr(
     not(feature = "tokio-postgres-0_7"),

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{Error, ErrorKind, Result, health::Refusal, outage::Outage};
 use clock::Time;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
@@ -17,7 +17,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::{
     Delivery, Options, Stream,
     algorithm::delivery_queue::{DeliveryQueue, Ownership},
-    health::Refusals,
+    health::{Activity, ByActivity},
     telemetry::Telemetry,
 };
 
@@ -49,7 +49,10 @@ pub(crate) struct ConsumerState {
     pub(crate) flushes_done: AtomicU64,
     pub(crate) lifecycle: Mutex<Lifecycle>,
     pub(crate) counts: Counts,
-    pub(crate) refusals: Refusals,
+    pub(crate) refusals: ByActivity<Refusal>,
+    pub(crate) outages: ByActivity<Outage>,
+    /// Members report only the clean-ups that fail, so this outage never ends, and just limits the warnings.
+    failed_cleanups: Outage,
     pub(crate) telemetry: Telemetry,
     /// Time zero of the queue.
     origin: Instant,
@@ -106,7 +109,9 @@ impl ConsumerState {
             flushes_done: AtomicU64::new(0),
             lifecycle: Mutex::new(Lifecycle::Running),
             counts: Counts::default(),
-            refusals: Refusals::default(),
+            refusals: ByActivity::default(),
+            outages: ByActivity::default(),
+            failed_cleanups: Outage::default(),
             telemetry: Telemetry::new(backend, stream.name(), group),
             origin: Instant::now(),
         }
@@ -193,16 +198,21 @@ impl ConsumerState {
         Error::new(ErrorKind::Timeout, self.backend, "close", text)
     }
 
-    /// Counts and reports a failed call of the backend.
-    pub(crate) fn report_error(&self, error: &Error) {
+    /// Counts a failed call of the backend, and logs it unless it only continues an outage.
+    pub(crate) fn report_error(&self, activity: Activity, error: &Error) {
         self.counts.backend_errors.fetch_add(1, Ordering::Relaxed);
-        self.telemetry.backend_error(error);
+        if let Some(outage) = self.outages[activity as usize].failed(self.uptime(), error) {
+            self.telemetry.backend_error(error, outage);
+        }
     }
 
     /// Counts and reports a failure to delete handled records.
     pub(crate) fn report_cleanup_error(&self, error: &Error) {
         self.counts.backend_errors.fetch_add(1, Ordering::Relaxed);
-        self.telemetry.cleanup_failed(error);
+        self.telemetry.count_failed_cleanup();
+        if self.failed_cleanups.failed(self.uptime(), error).is_some() {
+            self.telemetry.cleanup_failed(error);
+        }
     }
 
     pub(crate) fn is_closing_or_closed(&self) -> bool {

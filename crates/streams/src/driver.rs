@@ -129,7 +129,7 @@ impl Driver {
                 Ok(Turn::Idle) => self.wait_for_work().await,
                 Err(error) if error.kind() == ErrorKind::Closed => closed_error = Some(error),
                 Err(error) => {
-                    self.shared.report_error(&error);
+                    self.shared.report_error(Activity::Exchange, &error);
                     self.shared
                         .refused(Activity::Exchange, format!("its backend fails: {error}"));
                     sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
@@ -411,7 +411,7 @@ impl Driver {
         self.shared.entries_ready.notify_waiters();
 
         for error in &errors {
-            self.shared.report_error(error);
+            self.shared.report_error(Activity::DeadLetters, error);
         }
 
         if entries.iter().all(|(_, is_written)| *is_written) && !entries.is_empty() {

@@ -43,7 +43,7 @@ pub(crate) enum Activity {
 }
 
 /// One for each [`Activity`].
-pub(crate) type Refusals = [Refusal; 5];
+pub(crate) type ByActivity<T> = [T; 5];
 
 impl Watchlist {
     /// Checks that the backend takes records, and that it serves all running consumers.
@@ -93,6 +93,9 @@ impl Watchlist {
 impl ConsumerState {
     pub(crate) fn accepted(&self, activity: Activity) {
         self.refusals[activity as usize].accepted();
+        if let Some(outage) = self.outages[activity as usize].succeeded(self.uptime()) {
+            self.telemetry.backend_recovered(outage);
+        }
     }
 
     pub(crate) fn refused(&self, activity: Activity, cause: impl Display) {

@@ -3,7 +3,7 @@
 //! `describe` lists the metrics. Each failed attempt is a warning, and each entry that is given up is an error.
 //! Without the features, this module compiles to nothing; its `let _ = ..` lines then keep the arguments in use.
 
-use backends::Error;
+use backends::{Error, outage::Report};
 
 use crate::EntryId;
 
@@ -102,21 +102,33 @@ impl Telemetry {
         let _ = (outcome, entries);
     }
 
-    /// Reports a failed call of the backend.
-    pub(crate) fn backend_error(&self, error: &Error) {
+    /// Reports that an outage of the backend has started, or continues.
+    pub(crate) fn backend_error(&self, error: &Error, Report { seconds, failures }: Report) {
         #[cfg(feature = "tracing")]
         tracing::warn!(
-            target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error,
+            target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error, seconds, failures,
             "a consumer cannot use its stream"
         );
-        let _ = error;
+        let _ = (error, seconds, failures);
+    }
+
+    /// Reports that an outage of the backend is over.
+    pub(crate) fn backend_recovered(&self, Report { seconds, failures }: Report) {
+        #[cfg(feature = "tracing")]
+        tracing::info!(
+            target: "patterns.streams", stream = &*self.stream, group = &*self.group, seconds, failures,
+            "a consumer can use its stream again"
+        );
+        let _ = (seconds, failures);
+    }
+
+    pub(crate) fn count_failed_cleanup(&self) {
+        #[cfg(feature = "metrics")]
+        self.failed_cleanups.add(1);
     }
 
     /// Reports a failure to delete handled records.
     pub(crate) fn cleanup_failed(&self, error: &Error) {
-        #[cfg(feature = "metrics")]
-        self.failed_cleanups.add(1);
-
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error,

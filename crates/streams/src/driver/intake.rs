@@ -85,7 +85,7 @@ impl Driver {
         let records = match reader.reread(&ids).await {
             Ok(records) => records,
             Err(error) => {
-                self.shared.report_error(&error);
+                self.shared.report_error(Activity::Reread, &error);
                 let cause = format!("the backlog of a key cannot be read: {error}");
                 self.shared.refused(Activity::Reread, cause);
                 self.next_reread = Some(Instant::now() + MAX_BACKOFF);

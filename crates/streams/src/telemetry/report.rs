@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use backends::{ErrorKind, Result};
-use tokio::time::sleep;
+use backends::{ErrorKind, Result, outage::Outage};
+use tokio::time::{Instant, sleep};
 
 use super::{DEAD_NOW, describe, set_gauge};
 use crate::{Options, Stream, dead};
@@ -36,6 +36,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// ```
 pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, options: Options) {
     let group = group.into();
+    let start = Instant::now();
+    let outage = Outage::default();
     describe();
 
     loop {
@@ -49,13 +51,22 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
         }
         let dead = report_dead(&stream, &group, &options).await;
 
-        if let Err(error) = waiting.and(dead) {
-            #[cfg(feature = "tracing")]
-            tracing::warn!(
-                target: "patterns.streams", stream = stream.name(), group, %error,
-                "the backlog of a group cannot be measured"
-            );
-            drop(error);
+        match waiting.and(dead) {
+            Err(error) if outage.failed(start.elapsed(), &error).is_some() => {
+                #[cfg(feature = "tracing")]
+                tracing::warn!(
+                    target: "patterns.streams", stream = stream.name(), group, %error,
+                    "the backlog of a group cannot be measured"
+                );
+            }
+            Ok(()) if outage.succeeded(start.elapsed()).is_some() => {
+                #[cfg(feature = "tracing")]
+                tracing::info!(
+                    target: "patterns.streams", stream = stream.name(), group,
+                    "the backlog of a group can be measured again"
+                );
+            }
+            _ => {}
         }
         sleep(INTERVAL).await;
     }

@@ -10,6 +10,7 @@ mod handoff;
 mod health;
 mod inbox;
 mod letters;
+mod link;
 mod longest;
 mod operations;
 mod relay;

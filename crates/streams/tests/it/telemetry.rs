@@ -9,6 +9,8 @@ use streams::{
 };
 use tokio::{sync::Notify, time::timeout};
 
+use crate::link::{Link, pass};
+
 /// Fails an entry, and does not finish its second attempt, after which it is a dead letter.
 async fn fail_twice() {
     let orders = Memory::new("orders");
@@ -70,6 +72,40 @@ async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
             "{line}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
+    let folder = testkit::Scratch::new().unwrap();
+    let path = folder.path().join("log");
+    let file = Arc::new(fs::File::create(&path).unwrap());
+    let subscriber = || tracing_subscriber::fmt().with_ansi(false);
+
+    // With a single subscriber, threads without one would decide for all whether an event is created.
+    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
+    let _guard = tracing::subscriber::set_default(subscriber().with_writer(file).finish());
+
+    let orders = Link::to(&Memory::new("orders"));
+    let billing = Consumer::join(&orders, "billing", Options::new()).await.unwrap();
+    tokio::spawn(streams::report_backlog(orders.clone(), "billing", Options::new()));
+    for (is_down, seconds) in [(false, 5), (true, 90), (false, 90)] {
+        orders.faults(|faults| faults.is_down = is_down);
+        pass(Duration::from_secs(seconds)).await;
+    }
+
+    let log = fs::read_to_string(path).unwrap();
+    for subject in ["a consumer", "the backlog"] {
+        let lines = log.lines().filter(|line| line.contains(subject));
+        let levels: Vec<_> = lines.filter_map(|line| line.split_whitespace().nth(1)).collect();
+        assert_eq!(levels, ["WARN", "WARN", "INFO"], "{log}");
+    }
+
+    let failures = billing.stats().troubles;
+    assert!(
+        failures > 100 && log.contains(&format!("failures={failures}")),
+        "{log}"
+    );
+    assert!(log.contains("the link is down seconds=60"), "{log}");
 }
 
 /// A target that takes only hints.

@@ -1,0 +1,126 @@
+//! A stream in memory behind a link whose faults a test switches on and off.
+
+use std::{
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use streams::{
+    Capability, EntryId, Error, Memory, Record, Result, Stream, Time,
+    backend::{Assignment, Attempts, BoxFuture, FetchRequest, FetchResponse, Member},
+};
+use tokio::time::timeout;
+
+/// Lets time pass on a paused clock.
+pub(crate) async fn pass(time: Duration) {
+    let _ = timeout(time, pending::<()>()).await;
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    /// Heartbeats and exchanges fail.
+    pub(crate) is_down: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    stream: Memory,
+    faults: Arc<Mutex<Faults>>,
+}
+
+#[derive(Debug)]
+struct LinkedMember {
+    link: Link,
+    inner: Box<dyn Member>,
+}
+
+impl Link {
+    pub(crate) fn to(stream: &Memory) -> Self {
+        Self {
+            stream: stream.clone(),
+            faults: Arc::default(),
+        }
+    }
+
+    pub(crate) fn faults<T>(&self, access: impl FnOnce(&mut Faults) -> T) -> T {
+        access(&mut self.faults.lock().unwrap())
+    }
+
+    fn check_up(&self) -> Result<()> {
+        if self.faults(|faults| faults.is_down) {
+            return Err(Error::transient("the link is down"));
+        }
+        Ok(())
+    }
+}
+
+impl Stream for Link {
+    fn capability(&self) -> Capability {
+        self.stream.capability()
+    }
+
+    fn name(&self) -> &str {
+        self.stream.name()
+    }
+
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        self.stream.append(records).await
+    }
+
+    async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
+        Ok(Box::new(LinkedMember {
+            link: self.clone(),
+            inner: self.stream.join(group, lease).await?,
+        }))
+    }
+
+    async fn waiting(&self, group: &str) -> Result<u64> {
+        self.check_up()?;
+        self.stream.waiting(group).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        self.stream.health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.stream.close().await
+    }
+}
+
+impl Member for LinkedMember {
+    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        Box::pin(async move {
+            self.link.check_up()?;
+            self.inner.beat(given_up).await
+        })
+    }
+
+    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+        Box::pin(async move {
+            self.link.check_up()?;
+            self.inner.exchange(request).await
+        })
+    }
+
+    fn wait(&mut self) -> BoxFuture<'_, ()> {
+        self.inner.wait()
+    }
+
+    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
+        self.inner.leave()
+    }
+
+    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
+        self.inner.save_attempts(attempts);
+    }
+
+    fn attempts(&self, id: EntryId) -> Option<Attempts> {
+        self.inner.attempts(id)
+    }
+
+    fn now(&self) -> Time {
+        self.inner.now()
+    }
+}
