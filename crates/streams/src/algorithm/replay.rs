@@ -47,6 +47,11 @@ impl ReplayThrottle {
         self.batch
     }
 
+    /// Whether neither failures nor live traffic hold the replay back.
+    pub(crate) const fn is_wide_open(&self) -> bool {
+        self.batch == MAX_BATCH
+    }
+
     /// Notes that the target failed.
     pub(crate) fn fail(&mut self) {
         self.batch = (self.batch / 2).max(1);

@@ -1,12 +1,13 @@
 //! Replays *hints*, the messages that were stored in a stream while their target was down.
 //!
 //! Untried hints are delivered in batches. Between batches, the replay pauses if *live* messages, which go to the
-//! target directly, have become slower. Hints from an earlier run of the process are *inherited*.
+//! target directly, have become slower. Without live messages or failures, the batches grow to their maximum size,
+//! and from then on each free slot takes the next hint. Hints from an earlier run of the process are *inherited*.
 //!
 //! A `ReplayThrottle` chooses the size of each batch and the pause after it, and a `Schedule` keeps the hints
 //! that have failed.
 
-use std::{future::pending, sync::Arc, sync::atomic::Ordering, time::Duration};
+use std::{future::pending, mem, sync::Arc, sync::atomic::Ordering, time::Duration};
 
 use backends::{Result, Retry};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -44,6 +45,8 @@ struct Replay<'a, T> {
     throttle: ReplayThrottle,
     trend: BacklogTrend,
     batch: Option<Batch>,
+    /// Whether the first attempt of a hint has failed since the throttle was last adjusted.
+    has_failed: bool,
     next_batch: Instant,
     /// Pauses that are too short for a timer add up.
     owed_pause: Duration,
@@ -60,7 +63,6 @@ struct Batch {
     started_nanos: u64,
     size: usize,
     running: usize,
-    has_failed: bool,
 }
 
 /// An attempt that has ended.
@@ -137,6 +139,7 @@ impl<'a, T: Target> Replay<'a, T> {
             throttle: ReplayThrottle::new(),
             trend: BacklogTrend::default(),
             batch: None,
+            has_failed: false,
             next_batch: now,
             owed_pause: Duration::ZERO,
             next_audit: now + IDLE_TIMEOUT,
@@ -188,8 +191,11 @@ impl<'a, T: Target> Replay<'a, T> {
                 started_nanos: monotonic_nanos(),
                 size: attempts.len(),
                 running: attempts.len(),
-                has_failed: false,
             });
+
+            if self.throttle.is_wide_open() {
+                self.end_batch();
+            }
         }
 
         for &purpose in timed_purposes(is_down) {
@@ -239,10 +245,10 @@ impl<'a, T: Target> Replay<'a, T> {
                 && batch.started == started
             {
                 batch.running = batch.running.saturating_sub(1);
-                batch.has_failed |= outcome == Outcome::Failed;
             }
 
             if outcome == Outcome::Failed {
+                self.has_failed |= attempt.purpose == Purpose::Batch;
                 self.consumer.block_key(&attempt.hint);
                 self.schedule.fail(attempt, now);
             } else {
@@ -276,15 +282,17 @@ impl<'a, T: Target> Replay<'a, T> {
         }
     }
 
-    /// Ends the batch if it is done or takes too long, and decides when the next one starts.
+    /// Ends the batch unless the next one has to wait for it, and decides when the next one starts.
     fn end_batch(&mut self) {
         let now = Instant::now();
-        let is_over = |batch: &mut Batch| batch.running == 0 || now >= batch.started + MAX_BATCH_TIME;
+        let is_wide_open = self.throttle.is_wide_open();
+        let is_over =
+            |batch: &mut Batch| is_wide_open || batch.running == 0 || now >= batch.started + MAX_BATCH_TIME;
         let Some(batch) = self.batch.take_if(is_over) else {
             return;
         };
 
-        if batch.has_failed {
+        if mem::take(&mut self.has_failed) {
             // This halves the size of later batches.
             return self.throttle.fail();
         }
@@ -314,7 +322,7 @@ impl<'a, T: Target> Replay<'a, T> {
         let has_hints = self.shared.state.pending.load(Ordering::Acquire) > 0;
         let has_inherited = self.shared.ledger.lock().has_inherited();
         let is_caught_up = self.batch.is_none() && !self.schedule.has_untried();
-        if self.is_idle && is_caught_up {
+        if self.is_idle && is_caught_up && !self.schedule.is_running(Purpose::Batch) {
             // The next replay starts slowly again.
             self.shared.latencies.set_replaying(false);
             self.throttle = ReplayThrottle::new();

@@ -114,6 +114,10 @@ impl Schedule {
         !self.untried.is_empty()
     }
 
+    pub(super) fn is_running(&self, purpose: Purpose) -> bool {
+        self.running[purpose as usize] > 0
+    }
+
     pub(super) fn add(&mut self, hint: Delivery, is_target_down: bool) {
         self.untried.push_back(Attempt {
             hint,

@@ -354,3 +354,63 @@ async fn health_fails_when_hints_wait_behind_calls_that_hang() {
     let error = handoff.health().unwrap_err();
     assert!(error.to_string().contains("work is waiting"), "{error}");
 }
+
+/// A target whose calls take between half and one and a half times `mean`.
+#[derive(Debug)]
+struct Slow {
+    mean: Duration,
+    is_away: AtomicBool,
+    calls: AtomicU64,
+    running: AtomicU64,
+}
+
+impl Target for Slow {
+    async fn deliver(&self, _: &Record) -> Result<()> {
+        if self.is_away.load(Ordering::Relaxed) {
+            return Err(Error::transient("away"));
+        }
+
+        let percent = 50 + self.calls.fetch_add(1, Ordering::Relaxed) * 37 % 101;
+        self.running.fetch_add(1, Ordering::Relaxed);
+        sleep(self.mean * percent as u32 / 100).await;
+        self.running.fetch_sub(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_to_a_slow_target_keeps_its_slots_in_use() {
+    // A replay has 512 slots, and uses at most one for each key.
+    for (keys, slots, mean_millis) in [(5_000, 512, 100), (32, 32, 100), (4, 4, 3_000)] {
+        let target = Slow {
+            mean: Duration::from_millis(mean_millis),
+            is_away: true.into(),
+            calls: 0.into(),
+            running: 0.into(),
+        };
+        let handoff = Handoff::builder()
+            .build(target, Memory::new("hints"))
+            .await
+            .unwrap();
+        let total = slots * 10 + 400;
+        for number in 0..total {
+            let key = (number % keys).to_string();
+            handoff.send(message(&key, "order")).await.unwrap();
+        }
+
+        let target = handoff.target();
+        target.is_away.store(false, Ordering::Relaxed);
+
+        // Leave out the slow start, and the end, when fewer hints than slots are left.
+        let mut samples = Vec::new();
+        while handoff.waiting() > total / 4 {
+            sleep(target.mean / 20).await;
+            if handoff.waiting() < total * 3 / 5 {
+                samples.push(target.running.load(Ordering::Relaxed));
+            }
+        }
+
+        let percent = 100 * samples.iter().sum::<u64>() / (slots * samples.len() as u64);
+        assert!((90..=100).contains(&percent), "{percent} % of {slots} slots");
+    }
+}
