@@ -2,6 +2,7 @@
 //! [`assign.lua`]: #files-in-the-repository
 //! [`assignor.rs`]: ../src/streams/algorithm/assignor.rs.html
 //! [`Consumer`]: crate::Consumer
+//! [`DeadLetters`]: crate::DeadLetters
 //! [`delivery_queue.rs`]: ../src/streams/algorithm/delivery_queue.rs.html
 //! [`docs/extending.md`]: #files-in-the-repository
 //! [`docs/kafka.md`]: #files-in-the-repository
@@ -23,6 +24,7 @@
 //! [`relay`]: crate::relay()
 //! [`replay.rs`]: ../src/streams/algorithm/replay.rs.html
 //! [`Shaper`]: crate::Shaper
+//! [`SharedStream`]: crate::SharedStream
 //! [`Stream`]: crate::Stream
 //! [`streams2.sql`]: #files-in-the-repository
 //! [`textbook_handoff.rs`]: #files-in-the-repository

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Router, http::StatusCode, routing::get};
 use cqrs::Backend;
-use streams::Consumer;
+use streams::{Consumer, Stream};
 
 use crate::sale::Sales;
 
