@@ -2,13 +2,14 @@
 
 use std::{
     future::pending,
+    mem,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use streams::{
     Capability, EntryId, Error, Memory, Record, Result, Stream, Time,
-    backend::{Assignment, Attempts, BoxFuture, FetchRequest, FetchResponse, Member},
+    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
 };
 use tokio::time::timeout;
 
@@ -21,6 +22,14 @@ pub(crate) async fn pass(time: Duration) {
 pub(crate) struct Faults {
     /// Heartbeats and exchanges fail.
     pub(crate) is_down: bool,
+    /// How long the response to a heartbeat takes, after the stream has applied it.
+    pub(crate) heartbeat_delay: Duration,
+    /// How long an exchange takes to reach the stream.
+    pub(crate) exchange_delay: Duration,
+    /// Exchanges return their acknowledgements as not stored.
+    pub(crate) rejects_acks: bool,
+    /// The next exchange returns all earlier entries again.
+    pub(crate) redelivers_once: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -33,6 +42,7 @@ pub(crate) struct Link {
 struct LinkedMember {
     link: Link,
     inner: Box<dyn Member>,
+    fetched: Vec<Entry>,
 }
 
 impl Link {
@@ -72,6 +82,7 @@ impl Stream for Link {
         Ok(Box::new(LinkedMember {
             link: self.clone(),
             inner: self.stream.join(group, lease).await?,
+            fetched: Vec::new(),
         }))
     }
 
@@ -93,14 +104,31 @@ impl Member for LinkedMember {
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.link.check_up()?;
-            self.inner.beat(given_up).await
+            let assignment = self.inner.beat(given_up).await;
+            pass(self.link.faults(|faults| faults.heartbeat_delay)).await;
+            assignment
         })
     }
 
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             self.link.check_up()?;
-            self.inner.exchange(request).await
+            pass(self.link.faults(|faults| faults.exchange_delay)).await;
+
+            let mut request = request.clone();
+            let mut rejected = Vec::new();
+            if self.link.faults(|faults| faults.rejects_acks) {
+                rejected = mem::take(&mut request.done);
+            }
+
+            let mut response = self.inner.exchange(&request).await?;
+            response.unsettled.extend(rejected);
+            self.fetched.extend(response.entries.clone());
+            if self.link.faults(|faults| mem::take(&mut faults.redelivers_once)) {
+                let again = self.fetched.iter().cloned();
+                response.entries = again.map(|entry| Entry { tries: 1, ..entry }).collect();
+            }
+            Ok(response)
         })
     }
 

@@ -13,6 +13,7 @@ mod letters;
 mod link;
 mod longest;
 mod operations;
+mod ownership;
 mod relay;
 mod run;
 mod shaper;
