@@ -314,7 +314,8 @@ impl Attempts {
 
     /// Fails if attempts keep failing, and none succeeds any more.
     pub(super) fn health(&self) -> backends::Result<()> {
-        self.context.health.check("reactor", "the handler")
+        let now = self.context.started_at.elapsed();
+        self.context.health.check(now, None, "reactor", "the handler")
     }
 
     /// Forgets earlier failures if their events are no longer retried here.
@@ -484,7 +485,8 @@ impl Context {
             && failure.next_attempt == NextAttempt::AfterBackoff
         {
             let reason = format!("{stream} fails at {position}: {}", failure.reason);
-            self.health.failed(self.started_at.elapsed(), stream, reason);
+            let now = self.started_at.elapsed();
+            self.health.failed(now, now, stream, reason);
         }
     }
 
@@ -501,7 +503,7 @@ impl Context {
         let call = telemetry::in_react_span(&self.name, event, self.handler.call(event, ids));
         let mut failure = match catch_panic(call).await {
             Some(Ok(())) => {
-                self.health.succeeded(event.stream());
+                self.health.succeeded(self.started_at.elapsed(), event.stream());
                 return Ok(());
             }
             Some(Err(failure)) => failure,
