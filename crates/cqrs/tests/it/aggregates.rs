@@ -7,7 +7,10 @@ use cqrs::{
     NewEvents, Scenario, Snapshot, StreamId,
 };
 
-use crate::bank::{Account, BankCommand, Happened, TooLittle};
+use crate::{
+    bank::{Account, BankCommand, Happened, TooLittle},
+    link::Link,
+};
 
 #[test]
 fn rules_are_told_as_scenarios() {
@@ -28,6 +31,36 @@ fn a_scenario_that_does_not_hold_says_why() {
     Scenario::<Account>::given([])
         .when(BankCommand::Withdraw(1))
         .then([Happened::Withdrawn(1)]);
+}
+
+#[tokio::test]
+async fn an_aggregate_that_is_not_in_memory_is_loaded_with_one_read() {
+    let link = Link::default();
+    link.deposit("ann").await;
+
+    let current = Aggregates::<Account, _>::new(&link).current("ann").await.unwrap();
+    assert_eq!(
+        (current.version, link.stream_reads.load(Ordering::Relaxed)),
+        (1, 1)
+    );
+}
+
+#[tokio::test]
+async fn no_command_is_decided_on_events_that_an_immediate_store_has_lost() {
+    let link = Link::default();
+    let immediate = Link {
+        is_immediate: true,
+        ..link.clone()
+    };
+    let accounts = Aggregates::<Account, _>::new(&immediate);
+    accounts.execute("ann", BankCommand::Deposit(100)).await.unwrap();
+
+    // After the restore, the stream grows to the same length with a deposit of 1.
+    *link.store.lock() = Memory::new();
+    link.deposit_stamped("ann").await;
+
+    let withdrawal = accounts.execute("ann", BankCommand::Withdraw(100)).await;
+    assert!(matches!(withdrawal, Err(CommandError::Refused(TooLittle))));
 }
 
 #[tokio::test]

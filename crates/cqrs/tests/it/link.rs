@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -30,6 +30,11 @@ pub(crate) struct Link {
     pub(crate) lacks_standby: Arc<AtomicBool>,
     /// Whether the response to a write takes 100 ms.
     pub(crate) is_slow: Arc<AtomicBool>,
+    /// Whether it reports that its calls never wait.
+    pub(crate) is_immediate: bool,
+    /// The number of reads of streams, and of the events that were read from logs.
+    pub(crate) stream_reads: Arc<AtomicUsize>,
+    pub(crate) events_read: Arc<AtomicUsize>,
 }
 
 impl Link {
@@ -69,13 +74,18 @@ async fn deposit(store: &(impl EventStore + Clone + 'static), key: &str) -> Posi
 
 impl Feed for Link {
     fn capability(&self) -> Capability {
-        Capability::new("link", self.store().capability().shards)
-            .shared()
-            .stamps()
+        let capability = Capability::new("link", self.store().capability().shards).stamps();
+        if self.is_immediate {
+            capability.immediate()
+        } else {
+            capability.shared()
+        }
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
-        self.store().read_shard(shard, after, limit).await
+        let batch = self.store().read_shard(shard, after, limit).await?;
+        self.events_read.fetch_add(batch.len(), Ordering::Relaxed);
+        Ok(batch)
     }
 
     async fn news(&self, seen: &Checkpoint) -> Result<()> {
@@ -104,6 +114,7 @@ impl EventStore for Link {
     }
 
     async fn read(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
+        self.stream_reads.fetch_add(1, Ordering::Relaxed);
         self.store().read(stream, after, limit).await
     }
 
