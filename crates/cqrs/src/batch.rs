@@ -6,6 +6,8 @@
 
 use std::{fmt, num::NonZeroU64, ops::Range, sync::Arc};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::{Event, EventError, Kind, Metadata, Position, read_event};
 
 /// Events that were read together. Clones are cheap.
@@ -29,6 +31,17 @@ pub struct Recorded<'a> {
     payload: &'a [u8],
     metadata: &'a [u8],
     stamp: Option<u64>,
+}
+
+/// An event that outlives its batch. Clones are cheap.
+#[derive(Clone)]
+pub(crate) struct OwnedEvent {
+    chunk: Arc<Chunk>,
+    index: usize,
+    pub(crate) position: Position,
+    /// The [`stream_hash`] of its stream.
+    pub(crate) hash: u64,
+    pub(crate) bytes: usize,
 }
 
 /// Many events: their records, and the names and payloads in one buffer.
@@ -161,6 +174,41 @@ impl Batch {
     pub fn last(&self) -> Option<Recorded<'_>> {
         self.get(self.len().checked_sub(1)?)
     }
+
+    /// Copies the events in groups of 16, so that one that is kept for long does not keep the whole batch.
+    pub(crate) fn to_owned_events(&self) -> Vec<OwnedEvent> {
+        let mut events = Vec::with_capacity(self.len());
+        let Some(source) = &self.chunk else { return events };
+
+        for start in self.range.clone().step_by(16) {
+            let chunk = Arc::new(source.copy_range(start..self.range.end.min(start + 16)));
+            for index in 0..chunk.len() {
+                let event = chunk.recorded(self.shard, index);
+                events.push(OwnedEvent {
+                    chunk: Arc::clone(&chunk),
+                    index,
+                    position: event.position,
+                    hash: stream_hash(event.stream),
+                    bytes: event.payload.len() + event.metadata.len(),
+                });
+            }
+        }
+        events
+    }
+}
+
+impl OwnedEvent {
+    pub(crate) fn get(&self) -> Recorded<'_> {
+        self.chunk.recorded(self.position.shard, self.index)
+    }
+
+    pub(crate) fn stream(&self) -> &str {
+        self.get().stream()
+    }
+}
+
+pub(crate) fn stream_hash(stream: &[u8]) -> u64 {
+    xxh3_64(stream)
 }
 
 /// Builds a [`Batch`].

@@ -6,14 +6,13 @@
 //! an event, it *parks* the stream of that event, and continues with the others. Parked streams are
 //! retried in *rounds*: once after the start, and at each [`Follower::replay`].
 //!
-//! Callers wait by `progress_changed.until`, which calls one of the `poll_` methods after each notification.
+//! Callers wait by `signals.callers.until`, which calls one of the `poll_` methods after each notification.
 //!
 //! A *pass* is one turn of the background task: parked streams first, then a batch of each shard. The type
 //! `Pass` is something else: it tells the sink whether a batch has new events, or is offered again in a
 //! round.
 
 use std::{
-    future::pending,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering, fence},
@@ -22,37 +21,35 @@ use std::{
 };
 
 use backends::{Backoff, Error, ErrorKind, Result, health::Refusal};
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Mutex as AsyncMutex, MutexGuard, Notify},
     task::AbortHandle,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
     Capability, Checkpoint, DynFeed, Position,
-    history::{CHECK_INTERVAL, History},
-    notifier::Notifier,
+    history::History,
     progress::{Parked, Pass, Progress, first_per_shard},
     telemetry,
 };
 
 #[cfg(feature = "metrics")]
 mod gauges;
+pub(crate) mod idle;
 mod sink;
 
-pub(crate) use sink::{EventSink, Round, Turn};
+pub(crate) use idle::POLL_INTERVAL;
+pub(crate) use sink::{EventSink, Round, Signals, Turn};
 
 /// The maximum number of events that are read and applied together.
 pub(crate) const BATCH_SIZE: usize = 1_024;
 /// The number of shards that are read at the same time if reads take time.
 pub(crate) const CONCURRENCY: usize = 16;
-/// How long a reader that is up to date lets events accumulate while no caller waits for it.
-const LINGER: Duration = Duration::from_millis(1);
-/// How often a reader that stands by loads the progress: while a caller waits for it, and otherwise.
-const AWAITED_STANDBY_POLL: Duration = Duration::from_millis(50);
-const STANDBY_POLL: Duration = Duration::from_secs(1);
+/// How long `ready` waits for the last calls of a reactor.
+const LAST_CALLS: Duration = Duration::from_secs(1);
 /// The pauses after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
@@ -73,10 +70,8 @@ struct Inner {
     sink: Arc<dyn EventSink>,
     /// Held for every change of the sink, so whoever holds it pauses the background task.
     pause_lock: AsyncMutex<()>,
-    /// Notifies callers of the progress of the sink.
-    progress_changed: Notifier,
-    /// Notified with `progress_changed`. Waiting for it does not count as a caller that waits.
-    gauges_changed: Notify,
+    signals: Arc<Signals>,
+    polling: Mutex<idle::Polling>,
     /// Notified when a caller waits, which ends the pause of `linger`.
     caller_waits: Notify,
     /// The result of the last pass, with times since `started_at`.
@@ -89,7 +84,9 @@ struct Inner {
     retry_parked_at: Instant,
     /// Whether they have been retried.
     has_retried_parked: AtomicBool,
-    /// Whether a pass over all shards has once reached their ends.
+    /// The ends of the logs when a pass first reached them all.
+    first_ends: Mutex<Option<Checkpoint>>,
+    /// Whether the progress has reached those ends.
     has_caught_up: AtomicBool,
     /// Whether the background task has ended, because the reader or the store was closed.
     has_stopped: AtomicBool,
@@ -112,8 +109,8 @@ pub struct Status {
     pub seen: Checkpoint,
     /// The number of parked streams.
     pub parked: usize,
-    /// The number of streams of a [`Reactor`](crate::Reactor) that wait for another attempt, or catch up
-    /// after one. All others continue.
+    /// The number of streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another
+    /// attempt, or catch up after one. All others continue.
     pub waiting: usize,
     /// The error that delays the reader, or one of its streams.
     #[doc(alias = "last_error")]
@@ -134,16 +131,17 @@ impl Follower {
         let shared = Arc::new(Inner {
             name: name.into(),
             feed,
+            signals: sink.signals(),
             sink,
             pause_lock: AsyncMutex::new(()),
-            progress_changed: Notifier::default(),
-            gauges_changed: Notify::new(),
+            polling: Mutex::new(idle::Polling::new()),
             caller_waits: Notify::new(),
             refusal: Refusal::default(),
             started_at: Instant::now(),
             history: Mutex::default(),
             retry_parked_at: Instant::now() + retry_parked_after,
             has_retried_parked: AtomicBool::new(false),
+            first_ends: Mutex::default(),
             has_caught_up: AtomicBool::new(false),
             has_stopped: AtomicBool::new(false),
         });
@@ -180,7 +178,7 @@ impl Follower {
         shared.check_history()?;
 
         if !shared.covers(&goal) {
-            let reached = shared.progress_changed.until(|| shared.poll_checkpoint(&goal));
+            let reached = shared.signals.callers.until(|| shared.poll_checkpoint(&goal));
             timeout(within, reached)
                 .await
                 .unwrap_or_else(|_| Err(shared.timeout_error(&goal, within)))?;
@@ -193,7 +191,8 @@ impl Follower {
         // The checkpoint has passed the goal, but the event itself may wait in a parked stream.
         let goal_streams = shared.streams_at(&goal).await?;
         let applied = shared
-            .progress_changed
+            .signals
+            .callers
             .until(|| shared.poll_parked(&goal, &goal_streams));
 
         match timeout(within.saturating_sub(start.elapsed()), applied).await {
@@ -214,11 +213,16 @@ impl Follower {
     /// [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
-        let caught_up = shared.progress_changed.until(|| shared.poll_caught_up());
+        let start = Instant::now();
+        let seen = shared.signals.callers.until(|| shared.poll_caught_up(false));
+        let Ok(result) = timeout(within, seen).await else {
+            return Err(shared.timeout_with_cause(format!("has not caught up after {within:?}")));
+        };
 
-        timeout(within, caught_up)
-            .await
-            .unwrap_or_else(|_| Err(shared.timeout_with_cause(format!("has not caught up after {within:?}"))))
+        // Calls that take longer do not delay the start of a service. `waiting` lists them.
+        let handled = shared.signals.callers.until(|| shared.poll_caught_up(true));
+        let _ = timeout(LAST_CALLS.min(within.saturating_sub(start.elapsed())), handled).await;
+        result
     }
 
     /// Returns the state of this reader.
@@ -251,8 +255,11 @@ impl Follower {
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) if a stream is parked, or if the store has lost events that
     ///   the reader has seen.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, store its
-    ///   progress or hold its lease, or if the handler of a reactor has kept failing for 30 s without any
-    ///   success. Postponed events, running calls and a single failing stream among others do not count.
+    ///   progress or hold its lease, or if events have waited for the handler of a reactor for 30 s without
+    ///   any success, because its calls fail or all its slots hang. Postponed events, a few long calls, and
+    ///   streams that fail while others succeed do not count. Ignoring an event is a success too, so a reactor
+    ///   that ignores most events stays healthy while its real calls fail. Alert on the gauge
+    ///   `patterns.cqrs.oldest_waiting_seconds` for that.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     /// - The errors of [`Feed::health`](crate::Feed::health).
     pub async fn health(&self) -> Result<()> {
@@ -274,7 +281,7 @@ impl Follower {
         self.shared.list_parked(Parked::is_given_up)
     }
 
-    /// Returns the streams of a [`Reactor`](crate::Reactor) that wait for another attempt or for a slow one,
+    /// Returns the streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another attempt,
     /// or catch up after it. They continue by themselves.
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
@@ -298,10 +305,10 @@ impl Follower {
         drop(paused);
 
         if let Some(round) = requested {
-            shared.progress_changed.until(|| shared.poll_round(round)).await?;
+            shared.signals.callers.until(|| shared.poll_round(round)).await?;
         }
 
-        Ok(shared.with_progress(|progress| progress.parked().len()))
+        Ok(shared.list_parked(|parked| !parked.is_running()).len())
     }
 
     /// Stops the reader until the guard is dropped.
@@ -313,7 +320,7 @@ impl Follower {
     pub(crate) async fn pause_in_charge(&self) -> Result<MutexGuard<'_, ()>> {
         let shared = &*self.shared;
         loop {
-            shared.progress_changed.until(|| shared.poll_in_charge()).await?;
+            shared.signals.callers.until(|| shared.poll_in_charge()).await?;
 
             let guard = self.pause().await;
             if let Some(result) = shared.poll_in_charge() {
@@ -330,7 +337,7 @@ impl Follower {
             fence(Ordering::SeqCst);
             shared.has_stopped.load(Ordering::Acquire).then_some(())
         };
-        shared.progress_changed.until(has_stopped).await;
+        shared.signals.callers.until(has_stopped).await;
     }
 
     /// Continues with the history of a new sink. Call it after the sink was replaced.
@@ -338,6 +345,10 @@ impl Follower {
         *self.shared.history.lock() = Arc::new(history);
         // The error was about the old history. The reader may be backing off, and would clear it only later.
         self.shared.refusal.accepted();
+    }
+
+    pub(crate) fn has_lost_events(&self) -> bool {
+        self.shared.check_history().is_err()
     }
 
     /// Notifies waiting callers that the sink was changed by others than the reader.
@@ -381,12 +392,8 @@ impl Inner {
     }
 
     /// The result for a caller of `Follower::ready`; `None` while it has to wait.
-    fn poll_caught_up(&self) -> Option<Result<()>> {
-        // Pairs with the fence in `set_caught_up`: either this sees `has_caught_up`, or the reader sees
-        // the waiting caller.
-        fence(Ordering::SeqCst);
-
-        if self.has_caught_up.load(Ordering::Acquire) {
+    fn poll_caught_up(&self, is_handled: bool) -> Option<Result<()>> {
+        if self.has_caught_up(is_handled) {
             return Some(Ok(()));
         }
         if self.has_stopped.load(Ordering::Acquire) {
@@ -419,7 +426,7 @@ impl Inner {
 
         loop {
             let had_loss = self.check_history().is_err();
-            match self.apply_then_wait().await {
+            match self.apply_then_wait(had_loss).await {
                 Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) => {
@@ -446,7 +453,7 @@ impl Inner {
     }
 
     /// Applies the new events, and waits until there may be more to do.
-    async fn apply_then_wait(&self) -> Result<()> {
+    async fn apply_then_wait(&self, had_loss: bool) -> Result<()> {
         if let Turn::StandBy { has_owner } = self.begin_pass().await? {
             self.refusal.accepted();
             self.stand_by(has_owner).await;
@@ -455,21 +462,13 @@ impl Inner {
 
         let applied = self.pass().await?;
         self.refusal.accepted();
-        if applied > 0 {
+
+        // After a loss that turned out to be none, the sink has to learn that in the next pass.
+        if applied > 0 || had_loss {
             self.linger(applied).await;
             return Ok(());
         }
-
-        let seen = self.with_progress(|progress| progress.seen().clone());
-        let timers = select(
-            Box::pin(self.sleep_until_first_round()),
-            Box::pin(self.sleep_until_check()),
-        );
-        let other_work = select(self.sink.work_ready(), timers);
-        match select(self.feed.news(&seen), other_work).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => Ok(()),
-        }
+        self.wait_for_work().await
     }
 
     /// Asks the sink whether to apply events, and adapts to a progress that it has loaded.
@@ -491,45 +490,15 @@ impl Inner {
                 history.resume(&seen, stamps);
             }
 
+            // The earlier ends may be gone, or not have been queued.
+            *self.first_ends.lock() = None;
+
             // The parked streams are retried by whoever becomes the owner.
             let is_final = turn == Turn::StandBy { has_owner: true };
             self.has_retried_parked.store(is_final, Ordering::Release);
             self.notify();
         }
         Ok(turn)
-    }
-
-    /// Waits until the progress of another process is to be loaded again, or this one may take over.
-    async fn stand_by(&self, has_owner: bool) {
-        if has_owner {
-            self.set_caught_up();
-        }
-
-        let pause = async {
-            sleep(AWAITED_STANDBY_POLL).await;
-            if !self.progress_changed.is_awaited() {
-                let _ = timeout(STANDBY_POLL, self.caller_waits.notified()).await;
-            }
-        };
-        select(self.sink.work_ready(), Box::pin(pause)).await;
-    }
-
-    /// Returns when a reader without new events has to look at the store again.
-    async fn sleep_until_check(&self) {
-        if self.feed.capability().shared {
-            // Other processes may refill a log to its old length after a loss, which looks like no news.
-            sleep(CHECK_INTERVAL).await;
-        } else {
-            pending::<()>().await;
-        }
-    }
-
-    /// Returns when the streams that were parked before the start are to be retried.
-    async fn sleep_until_first_round(&self) {
-        if self.has_retried_parked.load(Ordering::Acquire) {
-            pending::<()>().await;
-        }
-        sleep_until(self.retry_parked_at).await;
     }
 
     /// Begins a round, and offers the events of parked streams again. A reactor retries them by itself, and
@@ -564,41 +533,29 @@ impl Inner {
         Ok(None)
     }
 
-    /// Works on the parked streams, and then on the new events. Returns the number of events that were read.
+    /// Retries the parked streams if it is time, and applies new events. Returns the number of events.
     async fn pass(&self) -> Result<usize> {
         // After a loss, the positions of parked streams may hold other events.
-        let parked_events = if self.check_history().is_ok() {
-            self.advance_parked().await?
-        } else {
-            0
-        };
-        let new_events = self.apply_new_events().await?;
-        Ok(parked_events + new_events)
+        if !self.has_retried_parked.load(Ordering::Acquire) && self.check_history().is_ok() {
+            self.try_first_round().await?;
+        }
+        self.apply_new_events().await
     }
 
-    /// Begins the one round that follows the start when it is time, and lets a reactor work on its parked
-    /// streams. Returns the number of events that the reactor has read for them.
-    async fn advance_parked(&self) -> Result<usize> {
-        let has_parked = self.has_parked();
-        // Without parked streams, that round counts as done at once.
-        let is_first_round = !self.has_retried_parked.load(Ordering::Acquire)
-            && (!has_parked || Instant::now() >= self.retry_parked_at);
-
-        // The program may have been upgraded since the streams were parked, and now be able to apply their
-        // events.
-        let paused = self.pause_lock.lock().await;
-        if is_first_round && has_parked {
+    /// Starts the one round that follows the start, because an upgraded program may be able to apply the
+    /// events that were parked. Without such events, that round counts as done immediately.
+    async fn try_first_round(&self) -> Result<()> {
+        if self.with_progress(|progress| !progress.parked().values().all(Parked::is_catching_up)) {
+            if Instant::now() < self.retry_parked_at {
+                return Ok(());
+            }
+            let _paused = self.pause_lock.lock().await;
             self.retry_parked().await?;
         }
-        let events_read = self.sink.resume_waiting().await?;
-        drop(paused);
 
-        if is_first_round {
-            self.has_retried_parked.store(true, Ordering::Release);
-        }
-
+        self.has_retried_parked.store(true, Ordering::Release);
         self.notify();
-        Ok(events_read)
+        Ok(())
     }
 
     /// Applies one batch of each shard, and returns the number of events.
@@ -611,20 +568,23 @@ impl Inner {
 
         let mut applied = 0;
         let mut is_behind = false;
+        let mut ends = self.read_position();
         for first in (0..shards).step_by(concurrency) {
             let group = first..shards.min(first + concurrency as u32);
             // A rebuild replaces the sink before the history. Reading them in the opposite order ensures
             // that a new history is never used with the positions of the old sink.
             let history = Arc::clone(&self.history.lock());
-            let seen = self.with_progress(|progress| progress.seen().clone());
+            let seen = self.read_position();
 
             // The reads go through the history, which detects a store that has lost events.
             let reads = group.map(|shard| history.read(&*self.feed, shard, seen.at(shard), BATCH_SIZE));
-            for batch in join_all(reads).await {
+            for (shard, batch) in (first..).zip(join_all(reads).await) {
                 let batch = batch?;
-                if batch.is_empty() {
-                    continue;
+                if let Some(room) = self.sink.prepare(shard, &batch) {
+                    room.await;
                 }
+                let Some(last) = batch.last() else { continue };
+                ends.advance(last.position());
                 is_behind |= !batch.is_end();
 
                 // The lock is released between batches for other users. Events that were applied meanwhile
@@ -637,31 +597,38 @@ impl Inner {
         }
 
         if !is_behind {
-            self.set_caught_up();
+            self.set_caught_up(ends);
         }
         Ok(applied)
     }
 
-    fn set_caught_up(&self) {
-        if !self.has_caught_up.swap(true, Ordering::AcqRel) {
-            // Pairs with the fence in `poll_caught_up`.
-            fence(Ordering::SeqCst);
+    /// The positions after which the next reads start.
+    fn read_position(&self) -> Checkpoint {
+        let seen = || self.with_progress(|progress| progress.seen().clone());
+        self.sink.read_ahead().unwrap_or_else(seen)
+    }
+
+    fn set_caught_up(&self, ends: Checkpoint) {
+        if !self.has_caught_up.load(Ordering::Acquire) {
+            self.first_ends.lock().get_or_insert(ends);
+            self.has_caught_up(true);
             self.notify();
         }
     }
 
-    /// Waits for more events: waking once for many costs writers less than waking for each.
-    async fn linger(&self, applied: usize) {
-        if applied < BATCH_SIZE && !self.progress_changed.is_awaited() {
-            // The pause ends after `LINGER`, or when a caller begins to wait. Neither is an error.
-            let _ = timeout(LINGER, self.caller_waits.notified()).await;
-        }
+    /// See [`Progress::has_reached`]. Once the events are handled, the answer stays `true`.
+    fn has_caught_up(&self, is_handled: bool) -> bool {
+        let ends = self.first_ends.lock().clone();
+        let is_there =
+            ends.is_some_and(|ends| self.with_progress(|progress| progress.has_reached(&ends, is_handled)));
+        self.has_caught_up
+            .fetch_or(is_there && is_handled, Ordering::AcqRel)
+            || is_there
     }
 
     /// Announces a change of the progress, or of the state of the reader.
     fn notify(&self) {
-        self.progress_changed.notify();
-        self.gauges_changed.notify_one();
+        self.signals.notify();
     }
 
     /// Calls `inspect` with the progress of the sink, under its lock.

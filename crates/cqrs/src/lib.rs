@@ -25,7 +25,7 @@
 //!    is still at the version of that state. After a conflict with another writer, the command is decided
 //!    again.
 //! 3. Each [`View`] and [`Reactor`] is a [`Follower`]: it reads the log of every shard in batches, and
-//!    stores its progress together with the results.
+//!    keeps track of its progress.
 //! 4. [`View::read_after`] waits until the view has passed the [`Position`] that the command returned.
 //!
 //! ## Files in the repository

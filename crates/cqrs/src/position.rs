@@ -30,6 +30,16 @@ pub struct Checkpoint {
     is_single_write: bool,
 }
 
+impl Position {
+    /// The next position in the same log.
+    pub(crate) const fn next(self) -> Self {
+        Self {
+            number: self.number.saturating_add(1),
+            ..self
+        }
+    }
+}
+
 impl Checkpoint {
     /// The maximum number of shards that a store can have.
     pub const MAX_SHARDS: u32 = 1_024;

@@ -8,11 +8,11 @@
 //!
 //! - A read model (a view, or SQL tables) calls `park` after a failure. In a round, it is offered the log
 //!   again (`Pass::Round`). Its parked streams are always in the state `ParkedUntil::Replay`.
-//! - A reactor retries single events in tasks, and calls `record_success` or `record_failure`. Its streams go
+//! - A reactor retries single events in tasks, and calls `record_behind` or `record_failure`. Its streams go
 //!   through the states of [`ParkedUntil`]:
 //!
 //! ```text
-//! not parked ──► attempt ── takes long ──► Running
+//! not parked ──► attempt ─── is saved ───► Running
 //!    ▲            ▲  │                        │
 //!    │            │  ▼                        │
 //!    │            │ result ◄──────────────────┘
@@ -23,9 +23,8 @@
 //!    └──────────────────── no missed event is left ────────┘
 //! ```
 //!
-//! A call that takes more than 5 s counts as `Retry`, although it keeps running. `CatchUp` gets its events in
-//! `Pass::Missed`. A progress that is loaded has `Replay` in place of `Trial`, and `Retry` in place of
-//! `Running` and `CatchUp`.
+//! A call that takes more than 5 s counts as `Retry`, although it keeps running. A progress that is loaded has
+//! `Replay` in place of `Trial`, and `CatchUp` in place of `Running`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
 //! length (4).
@@ -61,6 +60,11 @@ const ENTRY_OVERHEAD: usize = 64;
 const RETRY_MARK: &str = " \u{1f}retried from ";
 const POSTPONED_MARK: char = '\u{1f}';
 
+/// The reasons of streams that have not failed. They are stored, and tell these streams from retries.
+pub(crate) const CATCHING_UP: &str = "it catches up";
+pub(crate) const IN_PROGRESS: &str = "it is being handled";
+pub(crate) const NO_ANSWER: &str = "no answer yet";
+
 /// The version of the format, stored in the first byte.
 const FORMAT: u8 = 1;
 
@@ -84,7 +88,6 @@ pub struct Parked {
     reason: Arc<str>,
     /// The round of the last failure.
     round: u64,
-    /// Stored only as `Replay` or `Retry`: after a restart, each stream is retried.
     until: ParkedUntil,
     /// The time that the handler has named for the next attempt, in milliseconds since 1970; 0 for none.
     not_before: u64,
@@ -101,7 +104,7 @@ pub(crate) enum ParkedUntil {
     Trial,
     /// Another attempt after a temporary failure.
     Retry,
-    /// The result of a first attempt that takes long.
+    /// The result of a first attempt.
     Running,
     /// Later events: the failed event has succeeded, and the stream catches up with the others.
     CatchUp,
@@ -114,8 +117,6 @@ pub(crate) enum Pass {
     New,
     /// The events of parked streams, in this round.
     Round(u64),
-    /// The events of streams that catch up.
-    Missed,
 }
 
 /// The error for a stream that fails while [`MAX_PARKED`] are parked.
@@ -133,10 +134,6 @@ impl Parked {
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason
-    }
-
-    pub(crate) const fn until(&self) -> ParkedUntil {
-        self.until
     }
 
     /// The time since 1970 before which the event is not to be retried.
@@ -160,8 +157,17 @@ impl Parked {
         has_failed && (self.round >= round || self.not_before > 0)
     }
 
-    fn is_catching_up_in(&self, shard: u32) -> bool {
-        self.until == ParkedUntil::CatchUp && self.position.shard == shard
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.until == ParkedUntil::CatchUp
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.until == ParkedUntil::Running
+    }
+
+    /// Returns whether a read of the log from `first` on includes the first event that the stream has missed.
+    fn catches_up_from(&self, first: Position) -> bool {
+        self.is_catching_up() && self.position.shard == first.shard && self.position.number >= first.number
     }
 
     /// The reason, with what else is stored about a stream that is retried.
@@ -210,13 +216,14 @@ impl Progress {
         self.round
     }
 
-    /// How many more streams a reactor can park, whatever their names and reasons are.
-    pub(crate) fn free_slots(&self) -> usize {
+    /// How many streams a reactor can list, whatever the names and reasons of further ones are.
+    pub(crate) fn max_streams(&self) -> usize {
         let entries = self.parked.iter();
         let used: usize = entries
             .map(|(stream, parked)| ENTRY_OVERHEAD + stream.len() + parked.reason.len())
             .sum();
-        MAX_STORED_BYTES.saturating_sub(used) / (ENTRY_OVERHEAD + StreamId::MAX_BYTES + MAX_REASON)
+        let free = MAX_STORED_BYTES.saturating_sub(used);
+        self.parked.len() + free / (ENTRY_OVERHEAD + StreamId::MAX_BYTES + MAX_REASON)
     }
 
     /// The error of the first stream that is retried automatically, and the number of other such streams.
@@ -224,7 +231,7 @@ impl Progress {
         let mut failing = self
             .parked
             .iter()
-            .filter(|(_, parked)| matches!(parked.until, ParkedUntil::Retry | ParkedUntil::Running));
+            .filter(|(_, parked)| parked.until == ParkedUntil::Retry || *parked.reason == *NO_ANSWER);
         let (stream, parked) = failing.next()?;
 
         Some(match failing.count() {
@@ -292,21 +299,35 @@ impl Progress {
 
     /// Returns whether every waiting stream has failed in this round, or in a later one.
     pub(crate) fn is_round_complete(&self, round: u64) -> bool {
-        self.round >= round && self.parked.values().all(|parked| parked.has_failed_since(round))
+        let is_done = |parked: &Parked| parked.is_running() || parked.has_failed_since(round);
+        self.round >= round && self.parked.values().all(is_done)
     }
 
-    /// Records that a reactor has handled a stream up to, but not including, `next`. A parked stream begins
-    /// to catch up.
-    pub(crate) fn record_success(&mut self, stream: &str, next: Position) {
-        if self.parked.contains_key(stream) {
-            self.record_behind(stream, next);
-        }
+    /// Returns whether all events up to `goal` were seen, and if `is_handled`, also passed to the handler.
+    pub(crate) fn has_reached(&self, goal: &Checkpoint, is_handled: bool) -> bool {
+        let mut in_progress = self
+            .parked
+            .values()
+            .filter(|parked| parked.is_running() || parked.is_catching_up());
+        self.seen.covers(goal)
+            && !(is_handled && in_progress.any(|parked| parked.holds_back(goal.at(parked.position.shard))))
+    }
+
+    /// Forgets all events after `last`.
+    pub(crate) fn rewind(&mut self, last: &Checkpoint) {
+        let kept = |Position { shard, number }| Position {
+            shard,
+            number: number.min(last.at(shard)),
+        };
+        self.seen = self.seen.positions().map(kept).collect();
+        self.parked_mut()
+            .retain(|_, parked| parked.holds_back(last.at(parked.position.shard)));
     }
 
     /// Lets a stream of a reactor catch up from `next`, unless the checkpoint has not reached that yet.
     pub(crate) fn record_behind(&mut self, stream: &str, next: Position) {
         if next.number <= self.seen.at(next.shard) {
-            self.record_failure(stream, next, "it catches up", ParkedUntil::CatchUp);
+            self.record_failure(stream, next, CATCHING_UP, ParkedUntil::CatchUp);
         } else {
             self.parked_mut().remove(stream);
         }
@@ -356,11 +377,27 @@ impl Progress {
 
     /// The first event of each shard that streams need to catch up.
     pub(crate) fn first_missed(&self) -> Vec<Position> {
-        first_per_shard(
-            self.parked
-                .values()
-                .filter(|parked| parked.until == ParkedUntil::CatchUp),
-        )
+        first_per_shard(self.parked.values().filter(|parked| parked.is_catching_up()))
+    }
+
+    /// Returns whether a stream that catches up needs `event`, which is from a read that began at `first`.
+    pub(crate) fn has_missed(&self, first: Position, event: &Recorded<'_>) -> bool {
+        event.position().number <= self.seen.at(first.shard)
+            && self
+                .holding_back(event)
+                .is_some_and(|parked| parked.catches_up_from(first))
+    }
+
+    /// Records that the streams that catch up were given their events from `first` up to the number `last`.
+    pub(crate) fn finish_missed(&mut self, first: Position, last: u64) {
+        let end = self.seen.at(first.shard);
+        self.parked_mut().retain(|_, parked| {
+            if !parked.catches_up_from(first) {
+                return true;
+            }
+            parked.position.number = parked.position.number.max(last + 1);
+            parked.holds_back(end)
+        });
     }
 
     fn parked_mut(&mut self) -> &mut BTreeMap<Arc<str>, Parked> {
@@ -387,12 +424,6 @@ impl Progress {
                     && self
                         .holding_back(event)
                         .is_some_and(|parked| parked.round < round)
-            }
-            Pass::Missed => {
-                is_seen
-                    && self
-                        .holding_back(event)
-                        .is_some_and(|parked| parked.until == ParkedUntil::CatchUp)
             }
         }
     }
@@ -464,17 +495,6 @@ impl Progress {
                         .retain(|_, parked| parked.position.shard != last.shard || parked.round >= round);
                 }
             }
-            // The streams that catch up in this shard have now been offered everything up to `last`.
-            Pass::Missed => {
-                let end = self.seen.at(last.shard);
-                self.parked_mut().retain(|_, parked| {
-                    if !parked.is_catching_up_in(last.shard) {
-                        return true;
-                    }
-                    parked.position.number = parked.position.number.max(last.number + 1);
-                    parked.holds_back(end)
-                });
-            }
         }
     }
 
@@ -516,6 +536,11 @@ impl Progress {
             let number = take(&mut bytes).map(u64::from_le_bytes)?;
             let round = take(&mut bytes).map(u64::from_le_bytes)?;
             let position = Position { shard, number };
+            let until = match not_before {
+                None => ParkedUntil::Replay,
+                Some(0) if [CATCHING_UP, IN_PROGRESS, NO_ANSWER].contains(&reason) => ParkedUntil::CatchUp,
+                Some(_) => ParkedUntil::Retry,
+            };
 
             parked.insert(
                 stream,
@@ -523,7 +548,7 @@ impl Progress {
                     position,
                     reason: reason.into(),
                     round,
-                    until: not_before.map_or(ParkedUntil::Replay, |_| ParkedUntil::Retry),
+                    until,
                     not_before: not_before.unwrap_or(0),
                     postponements,
                 },

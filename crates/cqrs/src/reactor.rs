@@ -1,7 +1,8 @@
 //! Reactions to events outside of read models: messages to publish, and commands to send.
 //!
-//! A [`Reactor`] is a follower of the store. `reactor/state.rs` tracks its progress, `reactor/attempts.rs`
-//! calls the [`EventHandler`], and `reactor/lease.rs` decides which process does so.
+//! A [`Reactor`] is a follower of the store. While `lease.rs` makes an instance the owner, `state.rs` runs a
+//! term (`term.rs`) for it. There, `schedule.rs` picks the next event, `calls.rs` passes it to the
+//! [`EventHandler`], and `save.rs` stores the progress.
 //!
 //! A *register* is a named value in a `CheckpointStore`. A stream whose event has failed is *parked*: its
 //! later events wait, and other streams continue.
@@ -9,15 +10,19 @@
 use std::{fmt, ops::Deref, sync::Arc};
 
 use backends::Result;
+use tokio::time::Instant;
 
-use crate::{Follower, Position};
+use crate::{Checkpoint, Follower, Position, history::History, telemetry};
 
-mod attempts;
 mod builder;
+mod calls;
 pub(crate) mod handler;
 mod lease;
 mod register;
+mod save;
+mod schedule;
 mod state;
+mod term;
 mod upgrade;
 
 pub use builder::ReactorBuilder;
@@ -62,7 +67,12 @@ impl Reactor {
     /// Returns whether this instance handles the events now. `false` while it stands by.
     #[must_use]
     pub fn is_owner(&self) -> bool {
-        self.state.is_owner()
+        self.state
+            .context
+            .lease
+            .state()
+            .valid_term(Instant::now())
+            .is_some()
     }
 
     /// Begins another attempt at the event that holds up `stream`, without waiting for the end of a pause or
@@ -77,7 +87,7 @@ impl Reactor {
     /// meanwhile; [`Closed`](crate::ErrorKind::Closed).
     pub async fn retry(&self, stream: &str) -> Result<bool> {
         let _paused = self.follower.pause_in_charge().await?;
-        self.state.retry(stream).await
+        Ok(self.state.term()?.retry_now(stream))
     }
 
     /// Gives up the event at `position`, which holds up `stream`. The later events of the stream are then
@@ -107,14 +117,43 @@ impl Reactor {
     /// repeat the call.
     pub async fn skip(&self, stream: &str, position: Position) -> Result<bool> {
         let paused = self.follower.pause_in_charge().await?;
-        let Some(stored) = self.state.skip(stream, position).await else {
+        let Some(stored) = self.state.term()?.skip(stream, position) else {
             return Ok(false);
         };
 
-        // The follower stores the change, so that no write depends on this future.
+        // The term stores the change, so no write depends on this future.
+        telemetry::skipped(&self.state.context.settings.name, stream, position);
         drop(paused);
         self.follower.notify();
         stored.await.unwrap_or_else(|_| Err(self.state.standby_error()))?;
+        Ok(true)
+    }
+
+    /// Resumes a reactor that has stopped because its store lost events, for example in a restore. Pass the
+    /// last positions that survived. The reactor handles all events after them, and keeps the streams that
+    /// were parked or waiting before them. It skips nothing in a shard where it had not come that far.
+    ///
+    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard that
+    /// is missing from `last` starts over. Later positions can make the reactor miss events.
+    ///
+    /// Returns `false` and changes nothing if the reactor reports no loss, so it is safe to retry the call.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`retry`](Self::retry), of the store and of the registers.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the store has no event at one of the positions.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the reactor may or may not resume.
+    pub async fn resume_after(&self, last: &Checkpoint) -> Result<bool> {
+        let _paused = self.follower.pause_in_charge().await?;
+        if !self.follower.has_lost_events() {
+            return Ok(false);
+        }
+
+        self.state.rewind(last).await?;
+        self.follower.set_history(History::default());
         Ok(true)
     }
 

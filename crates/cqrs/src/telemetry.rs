@@ -3,6 +3,8 @@
 //! Each function ends with `let _ = ..`, which marks its arguments as used when the features are off.
 
 use std::fmt::Display;
+#[cfg(feature = "metrics")]
+use std::time::Duration;
 
 use backends::Error;
 #[cfg(feature = "metrics")]
@@ -62,7 +64,11 @@ pub(crate) fn register_reader(reader: &str) {
             "patterns.cqrs.lag",
             "Events from the oldest one that is due to the end of its log",
         );
-        set_gauges(reader, 0, 0);
+        kit::describe_gauge(
+            "patterns.cqrs.oldest_waiting_seconds",
+            "The longest time for which a stream of a reactor has waited at one event",
+        );
+        set_gauges(reader, 0, 0, Duration::ZERO);
     }
 }
 
@@ -126,9 +132,15 @@ pub(crate) fn lost(reader: &str, cause: &dyn Display) {
     let _ = (reader, cause);
 }
 
-/// Sets the number of streams that a reader has parked, and of the events that it is behind.
+/// Sets the number of streams that a reader has parked, the events that it is behind, and the longest wait.
 #[cfg(feature = "metrics")]
-pub(crate) fn set_gauges(reader: &str, parked: usize, lag: u64) {
+pub(crate) fn set_gauges(reader: &str, parked: usize, lag: u64, oldest: Duration) {
+    let seconds = oldest.as_secs_f64();
+    kit::gauge(
+        "patterns.cqrs.oldest_waiting_seconds",
+        &[("reader", reader)],
+        seconds,
+    );
     kit::gauge("patterns.cqrs.parked_now", &[("reader", reader)], parked as f64);
     kit::gauge("patterns.cqrs.lag", &[("reader", reader)], lag as f64);
 }

@@ -112,6 +112,19 @@ impl<P: Projection> View<P> {
         }
     }
 
+    /// Sets the longest interval at which the view polls Redis, PostgreSQL or CQL for the events of other
+    /// processes. The default is 50 ms. Values outside of 50 ms to 5 s are clamped to that range.
+    ///
+    /// The interval starts at 50 ms after each event, and doubles up to this limit. So a higher limit saves
+    /// requests, and delays the first event after a quiet period. Events that are appended through the same
+    /// store handle are never delayed, and neither is a caller of [`read_after`](Self::read_after) or
+    /// [`Follower::wait`].
+    #[must_use]
+    pub fn idle_poll_interval(self, interval: Duration) -> Self {
+        self.follower.set_idle_poll_interval(interval);
+        self
+    }
+
     /// Reads the current model. Events wait until `read` returns, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&P) -> T) -> T {
         read(&self.inner.model.read().projection)

@@ -3,10 +3,10 @@
 //! This runs next to the work of the reader, and asks the feed itself where the logs end. The lag therefore
 //! rises while the reader is stuck.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::future::select;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Inner;
 use crate::{
@@ -31,6 +31,7 @@ impl Inner {
 
     async fn report_gauges(&self) {
         let mut ends = Checkpoint::default();
+        let mut waiting_since = HashMap::<Position, Instant>::new();
         loop {
             sleep(INTERVAL).await;
 
@@ -40,11 +41,28 @@ impl Inner {
 
             let (parked, lag) =
                 self.with_progress(|progress| (progress.given_up().count(), lag(progress, &ends)));
-            telemetry::set_gauges(&self.name, parked, lag);
+
+            // The event that a stream waits at is known by its position.
+            let waiting = self.list_parked(|parked| !parked.is_given_up());
+            let since = |position| {
+                (
+                    position,
+                    waiting_since.get(&position).copied().unwrap_or_else(Instant::now),
+                )
+            };
+            waiting_since = waiting
+                .iter()
+                .map(|(_, parked)| since(parked.position()))
+                .collect();
+            let oldest = waiting_since
+                .values()
+                .min()
+                .map_or(Duration::ZERO, Instant::elapsed);
+            telemetry::set_gauges(&self.name, parked, lag, oldest);
 
             // An idle reader costs nothing.
             if lag == 0 {
-                select(self.feed.news(&ends), pin!(self.gauges_changed.notified())).await;
+                select(pin!(self.news(&ends)), pin!(self.signals.gauges.notified())).await;
             }
         }
     }
@@ -52,7 +70,7 @@ impl Inner {
 
 impl Drop for ResetOnDrop<'_> {
     fn drop(&mut self) {
-        telemetry::set_gauges(self.0, 0, 0);
+        telemetry::set_gauges(self.0, 0, 0, Duration::ZERO);
     }
 }
 

@@ -1,12 +1,17 @@
 //! What a follower hands its events to: a view, a reactor or SQL tables. The methods with a default serve
 //! only reactors.
 
-use std::future::{pending, ready};
+use std::{
+    future::{pending, ready},
+    sync::Arc,
+};
 
 use backends::Result;
+use tokio::sync::Notify;
 
 use crate::{
-    Batch, BoxFuture,
+    Batch, BoxFuture, Checkpoint,
+    notifier::Notifier,
     progress::{Pass, Progress},
 };
 
@@ -16,18 +21,29 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     fn read_progress(&self, inspect: &mut dyn FnMut(&Progress));
 
     /// Applies the events that `Progress::admits` accepts for `pass`, and stores the progress with the
-    /// results, atomically.
+    /// results, atomically. A reactor only queues them.
     fn apply<'a>(&'a self, pass: Pass, batch: &'a Batch) -> BoxFuture<'a, Result<()>>;
 
     /// Begins another round for parked streams.
     fn begin_round(&self) -> Round;
 
-    /// Lets a reactor work on its parked streams. Returns the number of events that were read for them.
-    fn resume_waiting(&self) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(ready(Ok(0)))
+    /// Returns the signals by which the sink announces progress that it makes in the background.
+    fn signals(&self) -> Arc<Signals> {
+        Arc::default()
     }
 
-    /// Returns when there may be work for [`resume_waiting`](Self::resume_waiting). Cancel safe.
+    /// Returns the last events that were queued, if they can be ahead of the progress.
+    fn read_ahead(&self) -> Option<Checkpoint> {
+        None
+    }
+
+    /// Announces a batch that is known to continue the log of `shard`, even an empty one. The returned future
+    /// waits until the sink has room for it, and is cancel safe.
+    fn prepare<'a>(&'a self, _shard: u32, _batch: &'a Batch) -> Option<BoxFuture<'a, ()>> {
+        None
+    }
+
+    /// Returns when [`begin_pass`](Self::begin_pass) may have another answer. Cancel safe.
     fn work_ready(&self) -> BoxFuture<'_, ()> {
         Box::pin(pending())
     }
@@ -53,9 +69,24 @@ pub(crate) trait EventSink: Send + Sync + 'static {
         None
     }
 
-    /// Fails if events are retried automatically, and none succeeds any more.
+    /// Fails if events wait or are retried, and none succeeds any more.
     fn health(&self) -> Result<()> {
         Ok(())
+    }
+}
+
+/// Announces changes of the progress.
+#[derive(Default)]
+pub(crate) struct Signals {
+    pub(super) callers: Notifier,
+    /// Waiting for this does not count as a caller that waits.
+    pub(super) gauges: Notify,
+}
+
+impl Signals {
+    pub(crate) fn notify(&self) {
+        self.callers.notify();
+        self.gauges.notify_one();
     }
 }
 

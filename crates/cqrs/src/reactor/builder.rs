@@ -2,25 +2,31 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Error, ErrorKind, Result};
-use tokio::sync::Notify;
+use backends::{Error, ErrorKind, Result, health};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::Instant,
+};
 
 use super::{
     EventHandler, Reactor,
-    attempts::Attempts,
     handler::DynHandler,
-    lease::Lease,
+    lease::{ALL_REVISIONS, Lease},
     register::{ProgressRegister, StoredProgress},
-    state::ReactorState,
+    state::{Context, ReactorState},
 };
 use crate::{
-    Checkpoint, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Follower, log_ends::find_ends,
-    progress::Progress,
+    Checkpoint, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Follower, follower::POLL_INTERVAL,
+    log_ends::find_ends, progress::Progress,
 };
 
 /// How long after its start a reactor retries the streams that were parked earlier. The delay lets new events
 /// go first. It also keeps a process that ends at once from repeating their attempts.
 const RETRY_PARKED_AFTER: Duration = Duration::from_secs(1);
+
+/// How many retries run at a time, not counting those that have taken more than 5 s.
+const MAX_RETRIES: usize = 1_000;
 
 const MIN_LEASE: Duration = Duration::from_millis(100);
 const MAX_LEASE: Duration = Duration::from_secs(24 * 3_600);
@@ -31,13 +37,14 @@ const MAX_DRAIN: Duration = Duration::from_secs(24 * 3_600);
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ReactorBuilder {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     starts_at_end: bool,
     lease: Duration,
-    concurrency: usize,
-    drain: Duration,
-    max_postponements: Option<u32>,
-    claims_only_for_work: bool,
+    pub(super) concurrency: usize,
+    pub(super) drain: Duration,
+    pub(super) max_postponements: Option<u32>,
+    pub(super) claims_only_for_work: bool,
+    idle_poll_interval: Duration,
 }
 
 impl ReactorBuilder {
@@ -50,6 +57,7 @@ impl ReactorBuilder {
             drain: Duration::from_secs(5),
             max_postponements: None,
             claims_only_for_work: false,
+            idle_poll_interval: POLL_INTERVAL,
         }
     }
 
@@ -90,6 +98,15 @@ impl ReactorBuilder {
     pub fn max_postponements(self, max: u32) -> Self {
         Self {
             max_postponements: Some(max),
+            ..self
+        }
+    }
+
+    /// Sets the longest interval at which an idle reactor polls its store for the events of other processes.
+    /// The default is 50 ms. See [`View::idle_poll_interval`](crate::View::idle_poll_interval) for details.
+    pub fn idle_poll_interval(self, interval: Duration) -> Self {
+        Self {
+            idle_poll_interval: interval,
             ..self
         }
     }
@@ -144,35 +161,38 @@ impl ReactorBuilder {
         }
 
         let wake = Arc::new(Notify::new());
+        let claim = if self.claims_only_for_work {
+            0
+        } else {
+            ALL_REVISIONS
+        };
         let lease = Lease::start(
             name,
             checkpoints,
             self.lease,
-            self.claims_only_for_work,
+            claim,
             stored.revision,
             Arc::clone(&wake),
         )
         .await;
-        let attempts = Attempts::new(
-            name,
+        let state = Arc::new(ReactorState::new(Context {
+            settings: self.clone(),
             handler,
-            Arc::clone(&feed),
-            lease.watch(),
-            wake,
-            self.concurrency,
-            self.max_postponements,
-        );
-        let state = Arc::new(ReactorState::new(
-            name,
-            Arc::clone(&feed),
+            feed: Arc::clone(&feed),
             register,
-            stored,
-            attempts,
             lease,
-            self.drain,
-        ));
+            retries: Semaphore::new(MAX_RETRIES),
+            published: Mutex::new(stored.progress),
+            signals: Arc::default(),
+            wake,
+            health: health::Progress::default(),
+            writes: health::Refusal::default(),
+            reads: health::Refusal::default(),
+            started_at: Instant::now(),
+        }));
 
         let follower = Follower::start(name, feed, Arc::<ReactorState>::clone(&state), RETRY_PARKED_AFTER);
+        follower.set_idle_poll_interval(self.idle_poll_interval);
         Ok(Reactor { follower, state })
     }
 

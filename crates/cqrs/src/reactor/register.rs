@@ -9,7 +9,7 @@ use std::sync::Arc;
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Checkpoint, DynCheckpointStore, Recorded,
+    Checkpoint, DynCheckpointStore, DynFeed, Recorded,
     parts::take,
     progress::{Progress, put_text, take_text},
     stamp::short_stamp,
@@ -22,7 +22,7 @@ pub(super) struct ProgressRegister {
     checkpoints: Arc<dyn DynCheckpointStore>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct StoredProgress {
     pub(super) progress: Progress,
     /// The revision of the register, which the next write has to name; 0 if it does not exist.
@@ -48,6 +48,22 @@ impl StoredProgress {
         if let Some(stored) = self.stamps.get_mut(shard) {
             *stored = stamp;
         }
+    }
+
+    /// Forgets all events after `last`. Shards that have not reached it stay as they are.
+    pub(super) async fn rewind(&mut self, feed: &dyn DynFeed, last: &Checkpoint) -> Result<()> {
+        let seen = self.progress.seen().clone();
+        for position in last.positions().filter(|last| last.number < seen.at(last.shard)) {
+            let batch = feed.read_shard(position.shard, position.number - 1, 1).await?;
+            let text = format!("the store has no event at {position}");
+            self.set_stamp(
+                &batch
+                    .last()
+                    .ok_or(Error::new(ErrorKind::Corrupt, "reactor", "resume", text))?,
+            );
+        }
+        self.progress.rewind(last);
+        Ok(())
     }
 
     fn encode(&self) -> Vec<u8> {

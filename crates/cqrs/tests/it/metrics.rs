@@ -168,6 +168,32 @@ fn the_lag_rises_while_a_reader_is_stuck() {
 }
 
 #[test]
+fn the_age_of_a_waiting_stream_rises_while_other_events_succeed() {
+    let age_after = |is_skipped| {
+        let metrics = Metrics::after(async {
+            let link = Link::default();
+            let reactor = start_mailer(&link).await;
+            let position = link.deposit("down").await;
+            for _ in 0..10 {
+                link.deposit("ann").await;
+                sleep(MINUTE).await;
+            }
+
+            reactor.health().await.unwrap();
+            if is_skipped {
+                reactor.skip("account-down", position).await.unwrap();
+                sleep(MINUTE).await;
+            }
+            reactor
+        });
+        metrics.get("oldest_waiting_seconds", &["mails"]).unwrap()
+    };
+
+    assert!((590..=600).contains(&age_after(false)));
+    assert_eq!(age_after(true), 0);
+}
+
+#[test]
 fn a_reader_that_has_stopped_reports_nothing_as_parked() {
     let metrics = Metrics::after(async {
         let link = Link::default();

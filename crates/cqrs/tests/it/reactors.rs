@@ -21,7 +21,9 @@ use tokio::time::Instant;
 
 use crate::bank::{Account, BankCommand, Happened, SOON};
 
+mod ownership;
 mod progress;
+mod slots;
 mod upgrades;
 
 /// Records the published messages by stream. Refuses all of them until a certain time.

@@ -303,22 +303,28 @@ async fn health_fails_only_while_nothing_succeeds() {
     // Neither postponed events nor a single failing stream among others count.
     link.deposit("busy1").await;
     link.deposit("busy2").await;
-    let first = link.deposit("down1").await;
+    link.deposit("down1").await;
     sleep(5 * MINUTE).await;
     reactor.health().await.unwrap();
 
-    let second = link.deposit("down2").await;
+    link.deposit("down2").await;
     sleep(MINUTE).await;
     assert!(illness(&reactor).await.contains("connection refused"));
 
     reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
     reactor.health().await.unwrap();
 
+    // Streams that have kept failing while another one succeeded are no outage.
+    sleep(MINUTE).await;
+    reactor.health().await.unwrap();
+
     // Events that were given up no longer count, although nothing has succeeded since.
+    let first = link.deposit("down3").await;
+    let second = link.deposit("down4").await;
     sleep(MINUTE).await;
     reactor.health().await.unwrap_err();
-    assert!(reactor.skip("account-down1", first).await.unwrap());
-    assert!(reactor.skip("account-down2", second).await.unwrap());
+    assert!(reactor.skip("account-down3", first).await.unwrap());
+    assert!(reactor.skip("account-down4", second).await.unwrap());
     reactor.health().await.unwrap();
 }
 

@@ -1,0 +1,374 @@
+//! Calls the handler, and retries the events that fail.
+//!
+//! Each slot in use has a task, which takes the next due event as soon as its call returns. Each stream that
+//! has failed has a task for its next attempt, which needs no slot and holds no event while it waits.
+
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    sync::Arc,
+    task::Poll,
+    time::{Duration, SystemTime},
+};
+
+use backends::{Result, health};
+use tokio::{
+    sync::{Notify, oneshot},
+    task::coop::consume_budget,
+    time::{Instant, timeout},
+};
+
+use super::{
+    CommandIds,
+    handler::{Failure, NextAttempt},
+    schedule::{Change, SLOT_TIMEOUT},
+    term::{BACKOFF, Phase, State, Term},
+};
+use crate::{
+    Position, Recorded, batch::OwnedEvent, follower::AbortOnDrop, progress::ParkedUntil, stamp::marked_stamp,
+    telemetry,
+};
+
+/// The next attempt at the event that holds up a stream.
+pub(super) struct Retry {
+    attempt: Attempt,
+    pub(super) is_running: bool,
+    /// Cuts the delay short.
+    hurry: Arc<Notify>,
+    _task: AbortOnDrop,
+}
+
+/// An event, and the results of the earlier calls for it.
+#[derive(Clone, Copy, Default)]
+struct Attempt {
+    position: Position,
+    failures: u32,
+    failing_since: Option<Duration>,
+    postponements: u32,
+}
+
+impl Retry {
+    /// Returns whether the event counts against health.
+    pub(super) fn is_failing(&self, health: &health::Progress) -> bool {
+        self.attempt
+            .failing_since
+            .is_some_and(|since| !health.fails_alone(since))
+    }
+}
+
+impl Term {
+    /// Retries every stream that has failed, unless its handler has named a later time.
+    pub(super) fn start_round(self: &Arc<Self>, round: u64) {
+        self.update(|state| {
+            self.edit(state, move |progress| progress.begin_trial(round));
+            for (stream, parked) in state.schedule.stored.progress.clone().parked() {
+                let delay = parked.not_before().map(|time| time.saturating_sub(unix_time()));
+                self.ensure_retry(state, stream, delay);
+            }
+        });
+    }
+
+    /// Retries the event that holds up `stream` now. Returns `false` if there is none.
+    pub(super) fn retry_now(self: &Arc<Self>, stream: &str) -> bool {
+        let stream = Arc::<str>::from(stream);
+        self.update(|state| {
+            let edited = Arc::clone(&stream);
+            self.edit(state, move |progress| progress.begin_trial_of(&edited));
+            self.ensure_retry(state, &stream, None)
+        })
+    }
+
+    /// Lets `stream` continue after the event at `position`. Returns `None` if it does not wait there, and
+    /// otherwise a channel for the result of the write. The channel closes if the term stops first.
+    pub(super) fn skip(
+        self: &Arc<Self>,
+        stream: &str,
+        position: Position,
+    ) -> Option<oneshot::Receiver<Result<()>>> {
+        self.update(|state| {
+            let schedule = &mut state.schedule;
+            let is_held_up = match schedule.current(stream).cloned() {
+                Some(event) => event.position == position && schedule.remove(&event),
+                None => {
+                    let parked = schedule.stored.progress.parked().get(stream)?;
+                    parked.position() == position && !parked.is_catching_up()
+                }
+            };
+            if !is_held_up {
+                return None;
+            }
+
+            state.retries.remove(stream);
+            let edited = stream.to_owned();
+            self.edit(state, move |progress| {
+                progress.record_behind(&edited, position.next())
+            });
+            state.schedule.mark(Change::Result);
+
+            let (sender, receiver) = oneshot::channel();
+            state
+                .skip_results
+                .extend((state.phase != Phase::Stopped).then_some(sender));
+            state.unsaved_skips += 1;
+            Some(receiver)
+        })
+    }
+
+    pub(super) fn spawn_calls(self: &Arc<Self>, first: &OwnedEvent) -> AbortOnDrop {
+        AbortOnDrop(tokio::spawn(Arc::clone(self).run_calls(first.clone())).abort_handle())
+    }
+
+    /// Handles `event`, and then one due event after another.
+    async fn run_calls(self: Arc<Self>, mut event: OwnedEvent) {
+        // The lease may have expired since this task was spawned.
+        let is_valid = || self.context.lease.state().valid_term(Instant::now()) == Some(self.number);
+        self.changed.until(|| is_valid().then_some(())).await;
+
+        loop {
+            let attempt = Attempt {
+                position: event.position,
+                ..Attempt::default()
+            };
+            let recorded = event.get();
+            if let Err(failure) = self.call(&recorded, attempt).await {
+                return self.update(|state| {
+                    if state.schedule.remove(&event) {
+                        self.record_failure(state, &recorded.stream().into(), attempt, &failure);
+                    }
+                });
+            }
+
+            // A handler that never waits must not block other tasks.
+            consume_budget().await;
+            let Some(next) = self.finish(&event, recorded.stream()) else {
+                return;
+            };
+            event = next;
+        }
+    }
+
+    /// Records a success, and returns the next event for the same slot.
+    fn finish(&self, event: &OwnedEvent, stream: &str) -> Option<OwnedEvent> {
+        let now = Instant::now();
+        self.context
+            .health
+            .succeeded(now - self.context.started_at, stream);
+
+        let mut state = self.state.lock();
+        let is_first_result = state.schedule.change != Change::Result;
+        let may_continue = self.may_start(&state, now);
+        let next = state.schedule.finish(event, now, may_continue);
+        drop(state);
+
+        // Waking the loops of the term for every event would cost more than a fast handler does.
+        if is_first_result || next.is_none() {
+            self.changed.notify();
+        }
+        next
+    }
+
+    /// Parks the stream, or schedules another attempt.
+    fn record_failure(
+        self: &Arc<Self>,
+        state: &mut State,
+        stream: &Arc<str>,
+        mut attempt: Attempt,
+        failure: &Failure,
+    ) {
+        let (position, reason) = (attempt.position, &*failure.reason);
+        let is_repeated = attempt.failures > 0 && failure.next_attempt == NextAttempt::AfterBackoff;
+        let change = if is_repeated {
+            Change::Minor
+        } else {
+            Change::Result
+        };
+        state.schedule.mark(change);
+
+        let progress = &mut state.schedule.stored.progress;
+        let delay = match failure.next_attempt {
+            NextAttempt::OnRequest => {
+                return progress.record_failure(stream, position, reason, ParkedUntil::Replay);
+            }
+            NextAttempt::AfterBackoff => {
+                let now = self.context.started_at.elapsed();
+                let since = *attempt.failing_since.get_or_insert(now);
+                let cause = format!("{stream} fails at {position}: {reason}");
+                self.context.health.failed(now, since, &**stream, cause);
+
+                attempt.failures = attempt.failures.saturating_add(1);
+                BACKOFF.after(attempt.failures - 1).pause()
+            }
+            NextAttempt::After(delay) | NextAttempt::NotBefore(delay) => {
+                attempt.postponements = attempt.postponements.saturating_add(1);
+                // Without any delay, a handler that always postpones would keep a CPU busy.
+                delay.max(Duration::from_millis(1))
+            }
+        };
+
+        let not_before = match failure.next_attempt {
+            NextAttempt::NotBefore(delay) => unix_time().saturating_add(delay),
+            _ => Duration::ZERO,
+        };
+        progress.record_retry(stream, position, reason, not_before, attempt.postponements);
+        self.spawn_retry(state, stream, attempt, delay);
+    }
+
+    /// Makes sure that a stream that has failed is retried after `delay`, or immediately. Returns whether the
+    /// stream has any unhandled event.
+    fn ensure_retry(self: &Arc<Self>, state: &mut State, stream: &Arc<str>, delay: Option<Duration>) -> bool {
+        let is_running = state.schedule.current(stream).is_some();
+        let Some(parked) = state.schedule.stored.progress.parked().get(stream) else {
+            return is_running;
+        };
+
+        match state.retries.get(stream) {
+            Some(retry) if delay.is_none() => retry.hurry.notify_one(),
+            None if !is_running && !parked.is_catching_up() => {
+                let attempt = Attempt {
+                    position: parked.position(),
+                    postponements: parked.postponements(),
+                    ..Attempt::default()
+                };
+                self.spawn_retry(state, stream, attempt, delay.unwrap_or_default());
+            }
+            _ => {}
+        }
+        true
+    }
+
+    fn spawn_retry(
+        self: &Arc<Self>,
+        state: &mut State,
+        stream: &Arc<str>,
+        attempt: Attempt,
+        delay: Duration,
+    ) {
+        if state.phase != Phase::Running {
+            return;
+        }
+
+        let hurry = Arc::new(Notify::new());
+        let task =
+            tokio::spawn(Arc::clone(self).run_retry(Arc::clone(stream), attempt, delay, Arc::clone(&hurry)));
+        let retry = Retry {
+            attempt,
+            is_running: false,
+            hurry,
+            _task: AbortOnDrop(task.abort_handle()),
+        };
+        state.retries.insert(Arc::clone(stream), retry);
+    }
+
+    async fn run_retry(
+        self: Arc<Self>,
+        stream: Arc<str>,
+        attempt: Attempt,
+        delay: Duration,
+        hurry: Arc<Notify>,
+    ) {
+        if !delay.is_zero() {
+            let _ = timeout(delay, hurry.notified()).await;
+        }
+
+        // Like a slot, the permit is returned if the call takes long.
+        let permit = self.context.retries.acquire().await;
+        self.until(|state| self.may_start(state, Instant::now())).await;
+        let mut call = pin!(self.read_and_call(&stream, attempt));
+        let result = match timeout(SLOT_TIMEOUT, &mut call).await {
+            Ok(result) => result,
+            Err(_) => {
+                drop(permit);
+                call.await
+            }
+        };
+
+        self.update(|state| {
+            // An operator may have skipped the event in the meantime.
+            let retry = state.retries.get(&stream);
+            if retry.is_none_or(|retry| retry.attempt.position != attempt.position) {
+                return;
+            }
+
+            state.retries.remove(&stream);
+            match result {
+                Ok(next) => {
+                    state.schedule.stored.progress.record_behind(&stream, next);
+                    state.schedule.mark(Change::Result);
+                }
+                Err(failure) => self.record_failure(state, &stream, attempt, &failure),
+            }
+        });
+    }
+
+    /// Retries an event, and returns the position from which its stream continues.
+    async fn read_and_call(&self, stream: &str, attempt: Attempt) -> Result<Position, Failure> {
+        let Attempt { position, .. } = attempt;
+        let context = &*self.context;
+        let after = position.number.saturating_sub(1);
+        let read = context.feed.read_shard(position.shard, after, 1).await;
+        let batch = read.map_err(|error| {
+            telemetry::held_up(&context.settings.name, &error);
+            Failure::new(error, NextAttempt::AfterBackoff)
+        })?;
+
+        let begin = |state: &mut State| {
+            let may_start = self.may_start(state, Instant::now());
+            state.retries.get_mut(stream).is_some_and(|retry| {
+                retry.is_running = may_start;
+                may_start
+            })
+        };
+        self.until(begin).await;
+
+        // A stored position is only a lower bound, so it may hold an event of another stream.
+        let Some(event) = batch.get(0).filter(|event| event.stream() == stream) else {
+            return Ok(position);
+        };
+        self.call(&event, attempt).await?;
+        context.health.succeeded(context.started_at.elapsed(), stream);
+        Ok(position.next())
+    }
+
+    /// Calls the handler once. A panic is a permanent failure, and so is one postponement too many.
+    async fn call(&self, event: &Recorded<'_>, attempt: Attempt) -> Result<(), Failure> {
+        let (settings, position) = (&self.context.settings, attempt.position);
+        let ids = CommandIds {
+            source: &settings.name,
+            position,
+            stamp: marked_stamp(event).filter(|_| position.number > self.inherited.at(position.shard)),
+        };
+
+        let call = self.context.handler.call(event, ids);
+        let mut call = pin!(telemetry::in_react_span(&settings.name, event, call));
+        let panicked = || Poll::Ready(Err(Failure::new("the reaction panicked", NextAttempt::OnRequest)));
+        let guarded = poll_fn(|cx| {
+            catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx))).unwrap_or_else(|_| panicked())
+        });
+        let Err(mut failure) = guarded.await else {
+            return Ok(());
+        };
+
+        if let NextAttempt::After(_) | NextAttempt::NotBefore(_) = failure.next_attempt
+            && let Some(max) = settings.max_postponements
+            && attempt.postponements >= max
+        {
+            let count = attempt.postponements;
+            let reason = format!("given up after {count} postponements: {}", failure.reason);
+            failure = Failure::new(reason, NextAttempt::OnRequest);
+        }
+
+        let count = attempt.failures.saturating_add(1);
+        if failure.next_attempt == NextAttempt::OnRequest {
+            telemetry::parked(&settings.name, event, count, &failure.reason);
+        } else {
+            telemetry::failed(&settings.name, event, count, &failure.reason);
+        }
+        Err(failure)
+    }
+}
+
+/// The time since 1970. A delay has to outlast the process, which the clock of the runtime does not.
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

@@ -1,0 +1,266 @@
+//! Decides who holds the lease, without I/O and without a clock.
+//!
+//! The *owner* rewrites the register at intervals. Another instance takes over if the register is free, or
+//! has not changed for the duration stored in it. No clocks are compared: the owner counts from before it sent
+//! a write, and the others from after they read it, so the owner always stops first.
+//!
+//! The owner also stores a *claim*: the revision that the progress will have when its work is finished. A new
+//! instance that finds the progress at that revision takes over without waiting. That is safe because the
+//! owner has to store a new claim before it starts more work, and that write then fails.
+
+use std::{sync::Arc, time::Duration};
+
+use backends::lease::usable_until;
+use tokio::time::Instant;
+
+use crate::{Register, parts::take};
+
+/// The claim of an owner whose work has no known end.
+pub(crate) const ALL_REVISIONS: u64 = u64::MAX;
+
+const FORMAT: u8 = 1;
+/// The longest lease that an owner asks for because the store is slow.
+const MAX_STRETCHED: Duration = Duration::from_secs(60);
+
+/// What one instance knows about the lease.
+#[derive(Default)]
+pub(crate) struct LeaseState {
+    pub(crate) role: Role,
+    /// Whether a write of the current claim has succeeded.
+    pub(super) is_claim_stored: bool,
+    /// Why the last request failed, if it did.
+    pub(super) error: Option<Arc<str>>,
+    /// What this instance writes, with the configured duration.
+    own: Record,
+    /// How often this instance has become the owner.
+    terms: u64,
+    /// The revision that the last successful write returned, and how long that write took.
+    written_revision: u64,
+    write_time: Duration,
+    /// The lease of another instance, and when it was first read.
+    observed: Option<(Register, Instant)>,
+    /// The revision of the progress at startup. It is used only once, because a restore can set it back.
+    progress_revision: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Not the owner, and not sure that there is one.
+    #[default]
+    Candidate,
+    /// Another instance was seen to renew the lease.
+    Standby,
+    /// The owner may start calls until this time. A *term* lasts until another role interrupts it.
+    Owner { term: u64, until: Instant },
+}
+
+/// What to do after a read.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    WriteOver { revision: u64 },
+    ReadAgain { within: Duration },
+}
+
+/// The value of the register, unless it is empty and therefore free: [`FORMAT`], the id (16 bytes), the
+/// duration in milliseconds (4) and the claim (8), little-endian. Version 0.1.2 does not know the claim.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Record {
+    pub(super) id: u128,
+    pub(super) duration: Duration,
+    pub(super) claim: u64,
+}
+
+impl LeaseState {
+    pub(super) fn new(own: Record, progress_revision: u64) -> Self {
+        Self {
+            own,
+            progress_revision: Some(progress_revision),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the current term if this instance is the owner, even if a renewal is overdue.
+    pub(crate) const fn term(&self) -> Option<u64> {
+        match self.role {
+            Role::Owner { term, .. } => Some(term),
+            Role::Candidate | Role::Standby => None,
+        }
+    }
+
+    /// Returns the current term if no other instance can be the owner at `now`.
+    pub(crate) fn valid_term(&self, now: Instant) -> Option<u64> {
+        match self.role {
+            Role::Owner { term, until } if now < until => Some(term),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the claim has changed, and therefore has to be written.
+    pub(super) const fn set_claim(&mut self, claim: u64) -> bool {
+        let has_changed = self.own.claim != claim;
+        self.own.claim = claim;
+        self.is_claim_stored &= !has_changed;
+        has_changed
+    }
+
+    /// Returns the record to write. The lease is longer on a slow store, or it would expire before each
+    /// renewal is confirmed.
+    pub(super) fn next_record(&self) -> Record {
+        let duration = self.own.duration.max((self.write_time * 6).min(MAX_STRETCHED));
+        Record { duration, ..self.own }
+    }
+
+    /// Records a successful write, and returns the delay before the renewal.
+    pub(super) fn on_write(
+        &mut self,
+        record: Record,
+        revision: u64,
+        sent_at: Instant,
+        now: Instant,
+    ) -> Duration {
+        self.terms += u64::from(self.term().is_none());
+        self.role = Role::Owner {
+            term: self.terms,
+            until: usable_until(sent_at, record.duration),
+        };
+
+        // The claim may have changed while the write was in flight.
+        self.is_claim_stored = record.claim == self.own.claim;
+        self.written_revision = revision;
+        self.write_time = now - sent_at;
+        self.observed = None;
+        self.progress_revision = None;
+        (record.duration / 3).saturating_sub(self.write_time)
+    }
+
+    /// Decides whether to take the lease, given the content of the register.
+    pub(super) fn on_read(&mut self, found: Option<Register>, now: Instant) -> Decision {
+        let revision = found.as_ref().map_or(0, |found| found.revision);
+        let Some(found) = found.filter(|found| !found.value.is_empty()) else {
+            self.role = Role::Candidate;
+            return Decision::WriteOver { revision };
+        };
+
+        let record = Record::decode(&found.value);
+        if record.is_some_and(|record| record.id == self.own.id) {
+            // A restore has set the register back, and the progress with it. A new term reloads the progress.
+            if revision < self.written_revision {
+                self.role = Role::Candidate;
+            }
+            return Decision::WriteOver { revision };
+        }
+
+        let is_idle = |(record, progress): (Record, u64)| record.claim <= progress;
+        if record.zip(self.progress_revision).is_some_and(is_idle) {
+            return Decision::WriteOver { revision };
+        }
+        self.progress_revision = None;
+
+        let duration = record.unwrap_or(self.own).duration;
+        match duration.saturating_sub(now - self.observe(found, now)) {
+            Duration::ZERO => Decision::WriteOver { revision },
+            within => Decision::ReadAgain { within },
+        }
+    }
+
+    /// Notes the lease of another instance, and returns the time since which it has not changed.
+    fn observe(&mut self, found: Register, now: Instant) -> Instant {
+        if let Some((observed, since)) = &self.observed
+            && *observed == found
+        {
+            return *since;
+        }
+
+        // Only a write that happens while this instance is watching shows that the owner is alive.
+        let is_alive = self.observed.is_some() || self.term().is_some();
+        self.role = if is_alive { Role::Standby } else { Role::Candidate };
+        self.observed = Some((found, now));
+        now
+    }
+}
+
+impl Record {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let millis = u32::try_from(self.duration.as_millis()).unwrap_or(u32::MAX);
+        let mut value = vec![FORMAT];
+        value.extend(self.id.to_le_bytes());
+        value.extend(millis.to_le_bytes());
+        value.extend(self.claim.to_le_bytes());
+        value
+    }
+
+    /// Returns `None` for another format.
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let mut value = value.strip_prefix(&[FORMAT])?;
+        Some(Self {
+            id: take(&mut value).map(u128::from_le_bytes)?,
+            duration: Duration::from_millis(take(&mut value).map(u32::from_le_bytes)?.into()),
+            claim: take(&mut value).map_or(ALL_REVISIONS, u64::from_le_bytes),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Decision::{ReadAgain, WriteOver},
+        *,
+    };
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The lease of instance `id` lasts `10 * id` seconds.
+    fn record(id: u32, claim: u64) -> Record {
+        Record {
+            id: id.into(),
+            duration: 10 * id * SECOND,
+            claim,
+        }
+    }
+
+    fn stored(revision: u64, record: Record) -> Option<Register> {
+        let value = record.encode().into();
+        Some(Register { revision, value })
+    }
+
+    #[test]
+    fn another_lease_is_taken_after_its_own_duration_without_a_renewal() {
+        let (mut state, start) = (LeaseState::new(record(1, 0), 0), Instant::now());
+        let mut read = |revision, seconds: u32| {
+            let decision = state.on_read(stored(revision, record(2, 1)), start + seconds * SECOND);
+            (decision, state.role)
+        };
+
+        assert_eq!(read(1, 0), (ReadAgain { within: 20 * SECOND }, Role::Candidate));
+        assert_eq!(read(2, 15), (ReadAgain { within: 20 * SECOND }, Role::Standby));
+        assert_eq!(read(2, 34), (ReadAgain { within: SECOND }, Role::Standby));
+        assert_eq!(read(2, 35), (WriteOver { revision: 2 }, Role::Standby));
+    }
+
+    #[test]
+    fn a_finished_claim_counts_only_at_startup() {
+        let (mut state, now) = (LeaseState::new(record(1, 0), 5), Instant::now());
+        let mut takes_over =
+            |claim| state.on_read(stored(1, record(2, claim)), now) == WriteOver { revision: 1 };
+        assert_eq!([5, 6, 5].map(&mut takes_over), [true, false, false]);
+    }
+
+    #[test]
+    fn a_lease_counts_from_the_request_and_a_restore_ends_its_term() {
+        let (mut state, start) = (LeaseState::new(record(1, 0), 0), Instant::now());
+        state.on_write(record(1, 0), 5, start, start + 2 * SECOND);
+        assert_eq!(state.valid_term(start + 8 * SECOND), Some(1));
+        assert_eq!(state.valid_term(start + 9 * SECOND), None);
+        assert_eq!(state.next_record().duration, 12 * SECOND);
+
+        // The first revision is from a renewal whose response was lost, and the second from a backup.
+        for (revision, term) in [(6, 1), (4, 2)] {
+            assert_eq!(
+                state.on_read(stored(revision, record(1, 0)), start),
+                WriteOver { revision }
+            );
+            state.on_write(record(1, 0), revision + 1, start, start);
+            assert_eq!(state.term(), Some(term));
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Saves the progress while calls keep running, and shows it to callers once it is stored.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use backends::{Backoff, Error, ErrorKind};
+use tokio::time::timeout;
+
+use super::{
+    lease::ALL_REVISIONS,
+    schedule::Change,
+    term::{BACKOFF, Phase, State, Term},
+};
+use crate::progress::Progress;
+
+/// While calls are running, results are collected for this long, so that one write stores many.
+const SAVE_DELAY: Duration = Duration::from_millis(10);
+/// A call without a result is stored, and so listed as waiting, after this time.
+const SLOW_CALL: Duration = Duration::from_secs(1);
+
+impl Term {
+    /// Saves every change. Returns when the reactor is drained, or has to reload its progress.
+    pub(super) async fn save_changes(self: &Arc<Self>) -> Option<()> {
+        let mut revision = self.state.lock().schedule.stored.revision;
+        loop {
+            self.wait_for_change().await;
+
+            let (needs_claim, is_last) = {
+                let state = self.state.lock();
+                (state.needs_claim(), state.phase >= Phase::Drained)
+            };
+            if needs_claim {
+                self.claim(revision).await?;
+            } else {
+                revision = self.save(revision).await?;
+            }
+
+            if is_last {
+                return Some(());
+            }
+        }
+    }
+
+    async fn wait_for_change(&self) {
+        let is_urgent = |state: &State| state.needs_claim() || state.phase >= Phase::Drained;
+        self.until(|state| is_urgent(state) || state.schedule.change != Change::None)
+            .await;
+
+        let has_result = self.until(|state| is_urgent(state) || state.schedule.change != Change::Start);
+        let _ = timeout(SLOW_CALL, has_result).await;
+        let is_idle = self.until(|state| is_urgent(state) || !state.schedule.is_busy());
+        let _ = timeout(SAVE_DELAY, is_idle).await;
+    }
+
+    /// Keeps new instances away until the write that follows `revision`, and then lets calls start.
+    async fn claim(self: &Arc<Self>, revision: u64) -> Option<()> {
+        let mut backoff = BACKOFF;
+        while let Err(error) = self.context.claim(self.number, revision + 1).await {
+            self.back_off(&error, &mut backoff).await?;
+        }
+
+        self.context.writes.accepted();
+        self.update(|state| (state.is_claimed, state.is_save_failing) = (true, false));
+        Some(())
+    }
+
+    /// Writes a snapshot over `revision` if it is worth a write, and returns the new revision.
+    async fn save(self: &Arc<Self>, revision: u64) -> Option<u64> {
+        let context = &*self.context;
+        let (mut stored, claim, skips, mut skip_results) = self.update(|state| {
+            if !state
+                .retries
+                .values()
+                .any(|retry| retry.is_failing(&context.health))
+            {
+                context.health.settled();
+            }
+
+            // A write without any work left ends the claim, so further work needs a new one.
+            let is_finished = !state.has_work();
+            let needs_write = state.schedule.change >= Change::Start;
+            state.is_claimed &= !(needs_write && is_finished && context.settings.claims_only_for_work);
+            let claim = needs_write.then_some(if is_finished { revision + 1 } else { ALL_REVISIONS });
+
+            state.edits.clear();
+            let skip_results = mem::take(&mut state.skip_results);
+            (
+                state.schedule.snapshot(),
+                claim,
+                state.unsaved_skips,
+                skip_results,
+            )
+        });
+
+        // The snapshot is retried unchanged, because that is how a write with a lost response is recognized.
+        stored.revision = revision;
+        let mut backoff = BACKOFF;
+        while let Some(claim) = claim
+            && let Err(error) = context.write(self.number, claim, &mut stored).await
+        {
+            skip_results.append(&mut self.state.lock().skip_results);
+            for result in skip_results.drain(..) {
+                let _ = result.send(Err(error.clone_without_source()));
+            }
+            self.back_off(&error, &mut backoff).await?;
+        }
+
+        self.publish(stored.progress, skips);
+        for result in skip_results {
+            let _ = result.send(Ok(()));
+        }
+        Some(stored.revision)
+    }
+
+    /// Waits before a failed request is retried. Returns `None` if the term has to stop instead.
+    async fn back_off(self: &Arc<Self>, error: &Error, backoff: &mut Backoff) -> Option<()> {
+        self.context.hold_up(&self.context.writes, error);
+        let phase = self.update(|state| {
+            state.is_save_failing = true;
+            state.phase
+        });
+        if phase >= Phase::Drained || matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Closed) {
+            return None;
+        }
+
+        let _ = timeout(backoff.pause(), self.until(|state| state.phase >= Phase::Drained)).await;
+        Some(())
+    }
+
+    /// Shows a snapshot to callers, with what operators have changed since it was taken.
+    fn publish(self: &Arc<Self>, mut progress: Progress, saved_skips: usize) {
+        self.update(|state| {
+            state.is_save_failing = false;
+            state.unsaved_skips -= saved_skips;
+            if state.phase != Phase::Stopped {
+                state.edits.iter().for_each(|edit| edit(&mut progress));
+                *self.context.published.lock() = progress;
+            }
+        });
+        self.context.signals.notify();
+    }
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.schedule.has_work() || !self.retries.is_empty()
+    }
+
+    fn needs_claim(&self) -> bool {
+        !self.is_claimed && self.phase == Phase::Running && self.has_work()
+    }
+}

@@ -1,0 +1,195 @@
+//! The order of claims, calls and writes of the progress. Each test holds writes back to force an interleaving.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use cqrs::{
+    Checkpoint, CheckpointStore, CommandIds, Error, ErrorKind, EventHandler, HandlerResult, Memory, Reaction,
+    Reactor, Recorded, Register, Result,
+};
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, time::sleep};
+
+use crate::{
+    bank::SOON,
+    link::{Link, MINUTE, SECOND},
+};
+
+/// Registers whose writes need a permit while they are held.
+#[derive(Clone, Debug, Default)]
+struct Registers {
+    store: Memory,
+    lease: Hold,
+    progress: Hold,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Hold(Arc<Mutex<Option<Arc<Semaphore>>>>);
+
+impl Hold {
+    fn begin(&self) -> Arc<Semaphore> {
+        Arc::clone(self.0.lock().insert(Arc::new(Semaphore::new(0))))
+    }
+}
+
+impl CheckpointStore for Registers {
+    async fn load(&self, name: &str) -> Result<Option<Register>> {
+        self.store.load(name).await
+    }
+
+    async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
+        let hold = if name.starts_with("reactor/") {
+            &self.progress
+        } else {
+            &self.lease
+        };
+        let permits = hold.0.lock().clone();
+        if let Some(permits) = permits
+            && let Ok(permit) = permits.acquire().await
+        {
+            permit.forget();
+        }
+        self.store.save(name, revision, value).await
+    }
+}
+
+/// Records the account of each call. The account `gone` is parked, `down` is retried, and `long` takes 4 s.
+#[derive(Clone, Default)]
+struct Calls(Arc<Mutex<Vec<String>>>);
+
+impl Reaction for Calls {
+    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+        self.0.lock().push(event.key().to_owned());
+        match event.key() {
+            "gone" => return Err(Error::permanent("no such customer")),
+            "down" => return Err(Error::transient("connection refused")),
+            "long" => sleep(4 * SECOND).await,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl EventHandler for Calls {
+    async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
+        Ok(self.react(event, ids).await?)
+    }
+}
+
+impl Calls {
+    /// Starts a reactor that claims the lease only while it has work.
+    async fn start_claiming(
+        &self,
+        link: &Link,
+        registers: &(impl CheckpointStore + Clone + 'static),
+    ) -> Reactor {
+        Reactor::start("mails", link, registers, self.clone())
+            .await
+            .unwrap()
+    }
+
+    async fn start(&self, link: &Link, registers: &(impl CheckpointStore + Clone + 'static)) -> Reactor {
+        Reactor::builder("mails")
+            .start(link, registers, self.clone())
+            .await
+            .unwrap()
+    }
+
+    /// Lets all tasks run, and returns the calls since the last time.
+    async fn take(&self) -> Vec<String> {
+        sleep(SECOND / 10).await;
+        self.0.lock().drain(..).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_that_was_sent_before_a_claim_does_not_store_it() {
+    let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
+    let _reactor = calls.start_claiming(&link, &registers).await;
+
+    let lease_writes = registers.lease.begin();
+    sleep(SECOND + SECOND / 10).await;
+    link.deposit("ann").await;
+    assert!(calls.take().await.is_empty());
+
+    lease_writes.add_permits(1);
+    assert!(calls.take().await.is_empty());
+    lease_writes.add_permits(1);
+    assert_eq!(calls.take().await, ["ann"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restore_a_reactor_resumes_after_the_last_events_that_survived() {
+    let (link, progress, calls) = (Link::default(), Memory::new(), Calls::default());
+    let backup = Link::default();
+    *link.store.lock() = Memory::with_shards(1);
+    *backup.store.lock() = Memory::with_shards(1);
+
+    let mut survived = Checkpoint::default();
+    for key in ["old", "gone", "old"] {
+        link.deposit(key).await;
+        survived.advance(backup.deposit(key).await);
+    }
+    let reactor = calls.start(&link, &progress).await;
+    let lost = link.deposit_stamped("lost").await;
+    link.deposit_stamped("down").await;
+    reactor.wait(lost, SOON).await.unwrap();
+    assert!(!reactor.resume_after(&Checkpoint::default()).await.unwrap());
+
+    *link.store.lock() = backup.store();
+    link.deposit_stamped("new").await;
+    let last = link.deposit_stamped("down").await;
+    sleep(MINUTE).await;
+    assert_eq!(reactor.health().await.unwrap_err().kind(), ErrorKind::Corrupt);
+
+    // Nothing is retried either, because the position of the failed event now holds another one.
+    calls.take().await;
+    sleep(MINUTE).await;
+    assert!(calls.take().await.is_empty());
+
+    assert!(reactor.resume_after(&survived).await.unwrap());
+    assert!(!reactor.resume_after(&survived).await.unwrap());
+    reactor.wait(lost, SOON).await.unwrap();
+
+    let mut handled = calls.take().await;
+    handled.retain(|key| key != "down" && key != "gone");
+    assert_eq!(handled, ["new"]);
+    assert_eq!(reactor.parked()[0].0, "account-gone");
+    assert_eq!(reactor.waiting()[0].1.position(), last);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_is_not_hidden_by_an_older_write_that_is_in_flight() {
+    let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
+    let reactor = calls.start(&link, &registers).await;
+    let gone = link.deposit("gone").await;
+    reactor.wait(gone, SOON).await.unwrap_err();
+
+    let progress_writes = registers.progress.begin();
+    link.deposit("ann").await;
+    assert_eq!(calls.take().await, ["gone", "ann"]);
+    assert!(reactor.retry("account-gone").await.unwrap());
+
+    // The first write has the result of the first attempt, and the second that of the retry.
+    for result in [ErrorKind::Timeout, ErrorKind::Corrupt] {
+        progress_writes.add_permits(1);
+        sleep(SECOND / 10).await;
+        assert_eq!(reactor.wait(gone, SECOND).await.unwrap_err().kind(), result);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_further_events_are_read_while_the_progress_cannot_be_stored() {
+    let (link, calls) = (Link::default(), Calls::default());
+    let _reactor = calls.start(&link, &link).await;
+    link.lacks_standby.store(true, Ordering::Relaxed);
+
+    link.deposit("ann").await;
+    assert_eq!(calls.take().await, ["ann"]);
+    link.deposit("bob").await;
+    sleep(MINUTE).await;
+    assert!(calls.take().await.is_empty());
+
+    link.lacks_standby.store(false, Ordering::Relaxed);
+    sleep(MINUTE).await;
+    assert_eq!(calls.take().await, ["bob"]);
+}

@@ -1,0 +1,257 @@
+//! A free slot takes the next due event, within the bounds of the concurrency and of memory.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use cqrs::{
+    Checkpoint, CommandIds, EventHandler, EventStore, HandlerError, HandlerResult, Memory, NewEvents,
+    Position, Reactor, Recorded, StreamId,
+};
+use parking_lot::Mutex;
+use testkit::SplitMix64;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    bank::{Happened, SOON},
+    link::{Link, MINUTE, SECOND},
+};
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const HANGS: u64 = u64::MAX;
+/// A call that fails during the first minute.
+const IS_DOWN: u64 = 101;
+
+/// Takes as many milliseconds as the amount of the event says.
+#[derive(Clone)]
+struct Service {
+    started_at: Instant,
+    calls: Arc<Mutex<Calls>>,
+}
+
+#[derive(Default)]
+struct Calls {
+    /// For each stream, the version and the start time of each call that did not fail.
+    starts: HashMap<String, Vec<(u64, Instant)>>,
+    running: usize,
+    max_running: usize,
+}
+
+impl EventHandler for Service {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
+        let (Happened::Deposited(millis) | Happened::Withdrawn(millis)) = event.decode()?;
+        if millis == IS_DOWN && self.started_at.elapsed() < MINUTE {
+            return Err(HandlerError::transient("down"));
+        }
+
+        {
+            let calls = &mut *self.calls.lock();
+            let starts = calls.starts.entry(event.key().to_owned()).or_default();
+            starts.push((event.version(), Instant::now()));
+            calls.running += 1;
+            calls.max_running = calls.max_running.max(calls.running);
+        }
+        if millis > 0 {
+            sleep(Duration::from_millis(millis)).await;
+        }
+        self.calls.lock().running -= 1;
+        Ok(())
+    }
+}
+
+impl Service {
+    fn new() -> Self {
+        Self {
+            started_at: Instant::now(),
+            calls: Arc::default(),
+        }
+    }
+
+    async fn start(&self, link: &Link, concurrency: usize) -> Reactor {
+        let builder = Reactor::builder("calls").concurrency(concurrency);
+        builder.start(link, link, self.clone()).await.unwrap()
+    }
+
+    fn first_call(&self, key: &str) -> Instant {
+        self.calls.lock().starts[key][0].1
+    }
+
+    fn assert_handled_once(&self, key: &str, events: u64) {
+        let starts = &self.calls.lock().starts[key];
+        assert!(starts.iter().map(|start| start.0).eq(1..=events), "{key}");
+    }
+}
+
+/// Starts a stream with `count` events.
+async fn append(link: &Link, key: &str, count: usize, millis: u64) -> Position {
+    let mut events = NewEvents::new();
+    events
+        .add(&vec![Happened::Deposited(millis); count], None)
+        .unwrap();
+    let stream = StreamId::new("account", key).unwrap();
+    link.store().append(&stream, 0, &events).await.unwrap().position
+}
+
+/// The mean is 100 ms, and one call in a hundred takes 2 s.
+fn long_tail(job: u64) -> u64 {
+    match job % 100 {
+        0 => 2_000,
+        1..10 => 300,
+        _ => 59,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_half_load_events_hardly_wait() {
+    let (link, service) = (Link::default(), Service::new());
+    link.is_slow.store(true, Ordering::Relaxed);
+    let _reactor = service.start(&link, 32).await;
+
+    // By Little's law, 32 slots can take 320 calls a second.
+    let mut random = SplitMix64(1);
+    let mut appended_at = Vec::new();
+    for job in 0..1_000 {
+        append(&link, &job.to_string(), 1, long_tail(job)).await;
+        appended_at.push(Instant::now());
+        sleep(Duration::from_millis(random.below(13))).await;
+    }
+
+    sleep(SECOND).await;
+    for (job, appended_at) in appended_at.into_iter().enumerate() {
+        let wait = service.first_call(&job.to_string()) - appended_at;
+        assert!(wait < 50 * MILLISECOND, "job {job} waited for {wait:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_keeps_all_slots_busy_while_writes_are_slow() {
+    let (link, service) = (Link::default(), Service::new());
+    for job in 0..6_000 {
+        append(&link, &job.to_string(), 1, long_tail(job)).await;
+    }
+    link.is_slow.store(true, Ordering::Relaxed);
+    let _reactor = service.start(&link, 32).await;
+
+    for _ in 0..100 {
+        sleep(150 * MILLISECOND).await;
+        assert!(service.calls.lock().running >= 31);
+    }
+    assert_eq!(service.calls.lock().max_running, 32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_instance_keeps_to_the_concurrency_after_a_deployment() {
+    let (link, service) = (Link::default(), Service::new());
+    let mut written = Checkpoint::default();
+    for job in 0..200 {
+        written.advance(append(&link, &job.to_string(), 3, 200).await);
+    }
+
+    // The streams that the first instance leaves unfinished are more than the second has slots.
+    let old = service.start(&link, 16).await;
+    sleep(SECOND + MILLISECOND).await;
+    old.close().await.unwrap();
+    assert_eq!((old.waiting().len(), old.status().trouble), (16, None));
+
+    service.calls.lock().max_running = 0;
+    service.start(&link, 4).await.wait(written, MINUTE).await.unwrap();
+    assert_eq!(service.calls.lock().max_running, 4);
+    (0..200).for_each(|job| service.assert_handled_once(&job.to_string(), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_with_more_events_than_fit_in_memory_delays_no_other() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    let busy = append(&link, "busy", 6_000, 10).await;
+    let other = append(&link, "other", 1, 10).await;
+
+    let reactor = service.start(&link, 2).await;
+    reactor.wait(other, SECOND / 2).await.unwrap();
+    reactor.wait(busy, 62 * SECOND).await.unwrap();
+    service.assert_handled_once("busy", 6_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_is_not_read_faster_than_it_is_handled() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    for job in 0..100 {
+        append(&link, &job.to_string(), 200, 1_000).await;
+    }
+
+    let _reactor = service.start(&link, 1).await;
+    sleep(10 * SECOND).await;
+    let read = link.events_read.load(Ordering::Relaxed);
+    assert!((1..7_000).contains(&read), "{read} of 20,000 events were read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_catch_up_share_the_slots_with_new_events() {
+    let (link, service) = (Link::default(), Service::new());
+    let reactor = service.start(&link, 2).await;
+    let mut written = Checkpoint::default();
+    for job in 0..8 {
+        written.advance(append(&link, &job.to_string(), 300, IS_DOWN).await);
+    }
+
+    sleep(MINUTE + 10 * SECOND).await;
+    reactor
+        .wait(append(&link, "new", 1, 0).await, SECOND / 2)
+        .await
+        .unwrap();
+
+    reactor.wait(written, 3 * MINUTE).await.unwrap();
+    (0..8).for_each(|job| service.assert_handled_once(&job.to_string(), 300));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ready_waits_for_quick_calls_and_lists_slow_ones() {
+    let (link, service) = (Link::default(), Service::new());
+    for (key, millis) in [("instant", 0), ("quick", 500), ("slow", 4_000)] {
+        append(&link, key, 1, millis).await;
+    }
+
+    let reactor = service.start(&link, 16).await;
+    reactor.ready(2 * SECOND).await.unwrap();
+    let waiting: Vec<_> = reactor.waiting().into_iter().map(|(stream, _)| stream).collect();
+    assert_eq!(waiting, ["account-slow"]);
+
+    // A call that is running has not failed.
+    assert_eq!(
+        (reactor.replay().await.unwrap(), reactor.status().trouble),
+        (0, None)
+    );
+    assert_eq!(service.calls.lock().running, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_fails_if_events_wait_and_no_call_returns() {
+    // With 17 events, all calls have started after 5 s. With 1,000, most events are still queued.
+    for (events, is_healthy) in [(1, true), (16, true), (17, false), (1_000, false)] {
+        let (link, service) = (Link::default(), Service::new());
+        for job in 0..events {
+            append(&link, &job.to_string(), 1, HANGS).await;
+        }
+
+        let reactor = service.start(&link, 16).await;
+        sleep(29 * SECOND).await;
+        reactor.health().await.unwrap();
+        sleep(2 * SECOND).await;
+        assert_eq!(reactor.health().await.is_ok(), events < 1_000);
+        sleep(MINUTE).await;
+        assert_eq!(reactor.health().await.is_ok(), is_healthy, "{events} events");
+
+        // The old calls are no outage once another one has succeeded.
+        reactor
+            .wait(append(&link, "new", 1, 0).await, 20 * SOON)
+            .await
+            .unwrap();
+        if events < 1_000 {
+            sleep(MINUTE).await;
+            reactor.health().await.unwrap();
+        }
+    }
+}
