@@ -73,6 +73,12 @@ groups:
         annotations:
           summary: "A record of {{ $labels.name }} has waited for {{ $labels.group }} for more than 15 minutes."
 
+      - alert: EventStreamWaits
+        expr: max by (job, reader) (patterns_cqrs_oldest_waiting_seconds) > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "An event has waited for {{ $labels.reader }} for more than 15 minutes. `waiting` shows why."
+
       - alert: EventReaderLags
         expr: max by (job, reader) (patterns_cqrs_lag) > 1000
         for: 15m

@@ -217,6 +217,7 @@ impl Aggregate for Account {
 const REJECTED: u64 = 0;
 const HANGS: u64 = 1;
 const HANDLED: u64 = 2;
+const SLOW: u64 = 3;
 
 struct Receipts;
 
@@ -225,6 +226,10 @@ impl EventHandler for Receipts {
         match event.decode()? {
             Event::Paid { cents: REJECTED } => Err(HandlerError::permanent("nothing was paid")),
             Event::Paid { cents: HANGS } => pending().await,
+            Event::Paid { cents: SLOW } => {
+                let _ = timeout(MINUTE, pending::<()>()).await;
+                Ok(())
+            }
             Event::Paid { .. } => Ok(()),
         }
     }
@@ -256,11 +261,19 @@ pub(super) async fn event_stream_parked(scrapes: &mut Scrapes) {
     scrapes.phase().await;
 }
 
+pub(super) async fn event_stream_waits(scrapes: &mut Scrapes) {
+    let store = cqrs::Memory::new();
+    let _reactor = receipts(scrapes, &store, &store).await;
+
+    pay(&store, HANGS, 1).await;
+    scrapes.phase().await;
+}
+
 pub(super) async fn event_reader_lags(scrapes: &mut Scrapes) {
     let store = cqrs::Memory::new();
     let _reactor = receipts(scrapes, &store, &store).await;
 
-    pay(&store, HANGS, 1_100).await;
+    pay(&store, SLOW, 1_100).await;
     scrapes.phase().await;
 }
 
