@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use self::deadline::Deadline;
 use crate::{
-    Algorithm, Capability, Decision, Limit, Memory, Request, Response, Store, limit::Usage,
-    rule::capped_micros, store::Remaining, telemetry,
+    Capability, Decision, Limit, Memory, Part, Request, Response, Store, limit::Usage, rule::capped_micros,
+    store::Remaining, telemetry,
 };
 
 mod deadline;
@@ -63,12 +63,8 @@ impl OnStoreError {
 /// A store that responds even while the store behind it does not.
 ///
 /// With [`OnStoreError::Local`], what this process has granted during an outage still counts here when the store
-/// is back, even if the store has lost its state. Other keys have their whole quota. Each part of a limit counts
-/// on its own:
-///
-/// - A fixed window, such as `1000/month`, loses only the tokens that were granted, until the window ends.
-/// - Under any other algorithm, there is no burst. A key that has used a third of its local share is refused a
-///   third of its quota, until the local tokens have flowed in again.
+/// is back, even if the store has lost its state. Each part of a limit holds back exactly the tokens that were
+/// granted, until they no longer count against the local share. Other keys have their whole quota.
 ///
 /// If the store does not [report each part](Store::ask_by_part), only the part with the smallest burst counts.
 ///
@@ -119,6 +115,26 @@ struct Attempt {
     deadline: Duration,
     /// Whether the store was already down.
     is_probe: bool,
+}
+
+/// The tokens that a key was granted locally under one part of its limit.
+struct Held {
+    part: Part,
+    used: Usage,
+}
+
+impl Held {
+    /// When to retry a request of this `cost`, for which the store is `missing` tokens.
+    fn retry_after(&self, missing: u64, cost: u32) -> Option<Duration> {
+        let quota = self.part.quota();
+        if self.part.algorithm().is_windowed() || self.used.tokens + u64::from(cost) > quota.burst() {
+            return self.used.falls_after;
+        }
+
+        // The bucket in the store refills faster than the local share.
+        let micros = (quota.period().as_micros() * u128::from(missing)).div_ceil(quota.tokens().into());
+        Some(Duration::from_micros(capped_micros(micros)))
+    }
 }
 
 /// Settings of a [`Fallback`].
@@ -281,7 +297,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
     /// The tokens that `key` must leave in the store for each part of `limit`, because of what it was granted
     /// during an outage. Empty if there are none.
-    fn tokens_to_hold_back(&self, key: &[u8], limit: &Limit) -> Result<Vec<Usage>> {
+    fn tokens_to_hold_back(&self, key: &[u8], limit: &Limit) -> Result<Vec<Held>> {
         // Only `Local` counts what it grants during an outage, so only then is there anything to correct.
         let OnStoreError::Local { fraction } = self.on_error else {
             return Ok(Vec::new());
@@ -294,20 +310,16 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         }
 
         let share = share(limit, fraction)?;
-        let mut held = self.local.inspect(key, &share, Limit::usage);
-        if held.iter().all(|used| used.tokens == 0) {
+        let usage = self.local.inspect(key, &share, Limit::usage);
+        if usage.iter().all(|used| used.tokens == 0) {
             return Ok(Vec::new());
         }
 
-        // Other processes have probably granted as much as this one, which would add up to a burst. In a fixed
-        // window, a wrong guess would cost the key its quota until the window ends, so only the fact counts.
-        for (used, (part, local)) in held.iter_mut().zip(limit.parts().zip(share.parts())) {
-            if part.algorithm() != Algorithm::FixedWindow {
-                let scaled = u128::from(used.tokens) * u128::from(part.quota().burst());
-                used.tokens = scaled.div_ceil(local.quota().burst().into()) as u64;
-            }
-        }
-        Ok(held)
+        let held = limit
+            .parts()
+            .zip(usage)
+            .map(|(part, used)| Held { part: *part, used });
+        Ok(held.collect())
     }
 
     /// Sends the request to the store. `None` if the store is down or too slow.
@@ -459,18 +471,21 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         &self,
         key: &[u8],
         limit: &Limit,
-        mut held: Vec<Usage>,
+        mut held: Vec<Held>,
         request: Request,
         response: Response,
         parts: &mut [Remaining],
     ) -> Response {
-        // A denial needs no correction.
+        // A denial stays a denial.
         let Decision::Allowed {
             delay,
             remaining,
             reset_after,
         } = response.decision
         else {
+            if parts.len() == held.len() {
+                subtract_held(parts, &held, 0);
+            }
             return response;
         };
 
@@ -490,20 +505,18 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         // One figure for all parts says nothing about the larger ones: a month would be compared with a second.
         if left.len() < held.len() {
-            let smallest = limit
-                .parts()
-                .zip(held)
-                .min_by_key(|(part, _)| part.quota().burst());
-            held = smallest.into_iter().map(|(_, held)| held).collect();
+            let smallest = held.into_iter().min_by_key(|held| held.part.quota().burst());
+            held = smallest.into_iter().collect();
         }
 
         // `excess` is the tokens that the store has granted out of those held back.
         let (mut excess, mut remaining, mut retry_after) = (0, remaining, None);
         for (left, held) in left.into_iter().zip(&held) {
-            remaining = remaining.min(left.saturating_sub(held.tokens));
-            if left < held.tokens {
-                excess = excess.max(u32::try_from(held.tokens - left).unwrap_or(u32::MAX));
-                retry_after = retry_after.max(held.falls_after);
+            remaining = remaining.min(left.saturating_sub(held.used.tokens));
+            if left < held.used.tokens {
+                let missing = held.used.tokens - left;
+                excess = excess.max(u32::try_from(missing).unwrap_or(u32::MAX));
+                retry_after = retry_after.max(held.retry_after(missing, request.cost()));
             }
         }
 
@@ -519,12 +532,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             let _ = self.refund(key, limit, refund, response.at).await;
         }
 
-        for (part, held) in parts.iter_mut().zip(&held) {
-            part.tokens = part
-                .tokens
-                .saturating_add(refund.into())
-                .saturating_sub(held.tokens);
-        }
+        subtract_held(parts, &held, refund);
 
         if !is_allowed {
             return Response::denied(retry_after.unwrap_or(FIRST_PAUSE), response.at);
@@ -623,6 +631,16 @@ fn share(limit: &Limit, fraction: f64) -> Result<Limit> {
     })
 }
 
+/// Reduces what remains of each part by the tokens that are held back, after `refunded` tokens went back.
+fn subtract_held(parts: &mut [Remaining], held: &[Held], refunded: u32) {
+    for (part, held) in parts.iter_mut().zip(held) {
+        part.tokens = part
+            .tokens
+            .saturating_add(refunded.into())
+            .saturating_sub(held.used.tokens);
+    }
+}
+
 /// Whether the error is caused by the store rather than the request.
 fn is_outage(error: &Error) -> bool {
     matches!(
@@ -639,7 +657,7 @@ fn burst(limit: &Limit) -> u64 {
 /// Microseconds after which tokens taken under `limit` no longer count: the time to refill a burst, and at
 /// least the two periods for which a sliding window counter remembers them.
 fn refill_micros(limit: &Limit) -> u64 {
-    let of_part = |part: &crate::Part| {
+    let of_part = |part: &Part| {
         let quota = part.quota();
         let period = quota.period().as_micros();
         (period * u128::from(quota.burst()) / u128::from(quota.tokens())).max(2 * period)

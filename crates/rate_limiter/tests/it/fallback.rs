@@ -115,8 +115,7 @@ async fn what_the_store_denies_costs_nothing_of_the_local_share() {
 
 #[tokio::test]
 async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
-    // Each of ten processes may have granted as much as this one.
-    for (during, after) in [(0, 100), (1, 90), (7, 30), (10, 0)] {
+    for (during, after) in [(0, 100), (2, 98), (10, 90)] {
         let clock = ManualClock::new();
         let limit: Limit = "100/day".parse().unwrap();
 

@@ -57,7 +57,7 @@ async fn a_month_loses_only_what_was_granted_during_the_outage() {
 }
 
 #[tokio::test]
-async fn a_rate_has_no_burst_after_an_outage() {
+async fn a_rate_loses_only_what_was_granted_during_the_outage() {
     for limit in ["100/day", "100/day sliding-window-log", "100/day and 5000/month"] {
         for stack in stacks_in_an_outage() {
             let (shape, limiter) = (stack.shape, stack.limiter(limit));
@@ -65,8 +65,8 @@ async fn a_rate_has_no_burst_after_an_outage() {
 
             stack.end_outage();
             assert_eq!(
-                stack.allowed(&limiter, None, 40).await,
-                30,
+                stack.allowed(&limiter, None, 110).await,
+                93,
                 "{limit} on {shape:?}"
             );
         }
@@ -98,13 +98,18 @@ async fn an_outage_counts_against_a_month_next_to_a_rate() {
 #[tokio::test]
 async fn a_denial_after_an_outage_waits_only_for_the_part_that_is_short() {
     for stack in stacks_in_an_outage() {
-        // The local shares of both parts are used up.
-        let (shape, limiter) = (stack.shape, stack.limiter("50/min and 50/month"));
+        let (shape, limiter) = (stack.shape, stack.limiter("50/min and 450/month"));
         assert_eq!(stack.allowed(&limiter, None, 9).await, 5, "{shape:?}");
 
         stack.end_outage();
-        assert_eq!(stack.denial(&limiter, None).await, Some(10), "{shape:?}");
-        stack.clock.advance(Duration::from_secs(10));
+        assert_eq!(stack.allowed(&limiter, None, 50).await, 45, "{shape:?}");
+
+        // The store refills a token in 1.2 s, and the local share only in 12 s.
+        assert_eq!(stack.denial(&limiter, None).await, Some(2), "{shape:?}");
+        let balance = limiter.remaining("ann").await.unwrap();
+        assert_eq!(balance.by_part, [0, 400], "{shape:?}");
+
+        stack.clock.advance(Duration::from_secs(2));
         assert_eq!(stack.denial(&limiter, None).await, None, "{shape:?}");
     }
 }
