@@ -119,6 +119,15 @@ pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }
 
+/// Clones share their leases.
+impl<S, C> Clone for Leased<S, C> {
+    fn clone(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+        }
+    }
+}
+
 struct Inner<S, C> {
     source: S,
     clock: C,
@@ -338,6 +347,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
             }
         }
 
+        self.shared.leases.check_open("acquire")?;
         let response = self.shared.source.ask_by_part(key, limit, request, parts).await?;
         self.shared.leases.count_direct(response.taken);
         Ok(response)
@@ -353,6 +363,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
                 leases.put_back(lease_key, now, cost, taken_at)
             })?;
         if !is_back_in_lease {
+            leases.check_open("refund")?;
             self.shared.source.refund(key, limit, cost, taken_at).await?;
             with_lease_key(key, limit, |lease_key| leases.end_denial(lease_key));
         }

@@ -354,3 +354,29 @@ impl<S: State> Shard<S> {
         context.slots.fill(context.shard, &rebuild_buffer);
     }
 }
+
+#[cfg(all(test, not(patterns_loom)))]
+mod tests {
+    use crate::{Limit, ManualClock, Memory};
+
+    #[test]
+    fn the_table_of_unpacked_states_is_rebuilt_only_to_double() {
+        let builder = Memory::builder().max_keys(1_000).clock(ManualClock::new());
+        let store: Memory<u64, Limit, _> = builder.build().unwrap();
+        let log: Limit = "1/h sliding-window-log".parse().unwrap();
+
+        // A rebuild allocates the new table before it frees the old one, so every entry moves.
+        let (mut last_address, mut first_hash, mut rebuilds) = (0, None, 0);
+        for key in 0..1_000 {
+            assert!(store.try_allow(&key, &log).unwrap());
+
+            let table = &store.shards[0].locked.lock().unpacked;
+            let hash = *first_hash.get_or_insert_with(|| table.iter().next().unwrap().0);
+            let entry = table.find(hash.get(), |(other, _)| *other == hash).unwrap();
+            let address = std::ptr::from_ref(entry).addr();
+            rebuilds += u32::from(address != last_address);
+            last_address = address;
+        }
+        assert!(rebuilds <= 10, "{rebuilds}");
+    }
+}

@@ -250,3 +250,17 @@ fn a_quota_changes_for_a_key_that_is_kept_in_a_word_and_back() {
     let stats = limiter.store().stats();
     assert_eq!((stats.keys, stats.evicted), (1_000, 1_000));
 }
+
+#[test]
+fn a_refund_frees_a_place_immediately() {
+    let (limiter, _clock) = limiter(1, "1/h");
+    let reservation = limiter.try_reserve(&0, 1).unwrap();
+    assert!(!limiter.try_allow(&1).unwrap());
+
+    // The state of this limit does not fit in a word, so its key cannot simply take over the free slot.
+    let log: Limit = "1/h sliding-window-log".parse().unwrap();
+    assert!(!limiter.store().try_allow(&1, &log).unwrap());
+
+    drop(reservation);
+    assert!(limiter.store().try_allow(&1, &log).unwrap());
+}

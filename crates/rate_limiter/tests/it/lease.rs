@@ -348,3 +348,52 @@ async fn a_reset_ends_the_denial_of_a_lease() {
     limiter.reset("k").await.unwrap();
     assert!(limiter.allow("k").await.unwrap() && !limiter.allow("k").await.unwrap());
 }
+
+/// A source that stays open when it is closed.
+#[derive(Debug)]
+struct AlwaysOpen(Source);
+
+impl Store for AlwaysOpen {
+    fn capability(&self) -> Capability {
+        Capability::new("always-open")
+    }
+
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        Store::ask(&self.0, key, limit, request).await
+    }
+
+    async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
+        Store::refund(&self.0, key, limit, cost, taken_at).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_closed_lease_rejects_calls_even_if_its_source_accepts_them() {
+    let (source, ..) = processes(|builder| builder);
+    let leased = Leased::builder().build(AlwaysOpen(Arc::clone(&source))).unwrap();
+    let limit = limit("10/s");
+    leased.close().await.unwrap();
+
+    // A cost of 5 is more than a batch, so it would go to the source directly.
+    let results = [
+        leased.ask(b"k", &limit, Request::Take(1)).await.map(drop),
+        leased.ask(b"k", &limit, Request::Take(5)).await.map(drop),
+        leased.refund(b"k", &limit, 1, 0).await,
+        leased.refund(b"k", &limit, 5, 0).await,
+        leased.reset_key(b"k", &limit).await,
+        leased.health().await,
+    ];
+    assert_eq!(
+        results.map(|result| result.unwrap_err().kind()),
+        [ErrorKind::Closed; 6]
+    );
+    assert_eq!((leased.stats().trips, left(&source, &limit).await), (0, 10));
+}
