@@ -57,7 +57,7 @@
 //! | costs more than the burst | 413 | | | `on_denied` |
 //! | no key | 403 | | | [`OnNoKey`] |
 //! | the store failed | from the service | | | [`OnStoreError`]: 503 |
-//! | costs nothing | from the service | | | |
+//! | costs nothing, with or without a key | from the service | | | |
 //!
 //! If the store fails, requests go ahead without a limit by default. The layer then logs a warning every 10
 //! seconds, and counts them in [`Counts::store_failed`] and in the metric
@@ -73,7 +73,8 @@
 //!   remaining tokens. `t` is the number of seconds in which that many tokens flow in, rounded up, or the rest
 //!   of the window if that is longer. A client that spreads `r` requests over `t` seconds is never denied, as
 //!   the draft wants the ratio capped. If a store does not [report its parts](Store::ask_by_part), each `r` is
-//!   that of the strictest one. A denial has one line, for the part that explains the waiting time best.
+//!   that of the strictest one. A denial has one line, for the part that denied it. If that is unknown, as with
+//!   [`SendFields::WhenRefused`] over a store, it has a line for each part, and names the whole limit.
 //! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
 //!   with or without `Retry-After`. A [`Refusal`](crate::Refusal) that a handler returns is 429 for such a
 //!   cost.

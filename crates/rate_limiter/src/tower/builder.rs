@@ -87,7 +87,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|inner| WithPlan { inner, plan })
     }
 
-    /// Sets the cost of a request, which is 1 by default. Requests of cost 0 go ahead without a decision.
+    /// Sets the cost of a request, which is 1 by default. Requests of cost 0 go ahead without a decision,
+    /// even if they have no key.
     pub fn cost<B, G>(self, cost: G) -> RateLimitBuilder<L, WithCost<F, G>, R>
     where
         G: Fn(&Request<B>) -> u32,

@@ -13,7 +13,7 @@ use super::fields::{escape, whole_seconds};
 pub enum Denial<'a> {
     /// The quota is used up.
     Denied {
-        /// The policy that was exceeded.
+        /// The policy that was exceeded, or the name of the whole limit if the store does not tell which part.
         policy: &'a str,
         /// The time until the request would be allowed. `Retry-After` contains it in whole seconds, rounded
         /// up.

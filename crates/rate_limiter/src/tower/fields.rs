@@ -4,7 +4,7 @@
 //! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5` says that 7 tokens remain for the next 5 seconds.
 //! The first field is prepared once; the second is written for each response.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, slice, time::Duration};
 
 use http::HeaderValue;
 
@@ -31,6 +31,8 @@ pub enum QuotaUnit {
 /// The policies of a limit, as prepared header values.
 #[derive(Clone, Debug)]
 pub(crate) struct Policies {
+    /// The name of the whole limit.
+    name: Box<str>,
     header: HeaderValue,
     policies: Box<[Policy]>,
 }
@@ -47,11 +49,11 @@ struct Policy {
     is_windowed: bool,
 }
 
-/// The `RateLimit` field after a denial, with the policy and the waiting time.
+/// The fields after a denial, with the policy and the waiting time.
 pub(super) struct Exceeded<'a> {
     pub(super) policy: &'a str,
     pub(super) seconds: u64,
-    pub(super) field: HeaderValue,
+    pub(super) fields: Fields,
 }
 
 impl Policies {
@@ -90,6 +92,7 @@ impl Policies {
         }
 
         Self {
+            name: name.into(),
             header: header_value(header.as_bytes()),
             policies: policies.into(),
         }
@@ -140,9 +143,14 @@ impl Policies {
         }
         items.sort_by_key(|&(_, tokens, seconds)| (tokens, Reverse(seconds)));
 
-        let mut lines = items
-            .iter()
-            .map(|&(policy, tokens, seconds)| policy.field(tokens, seconds));
+        self.with_lines(
+            items
+                .iter()
+                .map(|&(policy, tokens, seconds)| policy.field(tokens, seconds)),
+        )
+    }
+
+    fn with_lines(&self, mut lines: impl Iterator<Item = HeaderValue>) -> Fields {
         Fields {
             policy: Some(self.header()),
             limit: lines.next(),
@@ -150,38 +158,33 @@ impl Policies {
         }
     }
 
-    /// The field `RateLimit` after a denied request of this cost.
-    pub(super) fn denied(&self, cost: u32, retry_after: Duration) -> Exceeded<'_> {
-        let wait_micros = micros(retry_after);
-        let policy = self.denying_policy(cost, wait_micros);
+    /// The fields after a denied request of this cost. They name the policy that has denied it, or all policies
+    /// if `parts` does not tell.
+    pub(super) fn denied(&self, cost: u32, retry_after: Duration, parts: &[Remaining]) -> Exceeded<'_> {
         let seconds = whole_seconds(retry_after).max(1);
+        let (policy, named) = match self.denying_policy(cost, parts) {
+            Some(policy) => (&policy.name, slice::from_ref(policy)),
+            None => (&self.name, &*self.policies),
+        };
 
-        match policy {
-            Some(policy) => Exceeded {
-                policy: &policy.name,
-                seconds,
-                field: policy.field(0, seconds),
-            },
-            // Only for a limit without parts.
-            None => Exceeded {
-                policy: "",
-                seconds,
-                field: header_value(b""),
-            },
+        Exceeded {
+            policy,
+            seconds,
+            fields: self.with_lines(named.iter().map(|policy| policy.field(0, seconds))),
         }
     }
 
-    /// Guesses which policy has denied a request, because a store reports only the time to wait. It chooses
-    /// the one with the shortest maximum wait that is at least that long, or else the one with the longest.
-    fn denying_policy(&self, cost: u32, wait_micros: u64) -> Option<&Policy> {
-        let max_wait = |policy: &&Policy| policy.max_wait(cost);
-        let candidates = self
-            .policies
-            .iter()
-            .filter(|policy| max_wait(policy) >= wait_micros);
-        candidates
-            .min_by_key(max_wait)
-            .or_else(|| self.policies.iter().max_by_key(max_wait))
+    /// Of the policies that have too few tokens for `cost`, the one that recovers last.
+    fn denying_policy(&self, cost: u32, parts: &[Remaining]) -> Option<&Policy> {
+        if parts.len() != self.policies.len() {
+            return None;
+        }
+
+        let reported = self.policies.iter().zip(parts);
+        let short = reported.filter(|(_, part)| part.tokens < u64::from(cost));
+        short
+            .max_by_key(|(_, part)| part.reset_after)
+            .map(|(policy, _)| policy)
     }
 
     /// The name of the policy with this burst, or else of the first one.
@@ -202,10 +205,11 @@ impl Policy {
     #[inline]
     fn seconds_to_report(&self, remaining: u64, reset_micros: u64) -> u64 {
         let refill = self.refill_micros(remaining.max(1));
-        let micros = if self.is_windowed {
-            refill.max(reset_micros)
-        } else {
-            refill
+        let micros = match (self.is_windowed, remaining, reset_micros) {
+            (false, ..) => refill,
+            // There is nothing left to spread out, so the client can return as soon as the window resets.
+            (true, 0, 1..) => reset_micros,
+            (true, ..) => refill.max(reset_micros),
         };
 
         micros.div_ceil(1_000_000).min(MAX_INTEGER)
@@ -220,15 +224,6 @@ impl Policy {
                 let product = u128::from(tokens) * u128::from(self.period_micros);
                 u64::try_from(product.div_ceil(u128::from(self.tokens))).unwrap_or(u64::MAX)
             }
-        }
-    }
-
-    /// The maximum time in microseconds that a request of this cost may have to wait.
-    fn max_wait(&self, cost: u32) -> u64 {
-        if self.is_windowed {
-            self.period_micros
-        } else {
-            self.refill_micros(u64::from(cost))
         }
     }
 

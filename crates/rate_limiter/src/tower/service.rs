@@ -74,10 +74,11 @@ where
         let shared = &*self.shared;
         let Some(key) = shared.key_fn.key(&request) else {
             return match shared.on_no_key {
-                OnNoKey::Pass => self.call_now(request, Fields::default()),
-                OnNoKey::Refuse => {
+                // A request that costs nothing, such as a health check, needs no key.
+                OnNoKey::Refuse if shared.key_fn.cost(&request) > 0 => {
                     ResponseFuture::refused(shared.refuse_without_key(shared.key_fn.missing()))
                 }
+                OnNoKey::Refuse | OnNoKey::Pass => self.call_now(request, Fields::default()),
             };
         };
 
@@ -112,7 +113,9 @@ where
             });
         };
 
-        let parts = if policies.has_several() && shared.send_fields == SendFields::Always {
+        let parts = if policies.has_several()
+            && (shared.send_fields == SendFields::Always || matches!(decision, Ok(Decision::Denied { .. })))
+        {
             limiter.remaining_now(&key, plan.as_ref().map(Plan::limit))
         } else {
             Vec::new()
@@ -207,7 +210,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
                 };
                 Verdict::Pass { delay, fields }
             }
-            other => self.verdict_slow(tier, policies, cost, other),
+            other => self.verdict_slow(tier, policies, cost, other, parts),
         }
     }
 
@@ -227,6 +230,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         policies: &Policies,
         cost: u32,
         decision: Result<Decision>,
+        parts: &[Remaining],
     ) -> Verdict<ResBody>
     where
         R: OnDenied<ResBody>,
@@ -238,7 +242,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
                 fields: Fields::default(),
             },
             Ok(Decision::Denied { retry_after }) => {
-                Verdict::Refuse(self.too_many_requests(policies, cost, retry_after))
+                Verdict::Refuse(self.too_many_requests(policies, cost, retry_after, parts))
             }
             // The cost exceeds the burst, so waiting would not help.
             Ok(Decision::NeverFits { burst }) => {
@@ -288,17 +292,17 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         policies: &Policies,
         cost: u32,
         retry_after: Duration,
+        parts: &[Remaining],
     ) -> Response<ResBody>
     where
         R: OnDenied<ResBody>,
     {
-        let exceeded = policies.denied(cost, retry_after);
+        let exceeded = policies.denied(cost, retry_after, parts);
         let denial = Denial::Denied {
             policy: exceeded.policy,
             retry_after,
         };
-        let fields = Fields::with_limit(policies.header(), exceeded.field);
-        let mut response = self.refuse(&denial, fields);
+        let mut response = self.refuse(&denial, exceeded.fields);
 
         // `Retry-After` has the same seconds as the parameter `t` of `RateLimit`, unless `on_denied` has set
         // it.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http::Request;
 use proptest::prelude::*;
 use rate_limiter::{
-    Algorithm, Limit, Quota,
-    tower::{DRAFT, QuotaUnit, RateLimitLayer},
+    Algorithm, Limit, Quota, RateLimiter,
+    tower::{DRAFT, OverStore, QuotaUnit, RateLimitLayer, SendFields},
 };
 use tower_layer::Layer as _;
 
@@ -315,4 +315,45 @@ proptest! {
             clock.advance(Duration::from_micros(pause));
         }
     }
+}
+
+#[test]
+fn a_denial_names_the_part_that_denied_or_all_of_them() {
+    // The bucket denies for 30 s, which the window could do as well.
+    const LIMIT: &str = "60/min fixed-window and 1/90s";
+
+    let (in_memory, clock) = limiter::<String>(LIMIT.parse().unwrap());
+    let layer = RateLimitLayer::builder(in_memory, user).send_fields(SendFields::WhenRefused);
+    let mut known = layer.build().unwrap().layer(Mock::default());
+
+    let store = RateLimiter::keyed_with_clock(LIMIT, clock.clone())
+        .unwrap()
+        .into_shared();
+    let layer = RateLimitLayer::over_store(OverStore::from(store), user).send_fields(SendFields::WhenRefused);
+    let mut unknown = layer.build().unwrap().layer(Mock::default());
+
+    call(&mut known, request("alice"));
+    call(&mut unknown, request("alice"));
+    clock.advance(Duration::from_secs(60));
+
+    let response = call(&mut known, request("alice"));
+    assert_eq!(remaining(&response), r#""default-1/90s";r=0;t=30"#);
+    assert!(
+        response
+            .body()
+            .contains(r#""violated-policies":["default-1/90s"]"#)
+    );
+
+    let response = call(&mut unknown, request("alice"));
+    assert_eq!(
+        remaining(&response),
+        r#""default-60/min";r=0;t=30, "default-1/90s";r=0;t=30"#
+    );
+    assert!(response.body().contains(r#""violated-policies":["default"]"#));
+}
+
+#[test]
+fn the_last_token_of_a_window_tells_when_it_resets() {
+    let expected = [line(201, "\"default\";r=0;t=10", None)];
+    assert_eq!(fields("1/min fixed-window".parse().unwrap(), &[50_000]), expected);
 }

@@ -102,6 +102,20 @@ fn what_is_refused_never_reaches_the_service() {
 }
 
 #[test]
+fn a_request_that_costs_nothing_needs_no_key() {
+    let (limiter, _clock) = limiter::<String>(limit("1/h"));
+    let cost = |request: &Request<()>| u32::from(request.uri().path() != "/healthz");
+    let layer = RateLimitLayer::builder(limiter, user).cost(cost).build().unwrap();
+    let mut service = layer.layer(Mock::default());
+
+    for (path, status) in [("/healthz", 201), ("/", 403)] {
+        let request = Request::get(path).body(()).unwrap();
+        assert_eq!(call(&mut service, request).status(), status, "{path}");
+    }
+    assert_eq!(layer.counts().no_key, 1);
+}
+
+#[test]
 fn requests_without_a_key_may_pass() {
     let (limiter, _clock) = limiter::<String>(limit("1/h burst 1"));
     let layer = RateLimitLayer::builder(limiter, user)
