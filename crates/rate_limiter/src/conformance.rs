@@ -14,6 +14,7 @@ mod every;
 mod plans;
 mod releases;
 mod single;
+mod unnamed_plans;
 
 /// Advances the time that a store sees.
 pub trait Time: Send + Sync {
@@ -43,6 +44,7 @@ pub fn cases() -> Vec<Case> {
         .chain(single::cases())
         .chain(releases::cases())
         .chain(plans::cases())
+        .chain(unnamed_plans::cases())
         .collect()
 }
 

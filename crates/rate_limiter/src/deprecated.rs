@@ -1,4 +1,4 @@
-//! The names of release 0.1.0 that have been replaced.
+//! The names of earlier releases that have been replaced.
 
 use std::{borrow::Borrow, hash::Hash, time::Duration};
 
@@ -6,6 +6,8 @@ use clock::Clock;
 
 pub use crate::{BatchStore as AskMany, Request as Ask};
 use crate::{Limit, Memory, Quota, Request, Response, Result, Rule};
+
+pub(crate) mod plans;
 
 #[doc(hidden)]
 #[deprecated(since = "0.1.1", note = "use `Response`")]

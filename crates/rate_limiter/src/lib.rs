@@ -49,6 +49,7 @@ mod readme {}
 
 mod algorithm;
 pub mod backend;
+mod balance;
 mod bucket;
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -109,6 +110,7 @@ pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
 #[doc(hidden)]
 pub use backend::{BoxFuture, BucketState, LimitState, Rule, State};
+pub use balance::Balance;
 #[doc(hidden)]
 pub use connection::*;
 pub use decision::Decision;
@@ -118,16 +120,18 @@ pub use deprecated::{Answer, Ask, AskMany};
 pub use direct::Direct;
 pub use keyed::{KeyedLimiter, SharedLimiter};
 pub use limit::{Limit, Part};
-pub use limiter::RateLimiter;
+pub use limiter::{RateLimiter, Under};
 pub use memory::{Memory, MemoryBuilder, OnFull, Stats};
 pub use open::open;
 pub use plan::Plan;
 pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
+#[cfg(feature = "tokio")]
+pub use reservation::AsyncReservation;
 pub use reservation::{Refusal, Reservation};
 
 pub use store::Store;
 #[doc(hidden)]
 pub use store::{BatchStore, Capability, DynStore, Request, Response};
 #[cfg(feature = "wait")]
-pub use wait::KeyedWait;
+pub use wait::{KeyedWait, KeyedWaitUnder};

@@ -26,6 +26,7 @@ mod share;
 mod state;
 pub(crate) mod stored;
 mod text;
+mod unnamed_plan;
 
 #[cfg(feature = "fallback")]
 pub(crate) use share::Usage;
@@ -131,8 +132,12 @@ pub struct Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Plain,
-    Sized,
+    /// A quota of a plan. It uses the same slot as a plain part.
+    Counted,
+    /// Records what was taken under one quota of a bucket.
     Marker,
+    /// A quota of a plan from a deprecated constructor; see `limit/unnamed_plan.rs`.
+    Sized,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

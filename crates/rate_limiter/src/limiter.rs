@@ -19,12 +19,16 @@ use backends::{ErrorKind, Result, health::Refusal};
 use clock::{Clock, PreciseClock, Time, WallClock};
 
 use crate::{
-    BatchStore, Capability, Decision, Limit, Memory, Plan, Request, Response, Store,
+    Balance, BatchStore, Capability, Decision, Limit, Memory, Plan, Request, Response, SharedLimiter, Store,
     memory::BACKEND,
     plans,
     store::Remaining,
     telemetry::{self, Decisions},
 };
+
+mod under;
+
+pub use under::Under;
 
 /// Decides for each key whether a request may go ahead.
 ///
@@ -45,7 +49,7 @@ use crate::{
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A limiter can be cloned if its store can, as that of a [`SharedLimiter`](crate::SharedLimiter). Clones
+/// A limiter can be cloned if its store can, as that of a [`SharedLimiter`]. Clones
 /// share the store, their health, the queues of `wait`, and the count of shadow mode.
 #[derive(Clone, Debug)]
 pub struct RateLimiter<S = Memory> {
@@ -110,6 +114,23 @@ impl<S> RateLimiter<S> {
         self.decisions = Decisions::default();
     }
 
+    /// Returns this limiter's calls under `plan` instead of its own limit. The store, the metrics and shadow
+    /// mode stay the same. See [`Plan`] for an example.
+    pub fn under<'a>(&'a self, plan: &'a Plan) -> Under<'a, S> {
+        Under {
+            limiter: self,
+            limit: plan.limit(),
+        }
+    }
+
+    /// Lets a call that is written for plans run under the limiter's own limit.
+    pub(crate) const fn under_own_limit(&self) -> Under<'_, S> {
+        Under {
+            limiter: self,
+            limit: &self.limit,
+        }
+    }
+
     #[cfg(feature = "wait")]
     pub(crate) fn queues(&self) -> &crate::wait::WaitQueues {
         &self.queues
@@ -131,6 +152,13 @@ impl<S> RateLimiter<S> {
             }
             _ => decision,
         }
+    }
+
+    /// The result of `allow` for a request that a leaky bucket as a queue has admitted for later. The caller of
+    /// `allow` does not wait, so its token is refunded and the request is denied, except in shadow mode.
+    fn deny_delayed(&self, admitted: Decision) -> bool {
+        let retry_after = admitted.delay();
+        self.apply_shadow(Decision::Denied { retry_after }).is_allowed()
     }
 
     /// The limit that applies to each key.
@@ -165,15 +193,8 @@ impl<S: Store> RateLimiter<S> {
                 return Ok(self.apply_shadow(response.decision).is_allowed());
             }
 
-            // Only a leaky bucket as a queue gives a delay: it has allowed the request for later, and
-            // reserved its token. This caller does not wait, so the token is given back and the request is
-            // denied.
             self.store.refund(key, &self.limit, 1, response.at).await?;
-
-            let denied = Decision::Denied {
-                retry_after: response.decision.delay(),
-            };
-            Ok(self.apply_shadow(denied).is_allowed())
+            Ok(self.deny_delayed(response.decision))
         }
     }
 
@@ -198,24 +219,6 @@ impl<S: Store> RateLimiter<S> {
         }
     }
 
-    /// Takes `cost` tokens from `key` under `plan` instead of the limiter's own limit, or nothing.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`acquire`](RateLimiter::acquire).
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call may or may not have taken its cost, never part of it.
-    pub fn acquire_under(
-        &self,
-        key: impl AsRef<[u8]> + Send,
-        plan: &Plan,
-        cost: u32,
-    ) -> impl Future<Output = Result<Decision>> + Send {
-        async move { self.take_under(key.as_ref(), plan.limit(), cost, None).await }
-    }
-
     /// Takes as many tokens from `key` as are available, at most `max`. [`Response::taken`] is their number.
     ///
     /// # Errors
@@ -234,7 +237,8 @@ impl<S: Store> RateLimiter<S> {
         async move { self.decide(key.as_ref(), Request::TakeUpTo(max)).await }
     }
 
-    /// The decision that [`acquire`](RateLimiter::acquire) would make, without taking anything. Cancel safe.
+    /// The decision that [`acquire`](RateLimiter::acquire) would make, without taking anything. It is not
+    /// counted in the metrics. Cancel safe.
     ///
     /// # Errors
     ///
@@ -245,7 +249,19 @@ impl<S: Store> RateLimiter<S> {
         key: impl AsRef<[u8]> + Send,
         cost: u32,
     ) -> impl Future<Output = Result<Decision>> + Send {
-        async move { Ok(self.decide(key.as_ref(), Request::Peek(cost)).await?.decision) }
+        self.under_own_limit().peek(key, cost)
+    }
+
+    /// Returns the tokens that `key` has left, for example for a usage page. It takes nothing, and is not
+    /// counted in the metrics. Cancel safe.
+    ///
+    /// During an outage, a `Fallback` reports only what it would grant locally.
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed, and the errors of the connection.
+    pub fn remaining(&self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<Balance>> + Send {
+        self.under_own_limit().remaining(key)
     }
 
     /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
@@ -281,32 +297,35 @@ impl<S: Store> RateLimiter<S> {
     }
 
     /// Sends `request` to the store, and records the result.
-    pub(crate) async fn decide(&self, key: &[u8], request: Request) -> Result<Response> {
+    async fn decide(&self, key: &[u8], request: Request) -> Result<Response> {
         let backend = self.store.capability().backend;
         let result = telemetry::in_span(backend, self.store.ask(key, &self.limit, request)).await;
         self.record(backend, key, request.cost(), &result);
         result
     }
 
-    /// Takes `cost` tokens under `limit`, which may be that of a plan. The metrics still count the decision
-    /// under the limiter's own limit. `parts` is that of [`Store::ask_by_part`].
-    pub(crate) async fn take_under(
+    /// Sends `request` under `limit`, which may belong to a plan. The metrics still count the decision under the
+    /// limiter's own limit. See [`Store::ask_by_part`] for `parts`.
+    pub(crate) async fn decide_with(
         &self,
         key: &[u8],
         limit: &Limit,
-        cost: u32,
+        request: Request,
         parts: Option<&mut Vec<Remaining>>,
-    ) -> Result<Decision> {
+    ) -> Result<Response> {
         let backend = self.store.capability().backend;
-        let result = telemetry::in_span(backend, plans::take(&self.store, key, limit, cost, parts)).await;
-        self.record(backend, key, cost, &result);
-        Ok(self.apply_shadow(result?.decision))
+        let result = telemetry::in_span(backend, plans::ask(&self.store, key, limit, request, parts)).await;
+        self.record(backend, key, request.cost(), &result);
+        result
     }
 
     /// Records the result of a request for the metrics and for `health`.
     fn record(&self, backend: &'static str, key: &[u8], cost: u32, result: &Result<Response>) {
         self.decisions.count_result(backend, &self.limit, result);
+        self.record_health(key, cost, result);
+    }
 
+    fn record_health(&self, key: &[u8], cost: u32, result: &Result<Response>) {
         // The store's own check finds an outage. A request that is invalid by itself says nothing about others.
         let is_well_formed = cost > 0 && !key.is_empty();
         match result {
@@ -317,6 +336,28 @@ impl<S: Store> RateLimiter<S> {
                 self.refusal.refused(WallClock.now().since(Time::ZERO), error);
             }
             Err(_) => {}
+        }
+    }
+
+    /// Converts this limiter to a [`SharedLimiter`], which has the same type for every store and clock, and can
+    /// be cloned. In a test, you can use it to give your program a limiter that follows paused time:
+    ///
+    /// ```
+    /// use rate_limiter::{ManualClock, RateLimiter, SharedLimiter};
+    ///
+    /// let clock = ManualClock::new(); // or `TokioClock::new()`
+    /// let limiter: SharedLimiter = RateLimiter::keyed_with_clock("100/s", clock)?.into_shared();
+    /// # Ok::<(), rate_limiter::Error>(())
+    /// ```
+    pub fn into_shared(self) -> SharedLimiter {
+        RateLimiter {
+            store: Arc::new(self.store) as Arc<dyn crate::DynStore>,
+            limit: self.limit,
+            shadow: self.shadow,
+            decisions: self.decisions,
+            refusal: self.refusal,
+            #[cfg(feature = "wait")]
+            queues: self.queues,
         }
     }
 
@@ -364,21 +405,7 @@ impl<S: BatchStore> RateLimiter<S> {
         keys: &[K],
         cost: u32,
     ) -> impl Future<Output = Vec<Result<Decision>>> + Send {
-        async move {
-            let requests: Vec<_> = keys
-                .iter()
-                .map(|key| (key.as_ref(), Request::Take(cost)))
-                .collect();
-            let responses = self.store.ask_many(&self.limit, &requests).await;
-            let backend = self.store.capability().backend;
-
-            let mut decisions = Vec::with_capacity(keys.len());
-            for (key, response) in keys.iter().zip(responses) {
-                self.record(backend, key.as_ref(), cost, &response);
-                decisions.push(response.map(|response| self.apply_shadow(response.decision)));
-            }
-            decisions
-        }
+        self.under_own_limit().acquire_many(keys, cost)
     }
 }
 
@@ -433,17 +460,18 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         self.try_take_under(key, &self.limit, cost)
     }
 
-    /// Takes `cost` tokens from `key` under `plan` instead of the limiter's own limit, without `await`.
+    /// Returns the tokens that `key` has left, without `await`. It takes nothing, and is not counted in the
+    /// metrics.
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Self::try_acquire).
-    pub fn try_acquire_under<Q>(&self, key: &Q, plan: &Plan, cost: u32) -> Result<Decision>
+    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
+    pub fn try_remaining<Q>(&self, key: &Q) -> Result<Balance>
     where
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        self.try_take_under(key, plan.limit().in_memory(), cost)
+        self.under_own_limit().try_remaining(key)
     }
 
     /// Gives `key` its full quota, as after a successful login, without `await`.

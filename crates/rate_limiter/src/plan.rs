@@ -12,53 +12,37 @@ use crate::tower::{QuotaUnit, fields::Policies};
 
 pub(crate) const MAX_NAME_LEN: usize = 64;
 
-/// A limit with a name, which you choose for each request at run time.
+/// A limit that you choose for each request, such as the quota of a free or a paid tier.
 ///
-/// Pass it to [`try_acquire_under`](crate::RateLimiter::try_acquire_under) of a `KeyedLimiter`, or to
-/// [`acquire_under`](crate::RateLimiter::acquire_under), which needs a server or byte keys (`Vec<u8>`). You can
-/// also return it from `plan_by` of the tower layer. Cloning is cheap, so create a plan when you load it, and
-/// keep it with the customer's record.
+/// Usage belongs to the customer and to what is counted, and the plan only sets how much is allowed. So you
+/// can move a customer to another plan, edit a plan, or roll an edit back, even while two versions of your
+/// service are running.
 ///
-/// **If you bill by a plan, [name](Limit::named) its limit.** Otherwise its old and its edited quota count
-/// separately while both are in use, for example during a deployment. An edit from 100 to 150 a month can then
-/// admit almost 250.
+/// Pass a plan to [`RateLimiter::under`](crate::RateLimiter::under), or return it from `plan_by` of the tower
+/// layer. Cloning is cheap, so create a plan when you load it, and keep it with the customer's record.
 ///
 /// ```
-/// use rate_limiter::{Limit, Plan, RateLimiter};
+/// use rate_limiter::{Plan, RateLimiter};
+///
+/// let free = Plan::counting("calls", "free", "100/month".parse()?)?;
+/// let pro = Plan::counting("calls", "pro", "20k/month".parse()?)?;
 ///
 /// let limiter = RateLimiter::keyed("5/min")?;
-/// let limit: Limit = "100/s and 20k/month".parse()?; // from your database
-/// let pro = Plan::new("pro", limit.named("calls"))?;
-/// assert!(limiter.try_acquire_under("ann", &pro, 1)?.is_allowed());
+/// assert!(limiter.under(&free).try_acquire("ann", 100)?.is_allowed());
+/// assert!(!limiter.under(&free).try_allow("ann")?);
+/// assert_eq!(limiter.under(&pro).try_remaining("ann")?.tokens, 19_900);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// # Edits
+/// # When a customer's quota changes
 ///
-/// The state of a key belongs to the name of the plan, or to that of its limit if it [has one](Limit::named).
-/// So you can edit a plan while it is in use:
-///
-/// | a quota of the limit | a customer |
+/// | the new quota | usage |
 /// |---|---|
-/// | stays the same | keeps what is left of it, whatever happens to the others |
-/// | is lowered | keeps the same share of a bucket, and the tokens that were taken in a window |
-/// | is raised | gets a full bucket at once, unless it had that size within the time to refill it; a window has room at once |
-/// | becomes a shorter fixed window | starts with an empty window |
-///
-/// # Several limits in one plan
-///
-/// A plan may have one limit for searches and another for exports. If you name these limits, they are always
-/// separate, and every change of one is an edit. Without names, each quota still has its own state, but
-/// nothing tells a second limit from an edit while a customer has no usage under it:
-///
-/// - The quota then starts with the customer's usage under the other one, as after an edit, unless one is more
-///   than about ten times the other. An edit by such a factor therefore starts with a full quota.
-/// - A quota that is equal in both limits is shared.
-/// - If you undo an edit, the former quota continues with its own count.
-///
-/// On a server, a request under a limit without a name makes two concurrent calls. The second counts where
-/// versions 0.1.1 and 0.1.2 do, so that a customer has one quota while they run next to this one. A limit with
-/// a name needs one call. The name `plan:pro` takes over the state of the plan `pro`.
+/// | is a window with the same period, such as `20k/month` | is the same number of tokens |
+/// | is a larger bucket with the same period | is the same number of tokens, to within 0.2 % above 1,024 tokens |
+/// | is a smaller bucket with the same period | is the same fraction of the bucket |
+/// | is a larger bucket that is still refilling from the customer's earlier use | is the same fraction of the bucket |
+/// | has another period or algorithm | is counted separately. A longer window starts with the count of the shorter one, and a sliding window log keeps its entries |
 #[derive(Clone, Debug)]
 pub struct Plan(Arc<Inner>);
 
@@ -75,16 +59,28 @@ struct Inner {
 }
 
 impl Plan {
-    /// A plan whose policy has this name in the fields of responses.
+    /// Creates the plan `name`, which allows each customer `limit` of what is `counted`.
+    ///
+    /// `counted` identifies the usage, for example `"calls"` or `"exports"`. All plans that count the same
+    /// thing share it, and different things never mix. It replaces any [name](Limit::named) that `limit` has.
+    /// `name` only labels the plan in the `RateLimit` headers.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) unless the name has 1 to 64 printable ASCII characters.
-    pub fn new(name: impl Into<String>, limit: Limit) -> Result<Self> {
-        let name = name.into();
+    /// [`Config`](crate::ErrorKind::Config) if `counted` is empty, or unless `name` has 1 to 64 printable ASCII
+    /// characters.
+    pub fn counting(counted: &str, name: impl Into<String>, limit: Limit) -> Result<Self> {
+        if counted.is_empty() {
+            let message = r#"a plan needs a name for what it counts, such as "calls""#;
+            return Err(Error::new(ErrorKind::Config, "any", "build", message));
+        }
+        Self::with_limit(name.into(), limit.counting(counted))
+    }
+
+    /// `limit` must already be the limit of a plan.
+    pub(crate) fn with_limit(name: String, limit: Limit) -> Result<Self> {
         check_name(&name)?;
 
-        let limit = limit.for_plan(&name);
         Ok(Self(Arc::new(Inner {
             name,
             limit,
@@ -95,16 +91,7 @@ impl Plan {
         })))
     }
 
-    /// A plan with a limit as text, such as `100/s` or `10/s and 1000/h`.
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](crate::ErrorKind::Config) if the name or the limit is not valid.
-    pub fn parse(name: impl Into<String>, limit: &str) -> Result<Self> {
-        Self::new(name, crate::keyed::parse(limit)?)
-    }
-
-    /// The name of the policy.
+    /// The name of the plan.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name

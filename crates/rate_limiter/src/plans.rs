@@ -1,87 +1,66 @@
-//! Decisions under the limit of a [`Plan`](crate::Plan), whose state belongs to its name.
+//! Calls to a store under a limit that may belong to a [`Plan`](crate::Plan).
 
-use std::{future::poll_fn, pin::pin, task::Poll};
+// For a store that is chosen at run time, the signature has to state that the future is `Send`.
+#![expect(clippy::manual_async_fn, reason = "see above")]
 
 use backends::Result;
 
-use crate::{Limit, Request, Response, Store, store::Remaining};
+use crate::{Limit, Request, Response, Store, deprecated::plans::ask_twice, store::Remaining};
 
-/// Takes `cost` tokens of `key` under `limit`, or nothing. `parts` is that of [`Store::ask_by_part`].
-///
-/// Cancel safety: a dropped call may or may not have taken its cost.
-// Not `async fn`: for a store that is chosen at run time, the signature has to state that the future is `Send`.
-pub(crate) fn take(
+/// The limit under which `store` keeps the state of `limit`. Only a plan from a deprecated constructor has a
+/// second one.
+pub(crate) fn stored_limits<'a>(store: &impl Store, limit: &'a Limit) -> (&'a Limit, Option<&'a Limit>) {
+    match limit.plan() {
+        None => (limit, None),
+        Some(plan) if !store.capability().rolling_updates => (&plan.in_memory, None),
+        Some(plan) => (&plan.on_server, (!limit.has_slots()).then_some(limit)),
+    }
+}
+
+/// Calls [`Store::ask_by_part`], whose errors and cancel safety apply.
+pub(crate) fn ask(
     store: &impl Store,
     key: &[u8],
     limit: &Limit,
-    cost: u32,
+    request: Request,
     parts: Option<&mut Vec<Remaining>>,
 ) -> impl Future<Output = Result<Response>> + Send {
-    take_under_plan(store, key, limit, cost, parts)
+    async move {
+        match stored_limits(store, limit) {
+            (stored, None) => store.ask_by_part(key, stored, request, parts).await,
+            (first, Some(second)) => ask_twice(store, key, [first, second], request, parts).await,
+        }
+    }
 }
 
-async fn take_under_plan(
+/// Calls [`Store::refund`], whose errors and cancel safety apply.
+pub(crate) fn refund(
     store: &impl Store,
     key: &[u8],
     limit: &Limit,
     cost: u32,
-    mut parts: Option<&mut Vec<Remaining>>,
-) -> Result<Response> {
-    let request = Request::Take(cost);
-    let Some(plan) = limit.plan() else {
-        return store.ask_by_part(key, limit, request, parts).await;
-    };
-
-    if !store.capability().rolling_updates {
-        return store.ask_by_part(key, &plan.in_memory, request, parts).await;
-    }
-    if limit.has_slots() {
-        return store.ask_by_part(key, &plan.on_server, request, parts).await;
-    }
-
-    // Version 0.1.1 keeps the state of an unnamed limit under its quotas, and 0.1.2 also counts there. A process
-    // of those versions may serve the same customer, so this request does, too. The calls share a round trip.
-    let mut parts_by_quotas = Vec::new();
-    let wanted = parts.is_some().then_some(&mut parts_by_quotas);
-    let (by_name, by_quotas) = join(
-        store.ask_by_part(key, &plan.on_server, request, parts.as_deref_mut()),
-        store.ask_by_part(key, limit, request, wanted),
-    )
-    .await;
-
-    for (part, other) in parts.into_iter().flatten().zip(parts_by_quotas) {
-        part.tokens = part.tokens.min(other.tokens);
-    }
-
-    let is_allowed = |result: &Result<Response>| result.as_ref().is_ok_and(|it| it.decision.is_allowed());
-    if is_allowed(&by_name) != is_allowed(&by_quotas) {
-        for (result, limit) in [(&by_name, &plan.on_server), (&by_quotas, limit)] {
-            if let Ok(Response { taken: 1.., at, .. }) = result {
-                // If this fails, the key has fewer tokens than it should, never more.
-                let _ = store.refund(key, limit, cost, *at).await;
-            }
+    taken_at: u64,
+) -> impl Future<Output = Result<()>> + Send {
+    async move {
+        let (stored, second) = stored_limits(store, limit);
+        if let Some(second) = second {
+            store.refund(key, second, cost, taken_at).await?;
         }
+        store.refund(key, stored, cost, taken_at).await
     }
-
-    let (by_name, by_quotas) = (by_name?, by_quotas?);
-    Ok(Response {
-        decision: crate::limit::strictest(by_name.decision, by_quotas.decision),
-        taken: by_name.taken.min(by_quotas.taken),
-        at: by_name.at,
-    })
 }
 
-/// Runs two futures concurrently. Plans work without Tokio, so its macro is not available.
-async fn join<T>(a: impl Future<Output = T>, b: impl Future<Output = T>) -> (T, T) {
-    let (mut a, mut b) = (pin!(a), pin!(b));
-
-    // Whichever is ready first leaves only the other one to wait for.
-    let first = poll_fn(|context| match a.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Ok(output)),
-        Poll::Pending => b.as_mut().poll(context).map(Err),
-    });
-    match first.await {
-        Ok(of_a) => (of_a, b.await),
-        Err(of_b) => (a.await, of_b),
+/// Calls [`Store::reset_key`], whose errors and cancel safety apply.
+pub(crate) fn reset(
+    store: &impl Store,
+    key: &[u8],
+    limit: &Limit,
+) -> impl Future<Output = Result<()>> + Send {
+    async move {
+        let (stored, second) = stored_limits(store, limit);
+        if let Some(second) = second {
+            store.reset_key(key, second).await?;
+        }
+        store.reset_key(key, stored).await
     }
 }

@@ -84,6 +84,7 @@ const MIGRATIONS: &[&str] = &[
 /// # Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 pub struct PostgresStore(Arc<Inner>);
 
 struct Inner {

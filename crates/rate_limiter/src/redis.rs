@@ -55,6 +55,7 @@ pub mod script;
 /// # Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 pub struct RedisStore {
     redis: Redis,
     client: Arc<Client>,
@@ -63,7 +64,7 @@ pub struct RedisStore {
     /// Tells a single server from a proxy over several.
     probe: Arc<Probe>,
     /// Lets concurrent requests share a call of the script.
-    coalescer: Coalescer<SharedDecision>,
+    coalescer: Arc<Coalescer<SharedDecision>>,
 }
 
 /// Settings of a [`RedisStore`].
@@ -149,7 +150,7 @@ impl Builder {
             )),
             replication: self.replication,
             probe: Arc::default(),
-            coalescer: Coalescer::default(),
+            coalescer: Arc::default(),
             redis,
         }
     }
@@ -242,8 +243,11 @@ impl Store for RedisStore {
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
+        // A peek writes nothing that replicas would have to acknowledge.
+        let waits_for_replicas = self.replication.is_some() && !matches!(request, Request::Peek(_));
+
         match parts {
-            Some(parts) if limit.quota_count() > 1 && self.replication.is_none() => {
+            Some(parts) if limit.quota_count() > 1 && !waits_for_replicas => {
                 let connection = self.redis.connection()?;
                 self.client
                     .decide_by_part(&connection, key, limit, request, parts)

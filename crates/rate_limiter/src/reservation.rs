@@ -5,7 +5,13 @@ use std::{borrow::Borrow, error, fmt, hash::Hash};
 use backends::Error;
 use clock::Clock;
 
-use crate::{Decision, Limit, Memory, RateLimiter};
+use crate::{Decision, Limit, Memory, RateLimiter, Request, Under};
+
+#[cfg(feature = "tokio")]
+mod on_store;
+
+#[cfg(feature = "tokio")]
+pub use on_store::AsyncReservation;
 
 /// Tokens that were taken, and are given back on drop unless the reservation is
 /// [committed](Reservation::commit).
@@ -23,7 +29,8 @@ use crate::{Decision, Limit, Memory, RateLimiter};
 /// ```
 #[must_use = "the tokens are given back when this is dropped"]
 pub struct Reservation<'a, K: Hash, C: Clock> {
-    limiter: &'a RateLimiter<Memory<K, Limit, C>>,
+    store: &'a Memory<K, Limit, C>,
+    limit: &'a Limit,
     key: K,
     /// When the tokens were taken, in microseconds. A refund needs it.
     at: u64,
@@ -73,10 +80,7 @@ impl<K: Hash, C: Clock> Drop for Reservation<'_, K, C> {
     fn drop(&mut self) {
         if self.cost > 0 {
             // If the store was closed meanwhile, there is nothing to give back to.
-            let _ = self
-                .limiter
-                .store()
-                .try_refund(&self.key, self.limiter.limit(), self.cost, self.at);
+            let _ = self.store.try_refund(&self.key, self.limit, self.cost, self.at);
         }
     }
 }
@@ -92,21 +96,7 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let response = self
-            .store()
-            .try_decide(key, self.limit(), crate::Request::Take(cost))
-            .map_err(Refusal::Failed)?;
-
-        match response.decision {
-            Decision::Allowed { .. } => Ok(Reservation {
-                limiter: self,
-                key: key.to_owned(),
-                at: response.at,
-                cost,
-            }),
-            Decision::Denied { retry_after } => Err(Refusal::Denied(retry_after)),
-            Decision::NeverFits { burst } => Err(Refusal::NeverFits(burst)),
-        }
+        self.under_own_limit().try_reserve(key, cost)
     }
 
     /// Reserves tokens on several keys, all or none: if one is refused, the others are given back.
@@ -125,11 +115,64 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized + 'a,
     {
+        self.under_own_limit().try_reserve_each(requests)
+    }
+}
+
+impl<'a, K: Hash, C: Clock> Under<'a, Memory<K, Limit, C>> {
+    /// Takes `cost` tokens from `key`, to be committed or given back.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_reserve`].
+    pub fn try_reserve<Q>(self, key: &Q, cost: u32) -> Result<Reservation<'a, K, C>, Refusal>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let (store, limit) = (self.limiter.store(), self.limit.in_memory());
+        let response = store
+            .try_decide(key, limit, Request::Take(cost))
+            .map_err(Refusal::Failed)?;
+        Refusal::unless_allowed(response.decision)?;
+
+        Ok(Reservation {
+            store,
+            limit,
+            key: key.to_owned(),
+            at: response.at,
+            cost,
+        })
+    }
+
+    /// Reserves tokens on several keys, all or none.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_reserve_each`].
+    pub fn try_reserve_each<'q, Q>(
+        self,
+        requests: impl IntoIterator<Item = (&'q Q, u32)>,
+    ) -> Result<Vec<Reservation<'a, K, C>>, Refusal>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized + 'q,
+    {
         requests
             .into_iter()
             // At the first refusal, `collect` drops the earlier reservations, which gives their tokens back.
             .map(|(key, cost)| self.try_reserve(key, cost))
             .collect()
+    }
+}
+
+impl Refusal {
+    const fn unless_allowed(decision: Decision) -> Result<(), Self> {
+        match decision {
+            Decision::Allowed { .. } => Ok(()),
+            Decision::Denied { retry_after } => Err(Self::Denied(retry_after)),
+            Decision::NeverFits { burst } => Err(Self::NeverFits(burst)),
+        }
     }
 }
 

@@ -13,6 +13,7 @@
 use std::{
     fmt,
     hash::{BuildHasher, RandomState},
+    sync::Arc,
     time::Duration,
 };
 
@@ -60,16 +61,17 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// # Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 pub struct CqlStore {
     cql: Cql,
     table: Box<str>,
     /// Whether only the datacentre of the contacted node decides; see `CqlBuilder::local`.
     is_local: bool,
     /// Prepared on first use, which also creates the table.
-    statements: OnceCell<Statements>,
-    locks: KeyLocks,
+    statements: Arc<OnceCell<Statements>>,
+    locks: Arc<KeyLocks>,
     /// Replaces the time of the coordinator in tests.
-    test_clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+    test_clock: Option<Arc<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 /// A lock for each key. Keys with the same hash share one.
@@ -130,7 +132,7 @@ impl CqlStore {
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
-            test_clock: Some(Box::new(now)),
+            test_clock: Some(Arc::new(now)),
             ..self
         }
     }
@@ -175,8 +177,8 @@ impl CqlBuilder {
             cql,
             table: table.into(),
             is_local,
-            statements: OnceCell::new(),
-            locks: KeyLocks::new(),
+            statements: Arc::default(),
+            locks: Arc::new(KeyLocks::new()),
             test_clock: None,
         }
     }

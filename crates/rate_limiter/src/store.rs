@@ -43,9 +43,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Response>> + Send;
 
-    /// Decides as [`ask`](Store::ask) does, with the same cancel safety. After a grant, the store may fill
-    /// `parts` with what remains of each part of `limit`, in their order. The HTTP layer sends that to clients.
-    /// A single entry stands for all parts together, and a peek reduces no entry. By default, `parts` stays empty.
+    /// Decides as [`ask`](Store::ask) does, with the same cancel safety. The store may fill `parts` with what
+    /// remains of each part of `limit`, in their order, for the HTTP layer and for `remaining`. A single entry
+    /// stands for all parts together, and a peek reduces no entry. A part that has denied the request may report
+    /// any number below its cost. By default, `parts` stays empty.
     ///
     /// # Errors
     ///

@@ -1,184 +1,236 @@
-//! Cases for plans, which are edited while customers use them. Most hold for a plan whose limit has a name,
-//! and for one without.
+//! Cases for plans: usage belongs to the customer and to what is counted, and the plan only sets how much is
+//! allowed.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{Case, Fixture, done, releases::rolling_updates, retry_after};
-use crate::{Limit, plans};
+use crate::{Limit, Plan, RateLimiter, Refusal, SharedLimiter};
+
+/// One algorithm for each kind of state.
+const ALGORITHMS: [&str; 4] = [
+    "gcra",
+    "fixed-window",
+    "sliding-window-counter",
+    "sliding-window-log",
+];
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
-        an_edited_plan_keeps_what_a_customer_has_used,
-        a_raised_quota_is_granted_at_once_and_only_once,
-        a_plan_has_one_quota_beside_an_earlier_release.needs(rolling_updates),
-        an_edit_takes_over_the_highest_count_of_a_window,
-        a_day_does_not_take_over_the_count_of_a_month,
-        two_limits_of_a_plan_have_separate_states,
-        the_slots_of_an_earlier_release_carry_over.needs(rolling_updates),
+        plan_changes_keep_the_usage_of_a_window,
+        two_plans_in_turn_admit_the_larger_quota,
+        plans_that_count_different_things_never_mix,
+        a_larger_bucket_of_a_plan_keeps_the_used_tokens,
+        a_plan_with_another_period_locks_nobody_out,
+        a_plan_with_a_longer_window_keeps_the_count,
+        a_reservation_under_a_plan_charges_what_was_used,
+        a_plan_reports_what_remains_of_each_part.needs(rolling_updates),
+        usage_can_move_from_a_deprecated_plan,
     ]
 }
 
-/// A customer of the plan `pro`.
-struct Customer<'a> {
-    fixture: &'a Fixture,
-    is_named: bool,
+struct Customer {
+    limiter: SharedLimiter,
+    key: String,
 }
 
-impl<'a> Customer<'a> {
-    fn both(fixture: &'a Fixture) -> [Self; 2] {
-        [false, true].map(|is_named| Self { fixture, is_named })
-    }
-
-    fn key(&self) -> &'static str {
-        if self.is_named { "named" } else { "unnamed" }
-    }
-
-    /// The limit as version 0.1.1 passes it to a store.
-    fn limit(&self, text: &str) -> Limit {
-        let limit: Limit = done(text.parse());
-        if self.is_named {
-            limit.named("quota")
-        } else {
-            limit.or_named_as(None)
+impl Customer {
+    fn new(f: &Fixture, name: &str) -> Self {
+        Self {
+            limiter: RateLimiter::new(Arc::clone(&f.store), done("1/h".parse())),
+            key: format!("{}{name}", f.prefix),
         }
     }
 
-    /// Makes up to `requests` requests under the limit `text`, and returns how many were allowed.
-    async fn call(&self, text: &str, requests: u32) -> u32 {
-        self.call_under(self.limit(text), requests).await
+    /// Takes up to `max` tokens, and returns how many were granted.
+    async fn take(&self, plan: &Plan, max: u32) -> u32 {
+        done(self.limiter.under(plan).acquire_up_to(&self.key, max).await).taken
     }
 
-    async fn call_under(&self, limit: Limit, requests: u32) -> u32 {
-        let key = format!("{}{}", self.fixture.prefix, self.key());
-        let limit = limit.for_plan("pro");
-
-        for allowed in 0..requests {
-            let response = done(plans::take(&self.fixture.store, key.as_bytes(), &limit, 1, None).await);
-            if !response.decision.is_allowed() {
-                return allowed;
-            }
-        }
-        requests
+    async fn remaining(&self, plan: &Plan) -> u64 {
+        done(self.limiter.under(plan).remaining(&self.key).await).tokens
     }
 }
 
-async fn an_edited_plan_keeps_what_a_customer_has_used(f: Fixture) {
-    for customer in Customer::both(&f) {
-        let key = customer.key();
-        assert_eq!(customer.call("1000/s and 6/day", 3).await, 3, "{key}");
+/// A plan that counts calls, and is named after its limit.
+fn calls(limit: &str) -> Plan {
+    done(Plan::counting("calls", limit, done(limit.parse())))
+}
+
+async fn plan_changes_keep_the_usage_of_a_window(f: Fixture) {
+    for period in ["month", "day sliding-window-counter", "day sliding-window-log"] {
+        let customer = Customer::new(&f, period);
+
+        // The quota, the requested tokens, and the granted ones: an edit, its rollback, a large upgrade, a
+        // large downgrade, and the upgrade again.
+        for (quota, max, expected) in [
+            (100, 20, 20),
+            (150, 200, 130),
+            (100, 200, 0),
+            (5_000, 850, 850),
+            (20, 1, 0),
+            (5_000, 9_000, 4_000),
+        ] {
+            let limit = format!("{quota}/{period}");
+            assert_eq!(customer.take(&calls(&limit), max).await, expected, "{limit}");
+        }
+    }
+}
+
+async fn two_plans_in_turn_admit_the_larger_quota(f: Fixture) {
+    for algorithm in ALGORITHMS {
+        let customer = Customer::new(&f, algorithm);
+        let old = calls(&format!("100/day {algorithm}"));
+        let new = calls(&format!("1000/s and 150/day {algorithm}"));
+
+        let mut admitted = 0;
+        for plan in [&old, &new].into_iter().cycle().take(10) {
+            admitted += customer.take(plan, 30).await;
+        }
+
+        // In a bucket, a token under the smaller quota costs a larger fraction.
+        let expected = if algorithm == "gcra" { 130 } else { 150 };
+        assert_eq!(admitted, expected, "{algorithm}");
+    }
+}
+
+async fn plans_that_count_different_things_never_mix(f: Fixture) {
+    for algorithm in ALGORITHMS {
+        let customer = Customer::new(&f, algorithm);
+        let pro = |counted, quota| {
+            let limit = done(format!("{quota}/day {algorithm}").parse());
+            done(Plan::counting(counted, "pro", limit))
+        };
+
+        assert_eq!(customer.take(&pro("searches", 100), 60).await, 60, "{algorithm}");
+        assert_eq!(customer.take(&pro("exports", 50), 60).await, 50, "{algorithm}");
+        assert_eq!(customer.remaining(&pro("imports", 100)).await, 100, "{algorithm}");
+        assert_eq!(customer.remaining(&pro("searches", 100)).await, 40, "{algorithm}");
+    }
+}
+
+async fn a_larger_bucket_of_a_plan_keeps_the_used_tokens(f: Fixture) {
+    let customer = Customer::new(&f, "upgrades");
+    assert_eq!(customer.take(&calls("100/day"), 200).await, 100);
+    assert_eq!(customer.remaining(&calls("101/day")).await, 1);
+    assert_eq!(customer.remaining(&calls("10k/day")).await, 9_900);
+    assert_eq!(customer.remaining(&calls("500/day burst 900")).await, 800);
+
+    // A full refund removes the trace of the larger quota, which must not apply the upgrade twice.
+    let basic = calls("500/day");
+    let reservation = done(customer.limiter.under(&basic).reserve(&customer.key, 50).await);
+    done(reservation.commit_part(0).await);
+    assert_eq!(customer.take(&basic, 200).await, 200);
+    assert_eq!(customer.remaining(&basic).await, 200);
+    assert_eq!(customer.take(&calls("1000/day"), 2_000).await, 700);
+
+    let customer = Customer::new(&f, "downgrade");
+    assert_eq!(customer.take(&calls("1000/day"), 300).await, 300);
+    assert_eq!(customer.remaining(&calls("100/day")).await, 70);
+}
+
+async fn a_plan_with_another_period_locks_nobody_out(f: Fixture) {
+    // Start shortly before midnight, when a day ends as soon as an hour does.
+    let day: Limit = done("1/day fixed-window".parse());
+    assert!(f.allows("calendar", &day, 1).await);
+    let until_midnight = retry_after(f.take("calendar", &day, 1).await);
+    f.advance(until_midnight + Duration::from_secs(86_400 - 1_800))
+        .await;
+
+    for (old, used, new, expected) in [
+        ("100/day", 8, "500/h", 500),
+        ("100/h", 100, "10k/day burst 200", 200),
+        ("1000/day fixed-window", 600, "500/h fixed-window", 500),
+        (
+            "1000/day sliding-window-counter",
+            600,
+            "500/h sliding-window-counter",
+            500,
+        ),
+    ] {
+        let customer = Customer::new(&f, old);
+        assert_eq!(customer.take(&calls(old), used).await, used, "{old}");
         assert_eq!(
-            customer.call("6/day and 2000/s and 50/h", 9).await,
-            3,
-            "{key}: other parts"
+            customer.take(&calls(new), 1_000).await,
+            expected,
+            "{old} to {new}"
         );
-        assert_eq!(customer.call("2000/s and 4/day", 9).await, 0, "{key}: lowered");
-        assert_eq!(customer.call("6/day", 9).await, 0, "{key}: the edit is undone");
-
-        f.advance(Duration::from_secs(12 * 3_600)).await;
-        assert_eq!(customer.call("4/day", 9).await, 2, "{key}: half a day later");
     }
 }
 
-async fn a_raised_quota_is_granted_at_once_and_only_once(f: Fixture) {
-    for customer in Customer::both(&f) {
-        let key = customer.key();
-        assert_eq!(customer.call("2/day", 9).await, 2, "{key}");
-        assert_eq!(customer.call("8/day", 3).await, 3, "{key}: raised");
+async fn a_plan_with_a_longer_window_keeps_the_count(f: Fixture) {
+    for algorithm in &ALGORITHMS[1..] {
+        let customer = Customer::new(&f, algorithm);
+        assert_eq!(customer.take(&calls(&format!("10/h {algorithm}")), 8).await, 8);
 
-        // Some processes still have the former plan.
-        assert_eq!(customer.call("2/day", 9).await, 0, "{key}");
-        assert_eq!(customer.call("8/day", 9).await, 5, "{key}: the rest");
-        assert_eq!(customer.call("5/day", 9).await, 0, "{key}: between the two");
-
-        // The customer pays less for a while, and then more again.
-        f.advance(Duration::from_secs(18 * 3_600)).await;
-        assert_eq!(customer.call("2/day", 9).await, 1, "{key}");
-        f.advance(Duration::from_secs(12 * 3_600)).await;
-        assert_eq!(customer.call("2/day", 9).await, 1, "{key}");
-        assert_eq!(customer.call("8/day", 9).await, 8, "{key}: raised again");
+        let daily = calls(&format!("500/day {algorithm}"));
+        assert_eq!(customer.remaining(&daily).await, 492, "{algorithm}");
     }
 }
 
-async fn a_plan_has_one_quota_beside_an_earlier_release(f: Fixture) {
-    for customer in Customer::both(&f) {
-        let key = customer.key();
-        let earlier = customer.limit("1000/s and 8/day");
+async fn a_reservation_under_a_plan_charges_what_was_used(f: Fixture) {
+    for algorithm in ALGORITHMS {
+        let customer = Customer::new(&f, algorithm);
+        let plan = calls(&format!("1000/day {algorithm}"));
+        let (pro, key) = (customer.limiter.under(&plan), &customer.key);
+        assert_eq!(customer.remaining(&plan).await, 1_000, "{algorithm}");
 
-        assert_eq!(customer.call("1000/s and 8/day", 2).await, 2, "{key}");
-        assert!(f.allows(key, &earlier, 3).await, "{key}");
-        assert_eq!(customer.call("1000/s and 8/day", 9).await, 3, "{key}");
-        assert_eq!(f.drain(key, &earlier).await, 0, "{key}");
+        let reservation = done(pro.reserve(key, 500).await);
+        let refusal = pro.reserve(key, 501).await;
+        assert!(
+            matches!(refusal, Err(Refusal::Denied(_))),
+            "{algorithm}: {refusal:?}"
+        );
+
+        done(reservation.commit_part(100).await);
+        assert_eq!(customer.remaining(&plan).await, 900, "{algorithm}");
+
+        done(pro.reserve(key, 900).await).commit();
+        assert_eq!(customer.remaining(&plan).await, 0, "{algorithm}");
+        assert_eq!(
+            done(customer.limiter.remaining(key).await).tokens,
+            1,
+            "the limiter's own limit"
+        );
     }
 }
 
-async fn an_edit_takes_over_the_highest_count_of_a_window(f: Fixture) {
-    for customer in Customer::both(&f) {
-        for algorithm in ["fixed-window", "sliding-window-counter"] {
-            for (tokens, expected) in [(2, 2), (5, 3), (4, 0), (7, 2), (6, 0)] {
-                let text = format!("{tokens}/day {algorithm}");
-                assert_eq!(
-                    customer.call(&text, 9).await,
-                    expected,
-                    "{}: {text}",
-                    customer.key()
-                );
-            }
-        }
+async fn a_plan_reports_what_remains_of_each_part(f: Fixture) {
+    let customer = Customer::new(&f, "ann");
+    let plan = calls("10/h and 1000/month");
+
+    // After the second step, the store denies the peek.
+    for (cost, expected) in [(4, [6, 996]), (6, [0, 990])] {
+        customer.take(&plan, cost).await;
+        let balance = done(customer.limiter.under(&plan).remaining(&customer.key).await);
+        assert_eq!(
+            (balance.tokens, balance.by_part),
+            (expected[0], expected.to_vec())
+        );
     }
+
+    done(customer.limiter.under(&plan).reset(&customer.key).await);
+    assert_eq!(customer.remaining(&calls("50/month")).await, 50);
 }
 
-async fn a_day_does_not_take_over_the_count_of_a_month(f: Fixture) {
-    const DAY: Duration = Duration::from_secs(86_400);
+#[expect(deprecated, reason = "the case starts from such plans")]
+async fn usage_can_move_from_a_deprecated_plan(f: Fixture) {
+    let limit: Limit = done("100/month".parse());
+    let new = calls("100/month");
 
-    for customer in Customer::both(&f) {
-        // Go to the last two days of a month, whose end is as near as that of a day can be.
-        let month = customer.limit("1/month");
-        assert!(f.allows("calendar", &month, 1).await);
-        f.advance(retry_after(f.take("calendar", &month, 1).await)).await;
-        assert!(f.allows("calendar", &month, 1).await);
-        let length = retry_after(f.take("calendar", &month, 1).await);
-        f.advance(length - DAY * 3 / 2).await;
+    // If the limit had a name, both plans count together.
+    let customer = Customer::new(&f, "named");
+    let old = done(Plan::new("pro", limit.clone().named("calls")));
+    assert_eq!(customer.take(&old, 30).await, 30);
+    assert_eq!(customer.take(&new, 30).await, 30);
+    assert_eq!(customer.take(&old, 100).await, 40);
 
-        assert_eq!(customer.call("5/month", 4).await, 4);
-        for _ in 0..2 {
-            assert_eq!(
-                customer.call("2/day fixed-window", 9).await,
-                2,
-                "{}",
-                customer.key()
-            );
-            f.advance(DAY).await;
-        }
-    }
-}
+    // Otherwise the usage has to be copied.
+    let customer = Customer::new(&f, "unnamed");
+    let old = done(Plan::new("pro", limit));
+    let reservation = done(customer.limiter.under(&old).reserve(&customer.key, 90).await);
+    done(reservation.commit_part(60).await);
 
-async fn two_limits_of_a_plan_have_separate_states(f: Fixture) {
-    let [customer, _] = Customer::both(&f);
-
-    // The tokens of a quota, the number of requests, and how many of them are allowed.
-    let similar = [(30, 1, 1), (3, 9, 2), (30, 40, 29)];
-    let very_different = [(21, 30, 21), (2, 9, 2), (21, 1, 0)];
-
-    for algorithm in ["gcra", "fixed-window", "sliding-window-log"] {
-        for history in [similar, very_different] {
-            for (tokens, requests, expected) in history {
-                let text = format!("{tokens}/day {algorithm}");
-                assert_eq!(customer.call(&text, requests).await, expected, "{text}");
-            }
-            f.advance(Duration::from_secs(2 * 86_400)).await;
-        }
-    }
-}
-
-async fn the_slots_of_an_earlier_release_carry_over(f: Fixture) {
-    let [customer, _] = Customer::both(&f);
-
-    for algorithm in ["gcra", "fixed-window", "sliding-window-log"] {
-        // Version 0.1.2 has the same slots for a limit without a name as for one with this name.
-        let text = format!("8/day {algorithm}");
-        let earlier = customer.limit(&text).named("plan:pro");
-
-        assert_eq!(customer.call_under(earlier, 3).await, 3, "{text}");
-        assert_eq!(customer.call(&text, 9).await, 5, "{text}");
-    }
+    let used = 100 - customer.remaining(&old).await;
+    assert_eq!(customer.take(&new, done(used.try_into())).await, 60);
+    assert_eq!(customer.take(&new, 100).await, 40);
 }

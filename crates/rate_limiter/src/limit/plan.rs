@@ -1,22 +1,21 @@
-//! The state of a *plan*: a limit that is chosen for each request, and edited while customers use it.
+//! The state of a [`Plan`](crate::Plan). `redis/lua/get_named.lua` mirrors this.
 //!
-//! The state belongs to the name of the plan, and has slots as that of any named limit (`stored.rs`), in
-//! memory too. So parts that did not change keep their state.
+//! The state is stored under the name of what the plan counts, so all plans that count the same thing share
+//! it. Like the state of any named limit it has a slot for each period (`stored.rs`), even in memory.
 //!
-//! One plan may also have several limits, for example for searches and for exports. Unless the user has named
-//! the limit, its parts are therefore *sized*: their ids contain the size of their quota, so each quota has a
-//! slot of its own. A quota without a slot is either an edit or a second limit. It starts with a copy of
-//! another slot, unless that has a very different size.
-//!
-//! A bucket stores only the time at which it is full, so a raised quota would be as empty as the former one.
-//! To notice a raise, each bucket has a *marker*: an equal part whose id contains the tokens of its quota.
-//! A bucket starts full if its marker is new, and all other markers of its period have fewer tokens. A marker
-//! lasts until its own bucket is full. So processes that use the old and the new quota in turn cause one
-//! refill, not one for each turn.
+//! A window stores a number of tokens, which means the same under every quota. A bucket stores only the time
+//! at which it is full, so an empty bucket would still be empty after an upgrade. Each bucket therefore has a
+//! *marker*: a second, equal part whose id contains the tokens of its quota, and which counts only what was
+//! taken under that quota. When a customer moves to a larger quota, the markers of the smaller ones tell how
+//! many tokens are in use.
 
 use std::sync::Arc;
 
-use super::{Limit, Name, Part, Parts, Role, stored::are_alike};
+use super::{
+    AnyState, Limit, Name, Part, PartId, Parts, Role, Slot,
+    stored::{are_alike, tokens_of_rank},
+};
+use crate::BucketState;
 
 /// The limits under which stores keep the state of a plan.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,32 +27,16 @@ pub(crate) struct PlanLimits {
 }
 
 impl Limit {
-    /// Makes this the limit of the plan `name`. A limit that the user has named keeps its state under that
-    /// name instead.
-    pub(crate) fn for_plan(self, name: &str) -> Self {
-        let limit = self.or_named_as(None);
-        // The empty name asks for the plain state of the key, which other limits may use, too.
-        if limit.name() == 0 {
-            return limit;
-        }
+    /// Makes this the limit of a plan that counts `counted`.
+    pub(crate) fn counting(self, counted: &str) -> Self {
+        let limit = self.named(counted);
+        let quotas = limit.parts().map(|part| Part {
+            role: Role::Counted,
+            ..*part
+        });
 
-        let mut on_server = Self::unnamed(Parts::All(limit.parts_of_plan().into()));
-        on_server = if limit.has_slots() {
-            on_server.or_named_as(Some(&limit))
-        } else {
-            on_server.named(&format!("plan:{name}"))
-        };
-
-        // A limiter in memory has no slots, and would reset those of a plan with its name.
-        let in_memory = Self {
-            name: Some(Name::of(&[b"plan", &on_server.name().to_be_bytes()])),
-            ..Self::unnamed(Parts::Slotted(Box::new(on_server.clone())))
-        };
-
-        Self {
-            plan: Some(Arc::new(PlanLimits { on_server, in_memory })),
-            ..limit
-        }
+        let on_server = limit.with_markers(quotas.collect()).named(counted);
+        limit.stored_as(on_server)
     }
 
     /// The limits that keep the state, if this is the limit of a plan.
@@ -66,26 +49,14 @@ impl Limit {
         self.plan().map_or(self, |plan| &plan.in_memory)
     }
 
-    /// Whether the parts are sized, so that other limits of this name have separate states.
-    #[cfg(feature = "lease")]
-    #[inline]
-    pub(crate) fn is_sized(&self) -> bool {
-        self.parts().next().is_some_and(|part| part.role == Role::Sized)
+    /// Whether this limit keeps the state of a plan that was built by [`counting`](Self::counting).
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_counted(&self) -> bool {
+        self.parts().next().is_some_and(|part| part.role == Role::Counted)
     }
 
-    fn parts_of_plan(&self) -> Vec<Part> {
-        let mut parts = Vec::new();
-        for part in self.parts() {
-            let sized = Part {
-                role: Role::Sized,
-                ..*part
-            };
-            // Only the id of a plain part has room for the index that separates it from an equal one.
-            let stays_plain = self.has_slots() || parts.iter().any(|other| are_alike(other, &sized));
-            parts.push(if stays_plain { *part } else { sized });
-        }
-
-        // A window counts tokens, so it has room as soon as its quota is raised.
+    /// An unnamed limit of `parts`, followed by a marker for each bucket of this limit.
+    pub(super) fn with_markers(&self, mut parts: Vec<Part>) -> Self {
         for bucket in self.parts().filter(|part| !part.algorithm().is_windowed()) {
             let marker = Part {
                 role: Role::Marker,
@@ -96,6 +67,77 @@ impl Limit {
             }
         }
 
-        parts
+        Self::unnamed(Parts::All(parts.into()))
+    }
+
+    /// Makes this the limit of a plan whose state is kept under `on_server`.
+    pub(super) fn stored_as(self, on_server: Self) -> Self {
+        // A limiter in memory has no slots, and would reset those of a plan with its name.
+        let in_memory = Self {
+            name: Some(Name::of(&[b"plan", &on_server.name().to_be_bytes()])),
+            ..Self::unnamed(Parts::Slotted(Box::new(on_server.clone())))
+        };
+
+        Self {
+            plan: Some(Arc::new(PlanLimits { on_server, in_memory })),
+            ..self
+        }
+    }
+
+    /// Makes room in each bucket whose quota was raised: its marker is new, and all other markers of its
+    /// period have fewer tokens.
+    pub(super) fn apply_upgrades(&self, states: &mut [AnyState], slots: &[Slot], now: u64) {
+        for marker in self.parts().map(PartId::of) {
+            let Some(rank) = marker.marker_rank() else {
+                continue;
+            };
+            if slots.iter().any(|slot| slot.id == marker) {
+                continue;
+            }
+            let Some(refill_micros) = self.refill_after_upgrade(marker.period, rank, slots, now) else {
+                continue;
+            };
+
+            let upgraded = BucketState {
+                whole_at: now.saturating_add(refill_micros),
+                spare: 0,
+            };
+            for (part, state) in self.parts().zip(&mut *states) {
+                let is_bucket = part.role != Role::Marker && !part.algorithm().is_windowed();
+                if !is_bucket || !PartId::of(part).has_pace_of(marker) {
+                    continue;
+                }
+
+                if part.role != Role::Counted {
+                    // The plans of the deprecated constructors start with a full bucket.
+                    *state = AnyState::Fresh;
+                } else if upgraded.whole_at < state.fresh_at() {
+                    *state = AnyState::Bucket(upgraded);
+                }
+            }
+        }
+    }
+
+    /// The microseconds in which a quota of this `rank` refills the tokens that the other markers of its
+    /// period have counted. `None` if there are no such markers, or if one of them is not smaller.
+    fn refill_after_upgrade(&self, period: u64, rank: u64, slots: &[Slot], now: u64) -> Option<u64> {
+        let others = slots
+            .iter()
+            .filter(|slot| slot.id.period == period && slot.state.fresh_at() > now && !self.uses_slot(slot));
+
+        let mut total: Option<u64> = None;
+        for slot in others {
+            let Some(other_rank) = slot.id.marker_rank() else {
+                continue;
+            };
+            if other_rank >= rank {
+                return None;
+            }
+
+            let micros = u128::from(slot.state.fresh_at() - now);
+            let at_new_rate = micros * tokens_of_rank(other_rank) / tokens_of_rank(rank);
+            total = Some(total.unwrap_or(0).saturating_add(at_new_rate as u64));
+        }
+        total
     }
 }

@@ -20,7 +20,7 @@
 
 use std::mem;
 
-use super::{AnyState, Limit, LimitState, Name, Part, PartId, Parts, Role, Slot};
+use super::{AnyState, Limit, LimitState, Name, Part, PartId, Parts, Role, Slot, unnamed_plan::size_code};
 use crate::Rule as _;
 
 /// The stored name of a limit without a name.
@@ -34,18 +34,17 @@ const MAX_FOREIGN_SLOTS: usize = 32;
 const INDEX_BITS: u32 = 16;
 
 /// The highest bit of the index is set for a *marker* of a plan (`plan.rs`). The bits below are its `rank`.
-const MARKER_BIT: u64 = 1 << (INDEX_BITS - 1);
+pub(super) const MARKER_BIT: u64 = 1 << (INDEX_BITS - 1);
 
-/// Otherwise the next bit is set for a *sized* part of a plan. The bits below are its `size_code`.
-const SIZED_BIT: u64 = 1 << (INDEX_BITS - 2);
+/// Otherwise the next bit is set for a *sized* part (`unnamed_plan.rs`). The bits below are its `size_code`.
+pub(super) const SIZED_BIT: u64 = 1 << (INDEX_BITS - 2);
 
-/// Quotas of a plan whose sizes differ by more than this factor are taken for two limits, and not for an edit.
-/// If that is wrong, a customer gains less than a tenth of the larger quota.
-const MAX_EDIT_FACTOR: u128 = 10;
+/// The number of leading bits of a quota that its `rank` keeps.
+const RANK_BITS: u32 = 10;
 
 impl PartId {
     /// The id of `part`. If it is plain, its index is 0, and `part_ids` sets it.
-    fn of(part: &Part) -> Self {
+    pub(super) fn of(part: &Part) -> Self {
         // The burst as a multiple of the tokens of a period.
         let refill_periods = part
             .quota
@@ -54,7 +53,7 @@ impl PartId {
             .min(u32::MAX.into());
 
         let index = match part.role {
-            Role::Plain => 0,
+            Role::Plain | Role::Counted => 0,
             Role::Sized => SIZED_BIT | size_code(part.quota.tokens().max(part.quota.burst())),
             Role::Marker => MARKER_BIT | rank(part.quota.tokens()),
         };
@@ -66,29 +65,26 @@ impl PartId {
     }
 
     /// The rank of a marker; `None` for any other part.
-    fn marker_rank(self) -> Option<u64> {
+    pub(super) fn marker_rank(self) -> Option<u64> {
         (self.variant & MARKER_BIT != 0).then_some(self.variant % MARKER_BIT)
     }
 
-    /// The size of a sized part in 256ths of a token; `None` for any other part.
-    fn size(self) -> Option<u128> {
-        let code = self.variant % SIZED_BIT;
-        let is_sized = self.variant & (MARKER_BIT | SIZED_BIT) == SIZED_BIT;
-        is_sized.then(|| u128::from(256 + code % 256) << (code / 256))
-    }
+    /// Whether a part with this id and `role` may be the successor of the one that has written `slot`.
+    fn may_succeed(self, role: Role, slot: &Slot) -> bool {
+        let fits_period = match slot.state {
+            // A longer window does not record how much was taken in the shorter one.
+            AnyState::Window(_) => slot.id.period <= self.period,
+            AnyState::Counter(_) if role == Role::Counted => slot.id.period <= self.period,
+            // The time until a bucket is full says nothing about a bucket with another period.
+            AnyState::Bucket(_) if role == Role::Counted => slot.id.period == self.period,
+            _ => true,
+        };
 
-    /// Whether a part with this id may be the successor of the one that has written `slot`.
-    fn may_succeed(self, slot: &Slot) -> bool {
-        // A longer window does not record how much was taken in the shorter one.
-        let is_longer_window = matches!(slot.state, AnyState::Window(_)) && slot.id.period > self.period;
-        let sizes = self.size().zip(slot.id.size());
-        let is_other_limit = sizes.is_some_and(|(a, b)| a.max(b) > MAX_EDIT_FACTOR * a.min(b));
-
-        slot.id.marker_rank().is_none() && !is_longer_window && !is_other_limit
+        fits_period && slot.id.marker_rank().is_none() && !self.is_other_limit(slot.id)
     }
 
     /// Whether the two parts have the same period, and refill in the same number of periods.
-    const fn has_pace_of(self, other: Self) -> bool {
+    pub(super) const fn has_pace_of(self, other: Self) -> bool {
         self.period == other.period && self.variant >> INDEX_BITS == other.variant >> INDEX_BITS
     }
 
@@ -207,7 +203,7 @@ impl Limit {
                 // A marker counts only what was taken under its own quota.
                 None if part.role == Role::Marker => None,
                 None => self
-                    .foreign_states(stored, id)
+                    .foreign_states(stored, id, part.role)
                     .into_iter()
                     .filter(|state| state.belongs_to(&part.rule) && id.could_have_written(state, now))
                     .max_by_key(|state| (restrictiveness(state), counted_tokens(state))),
@@ -215,47 +211,17 @@ impl Limit {
             states.push(state.cloned().unwrap_or_default());
         }
 
-        self.refill_raised_buckets(&mut states, slots, now);
+        self.apply_upgrades(&mut states, slots, now);
         states
     }
 
-    /// Gives each bucket of a plan its full quota if that was raised.
-    fn refill_raised_buckets(&self, states: &mut [AnyState], slots: &[Slot], now: u64) {
-        for marker in self
-            .parts()
-            .filter(|part| part.role == Role::Marker)
-            .map(PartId::of)
-        {
-            if slots.iter().any(|slot| slot.id == marker) {
-                continue;
-            }
-
-            let highest_other_rank = slots
-                .iter()
-                .filter(|slot| slot.id.period == marker.period && slot.state.fresh_at() > now)
-                .filter(|slot| !self.uses_slot(slot))
-                .filter_map(|slot| slot.id.marker_rank())
-                .max();
-            if highest_other_rank.is_none() || highest_other_rank >= marker.marker_rank() {
-                continue;
-            }
-
-            for (part, state) in self.parts().zip(&mut *states) {
-                let is_bucket = part.role != Role::Marker && !part.algorithm().is_windowed();
-                if is_bucket && PartId::of(part).has_pace_of(marker) {
-                    *state = AnyState::Fresh;
-                }
-            }
-        }
-    }
-
     /// The states in `stored` that belong to no part of this limit, and that the part `id` may succeed.
-    fn foreign_states<'a>(&self, stored: &'a AnyState, id: PartId) -> Vec<&'a AnyState> {
+    fn foreign_states<'a>(&self, stored: &'a AnyState, id: PartId, role: Role) -> Vec<&'a AnyState> {
         match stored {
             AnyState::Slots(slots) => {
                 let foreign_slots = slots
                     .iter()
-                    .filter(|slot| id.may_succeed(slot) && !self.uses_slot(slot));
+                    .filter(|slot| id.may_succeed(role, slot) && !self.uses_slot(slot));
                 foreign_slots.map(|slot| &slot.state).collect()
             }
             AnyState::All(states) => states.iter().collect(),
@@ -275,7 +241,7 @@ impl Limit {
     }
 
     /// Whether `slot` belongs to a part of this limit.
-    fn uses_slot(&self, slot: &Slot) -> bool {
+    pub(super) fn uses_slot(&self, slot: &Slot) -> bool {
         self.parts()
             .zip(self.part_ids())
             .any(|(part, id)| is_slot_of(slot, part, id))
@@ -313,18 +279,14 @@ pub(super) fn are_alike(a: &Part, b: &Part) -> bool {
 /// A number below `MARKER_BIT` that grows with `tokens`: their highest 10 bits, and the number of the bits
 /// below. Quotas of more than 1,024 tokens have the same rank if they differ by less than 0.2 %.
 fn rank(tokens: u64) -> u64 {
-    const EXACT_BITS: u32 = 10;
-
-    let dropped_bits = (u64::BITS - tokens.leading_zeros()).saturating_sub(EXACT_BITS);
-    (u64::from(dropped_bits) << (EXACT_BITS - 1)) + (tokens >> dropped_bits)
+    let dropped_bits = (u64::BITS - tokens.leading_zeros()).saturating_sub(RANK_BITS);
+    (u64::from(dropped_bits) << (RANK_BITS - 1)) + (tokens >> dropped_bits)
 }
 
-/// A number below `SIZED_BIT`: the position of the highest bit of `size`, and the 8 bits after that one. Sizes
-/// above 512 may have the same code if they differ by less than 0.4 %.
-fn size_code(size: u64) -> u64 {
-    let exponent = size.max(1).ilog2();
-    let fraction = (u128::from(size) << 8 >> exponent) as u64 % 256;
-    u64::from(exponent) * 256 + fraction
+/// The smallest number of tokens with this `rank`.
+pub(super) fn tokens_of_rank(rank: u64) -> u128 {
+    let dropped_bits = (rank >> (RANK_BITS - 1)).saturating_sub(1);
+    u128::from(rank - (dropped_bits << (RANK_BITS - 1))) << dropped_bits
 }
 
 /// Orders windows that end at the same time.

@@ -54,7 +54,7 @@ impl Client {
         parse(&reply, script::parse_response)
     }
 
-    /// Decides as `decide` does. A grant also reports what remains of each part.
+    /// Decides as `decide` does. A grant or a denial also reports what remains of each part.
     pub(super) async fn decide_by_part(
         &self,
         connection: &RedisConnection,
@@ -63,30 +63,27 @@ impl Client {
         request: Request,
         parts: &mut Vec<Remaining>,
     ) -> Result<Response> {
-        /// The length of a grant without its parts.
-        const GRANT_LEN: usize = 6;
-
         let mut arguments = self.arguments(limit, Operation::Ask(request))?;
-        // This argument asks for the parts; see the module `script`.
-        arguments[3] = 1;
+        arguments[3] = script::REPORT_PARTS;
         let reply = self
             .run_with(connection, "acquire", key, limit, &arguments)
             .await?;
 
-        // The script counts the cost of a peek as taken.
-        let peeked = if let Request::Peek(cost) = request {
-            cost
-        } else {
-            0
-        };
         parse(&reply, |integers| {
-            let (response, pairs) = integers.split_at(integers.len().min(GRANT_LEN));
+            let (response, pairs) = script::split_off_parts(integers);
+            let response = script::parse_response(response)?;
+
+            // In a grant, the script counts the cost of a peek as taken.
+            let peeked = match request {
+                Request::Peek(cost) if response.decision.is_allowed() => cost,
+                _ => 0,
+            };
             let pairs = pairs.chunks_exact(2).take(limit.quota_count());
             parts.extend(pairs.map(|pair| Remaining {
                 tokens: pair[0].unsigned_abs() + u64::from(peeked),
                 reset_after: Duration::from_micros(pair[1].unsigned_abs()),
             }));
-            script::parse_response(response)
+            Ok(response)
         })
     }
 

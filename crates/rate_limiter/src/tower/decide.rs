@@ -5,7 +5,7 @@ use std::{future::ready, hash::Hash};
 use backends::{Error, ErrorKind, Result};
 use clock::Clock;
 
-use crate::{Decision, Limit, Memory, RateLimiter, Store, store::Remaining};
+use crate::{Decision, Limit, Memory, RateLimiter, Request, Store, store::Remaining};
 
 /// Decides on requests: a [`RateLimiter`] in memory, or [`OverStore`] over any [`Store`].
 pub trait Decide<K>: Limited {
@@ -122,7 +122,7 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
     }
 
     async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
-        self.0.take_under(key.as_ref(), limit, cost, None).await
+        self.decide_by_part(key, Some(limit), cost, None).await
     }
 
     async fn decide_by_part(
@@ -133,7 +133,11 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Decision> {
         let limit = plan.unwrap_or(self.0.limit());
-        self.0.take_under(key.as_ref(), limit, cost, parts).await
+        let response = self
+            .0
+            .decide_with(key.as_ref(), limit, Request::Take(cost), parts)
+            .await?;
+        Ok(self.0.apply_shadow(response.decision))
     }
 }
 

@@ -74,6 +74,7 @@ async fn limiters_of_one_name_share_the_quota() {
     assert_eq!(allowed, [true, false, true]);
 }
 
+#[expect(deprecated, reason = "these plans keep their behavior")]
 #[test]
 fn a_plan_replaces_the_limit_of_one_call() {
     let limiter = RateLimiter::keyed("1/h").unwrap();

@@ -17,6 +17,7 @@ mod lease;
 mod model;
 mod names;
 mod overtaken;
+mod plans;
 mod reservations;
 mod shadow;
 #[cfg(all(feature = "fallback", feature = "lease", feature = "tower"))]

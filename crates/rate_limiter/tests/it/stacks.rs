@@ -1,6 +1,11 @@
 //! Runs the same cases on every stack that a user can build from a store, `Leased`, `Fallback` and the HTTP
 //! layer. A wrapper may differ from the plain store only by the tolerance that its documentation states.
 
+#![allow(
+    deprecated,
+    reason = "plans of the deprecated constructors keep their behavior"
+)]
+
 use std::{
     sync::{Arc, Mutex},
     time::Duration,

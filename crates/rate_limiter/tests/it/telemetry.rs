@@ -294,3 +294,24 @@ mod without_the_store {
         }
     }
 }
+
+#[test]
+fn only_requests_are_counted_and_no_peek_or_refund() {
+    let recorder = DebuggingRecorder::new();
+    let snapshotter = recorder.snapshotter();
+    let limiter = RateLimiter::keyed("10/h").unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
+    metrics::with_local_recorder(&recorder, || {
+        runtime.block_on(async {
+            let response = limiter.acquire_up_to("k", 5).await.unwrap();
+            limiter.refund("k", 1, response.at).await.unwrap();
+            limiter.peek("k", 1).await.unwrap();
+            limiter.remaining("k").await.unwrap();
+            limiter.try_remaining(&b"k"[..]).unwrap();
+        });
+    });
+
+    let allowed = "patterns.rate_limiter.decisions backend=memory op=acquire outcome=allowed";
+    assert_eq!(counts(&snapshotter)[allowed], DebugValue::Counter(1));
+}

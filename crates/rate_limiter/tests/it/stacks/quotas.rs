@@ -144,3 +144,32 @@ async fn health_fails_while_the_store_refuses_decisions() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_upgrade_keeps_the_usage_and_tells_what_remains() {
+    let plan = |name, limit: &str| Plan::counting("calls", name, limit.parse().unwrap()).unwrap();
+    let (free, pro) = (plan("free", "5/month"), plan("pro", "20/day and 12/month"));
+
+    for stack in stacks() {
+        let (shape, limiter) = (stack.shape, stack.limiter("1/s"));
+        assert_eq!(stack.allowed(&limiter, Some(&free), 9).await, 5, "{shape:?}");
+
+        stack.catch_up();
+        let balance = limiter.under(&pro).remaining("ann").await.unwrap();
+        assert_eq!(balance.by_part, [20, 7], "{shape:?}");
+        assert_eq!(stack.allowed(&limiter, Some(&pro), 9).await, 7, "{shape:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_denial_names_the_part_that_denied() {
+    for stack in stacks().filter(|stack| stack.shape.has_layer) {
+        // The wait for the bucket is shorter than the window, which has plenty of room.
+        let (shape, limiter) = (stack.shape, stack.limiter("60/day fixed-window and 2/h"));
+        assert_eq!(stack.allowed(&limiter, None, 2).await, 2, "{shape:?}");
+        stack.clock.advance(LEASE);
+
+        let response = stack.respond(&limiter, None).await;
+        assert_eq!(remaining(&response), r#""default-2/h";r=0;t=1799"#, "{shape:?}");
+    }
+}

@@ -1,5 +1,10 @@
 //! Limits that are chosen at run time.
 
+#![allow(
+    deprecated,
+    reason = "plans of the deprecated constructors keep their behavior"
+)]
+
 use std::sync::Arc;
 
 use http::{Request, Response};

@@ -1,0 +1,247 @@
+//! The calls of a limiter under a plan.
+
+use std::{borrow::Borrow, hash::Hash};
+
+use backends::Result;
+use clock::Clock;
+
+use crate::{
+    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Request, Response, Store, plans,
+    store::Remaining, telemetry,
+};
+
+/// A limiter whose limit is replaced by a [`Plan`](crate::Plan), as returned by [`RateLimiter::under`].
+///
+/// Each method works like the [`RateLimiter`] method of the same name, and has the same cancel safety. The
+/// handle only borrows the limiter and the plan, so you can create one for each request.
+#[derive(Debug)]
+#[must_use]
+pub struct Under<'a, S> {
+    pub(crate) limiter: &'a RateLimiter<S>,
+    pub(crate) limit: &'a Limit,
+}
+
+impl<S> Clone for Under<'_, S> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<S> Copy for Under<'_, S> {}
+
+impl<S: Store> Under<'_, S> {
+    /// Returns whether a request of cost 1 may go ahead now.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::allow`].
+    pub fn allow(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<bool>> + Send {
+        async move {
+            let key = key.as_ref();
+            let response = self.decide(key, Request::Take(1)).await?;
+            if response.decision.delay().is_zero() {
+                return Ok(self.limiter.apply_shadow(response.decision).is_allowed());
+            }
+
+            self.refund(key, 1, response.at).await?;
+            Ok(self.limiter.deny_delayed(response.decision))
+        }
+    }
+
+    /// Takes `cost` tokens from `key`, or nothing.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::acquire`].
+    pub fn acquire(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        async move {
+            let response = self.decide(key.as_ref(), Request::Take(cost)).await?;
+            Ok(self.limiter.apply_shadow(response.decision))
+        }
+    }
+
+    /// Takes as many tokens from `key` as are available, at most `max`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::acquire_up_to`].
+    pub fn acquire_up_to(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        max: u32,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        async move { self.decide(key.as_ref(), Request::TakeUpTo(max)).await }
+    }
+
+    /// Returns the decision that `acquire` would make, without taking anything.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::peek`].
+    pub fn peek(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        async move { self.peek_by_part(key.as_ref(), cost, None).await }
+    }
+
+    /// Returns the tokens that `key` has left.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::remaining`].
+    pub fn remaining(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<Balance>> + Send {
+        async move {
+            let mut parts = Vec::new();
+            let peek = self.peek_by_part(key.as_ref(), 1, Some(&mut parts)).await?;
+            Ok(Balance::new(self.limit, peek, &parts))
+        }
+    }
+
+    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::refund`].
+    pub fn refund(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+        taken_at: u64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        async move { plans::refund(&self.limiter.store, key.as_ref(), self.limit, cost, taken_at).await }
+    }
+
+    /// Clears the usage of `key`, for all plans that count the same thing.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::reset`].
+    pub fn reset(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<()>> + Send {
+        async move { plans::reset(&self.limiter.store, key.as_ref(), self.limit).await }
+    }
+
+    pub(crate) fn decide(
+        self,
+        key: &[u8],
+        request: Request,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        self.limiter.decide_with(key, self.limit, request, None)
+    }
+
+    /// A peek is not a request, so the metrics count only its errors.
+    async fn peek_by_part(
+        self,
+        key: &[u8],
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Decision> {
+        let Self { limiter, limit } = self;
+        let backend = limiter.store.capability().backend;
+        let peek = plans::ask(&limiter.store, key, limit, Request::Peek(cost), parts);
+        let result = telemetry::in_span(backend, peek).await;
+
+        match result {
+            Ok(_) => limiter.record_health(key, cost, &result),
+            Err(_) => limiter.record(backend, key, cost, &result),
+        }
+        Ok(result?.decision)
+    }
+}
+
+impl<S: BatchStore> Under<'_, S> {
+    /// Takes `cost` tokens from each of `keys`, and returns one result per key. See
+    /// [`RateLimiter::acquire_many`].
+    pub fn acquire_many<K: AsRef<[u8]> + Sync>(
+        self,
+        keys: &[K],
+        cost: u32,
+    ) -> impl Future<Output = Vec<Result<Decision>>> + Send {
+        async move {
+            let Self { limiter, limit } = self;
+            let mut decisions = Vec::with_capacity(keys.len());
+
+            let (stored, None) = plans::stored_limits(&limiter.store, limit) else {
+                // A batch has only one limit, and this plan needs two.
+                for key in keys {
+                    decisions.push(self.acquire(key.as_ref(), cost).await);
+                }
+                return decisions;
+            };
+
+            let requests: Vec<_> = keys
+                .iter()
+                .map(|key| (key.as_ref(), Request::Take(cost)))
+                .collect();
+            let responses = limiter.store.ask_many(stored, &requests).await;
+            let backend = limiter.store.capability().backend;
+
+            for (key, response) in keys.iter().zip(responses) {
+                limiter.record(backend, key.as_ref(), cost, &response);
+                decisions.push(response.map(|response| limiter.apply_shadow(response.decision)));
+            }
+            decisions
+        }
+    }
+}
+
+impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
+    /// Returns whether a request of cost 1 may go ahead, without `await`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_allow`].
+    pub fn try_allow<Q>(self, key: &Q) -> Result<bool>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        Ok(self.try_acquire(key, 1)?.is_allowed())
+    }
+
+    /// Takes `cost` tokens from `key`, or nothing, without `await`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_acquire`].
+    pub fn try_acquire<Q>(self, key: &Q, cost: u32) -> Result<Decision>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        self.limiter.try_take_under(key, self.limit.in_memory(), cost)
+    }
+
+    /// Returns the tokens that `key` has left, without `await`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_remaining`].
+    pub fn try_remaining<Q>(self, key: &Q) -> Result<Balance>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let (store, stored) = (&self.limiter.store, self.limit.in_memory());
+        let peek = store.try_decide(key, stored, Request::Peek(1))?.decision;
+        Ok(Balance::new(self.limit, peek, &store.remaining(key, stored)))
+    }
+
+    /// Clears the usage of `key`, for all plans that count the same thing, without `await`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::try_reset`].
+    pub fn try_reset<Q>(self, key: &Q) -> Result<()>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ?Sized,
+    {
+        self.limiter.store.try_reset(key, self.limit.in_memory())
+    }
+}

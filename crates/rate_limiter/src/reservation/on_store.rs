@@ -1,0 +1,163 @@
+//! Reservations on any store. Feature `tokio`.
+
+#![expect(
+    clippy::manual_async_fn,
+    reason = "the signature has to state that the future is `Send`"
+)]
+
+use std::{fmt, mem};
+
+use backends::Error;
+use tokio::runtime::Handle;
+
+use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
+
+/// Tokens that were taken from a store for work whose cost is known only afterwards.
+///
+/// Reserve the most that the work can cost, do the work, and commit what it used:
+///
+/// ```
+/// # use rate_limiter::{Backend, RateLimiter};
+/// # async fn call_model() -> std::io::Result<u32> { Ok(120) }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let limiter = RateLimiter::open(&Backend::open("memory:").await?, "tokens", "1000/month").await?;
+/// let reservation = limiter.reserve("ann", 500).await?;
+/// let used = call_model().await?;
+/// reservation.commit_part(used).await?;
+/// # assert_eq!(limiter.remaining("ann").await?.tokens, 880);
+/// # Ok(())
+/// # }
+/// ```
+///
+/// If you drop the reservation, for example because the work has failed, a background task refunds all its
+/// tokens. They stay taken if that refund fails, if there is no Tokio runtime, or if the process exits first.
+/// To wait for the refund, call `commit_part(0)`.
+///
+/// The reservation does not borrow the limiter, so you can move it into a task or a streaming response.
+#[must_use = "the tokens are given back when this is dropped"]
+pub struct AsyncReservation<S: Store + Clone> {
+    store: S,
+    limit: Limit,
+    key: Vec<u8>,
+    /// When the tokens were taken, in microseconds. A refund needs it.
+    at: u64,
+    /// The tokens that a drop gives back.
+    cost: u32,
+}
+
+impl<S: Store + Clone> AsyncReservation<S> {
+    /// Keeps all the reserved tokens, without calling the store.
+    pub fn commit(mut self) {
+        self.cost = 0;
+    }
+
+    /// Keeps `used` tokens, and refunds the rest. It never charges more than you reserved.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::refund`]. The unused tokens may stay taken in that case.
+    ///
+    /// # Cancel safety
+    ///
+    /// The used tokens always stay taken. A dropped call has refunded either all the others or none.
+    pub fn commit_part(mut self, used: u32) -> impl Future<Output = Result<(), Error>> + Send {
+        // This is outside the future, so that dropping it before the first poll keeps the used tokens.
+        self.cost = self.cost.saturating_sub(used);
+
+        async move {
+            // The refund may reach the store even if this future is dropped, so `drop` must not send it again.
+            match mem::take(&mut self.cost) {
+                0 => Ok(()),
+                unused => plans::refund(&self.store, &self.key, &self.limit, unused, self.at).await,
+            }
+        }
+    }
+
+    /// The number of tokens that were taken. It is zero if only shadow mode has allowed the request.
+    #[must_use]
+    pub const fn cost(&self) -> u32 {
+        self.cost
+    }
+}
+
+impl<S: Store + Clone> Drop for AsyncReservation<S> {
+    fn drop(&mut self) {
+        let (cost @ 1.., Ok(runtime)) = (self.cost, Handle::try_current()) else {
+            return;
+        };
+
+        let (store, limit, at) = (self.store.clone(), self.limit.clone(), self.at);
+        let key = mem::take(&mut self.key);
+        runtime.spawn(async move {
+            let refunded = plans::refund(&store, &key, &limit, cost, at).await;
+
+            #[cfg(feature = "tracing")]
+            if let Err(error) = &refunded {
+                tracing::warn!(%error, tokens = cost, "cannot refund a dropped reservation");
+            }
+            drop(refunded);
+        });
+    }
+}
+
+impl<S: Store + Clone> RateLimiter<S> {
+    /// Takes `cost` tokens from `key`, to be committed or given back. See [`AsyncReservation`] for an example.
+    ///
+    /// The reservation keeps a clone of the store. If your store cannot be cloned, such as a `Fallback`, convert
+    /// the limiter with [`into_shared`](RateLimiter::into_shared) when you build it.
+    ///
+    /// # Errors
+    ///
+    /// A [`Refusal`] if the request is denied, if it never fits, or if [`acquire`](RateLimiter::acquire) would
+    /// return an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may or may not have taken its cost, and does not refund it.
+    pub fn reserve(
+        &self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+    ) -> impl Future<Output = Result<AsyncReservation<S>, Refusal>> + Send {
+        self.under_own_limit().reserve(key, cost)
+    }
+}
+
+impl<S: Store + Clone> Under<'_, S> {
+    /// Takes `cost` tokens from `key`, to be committed or given back.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::reserve`].
+    pub fn reserve(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+    ) -> impl Future<Output = Result<AsyncReservation<S>, Refusal>> + Send {
+        async move {
+            let key = key.as_ref();
+            let response = self
+                .decide(key, Request::Take(cost))
+                .await
+                .map_err(Refusal::Failed)?;
+            Refusal::unless_allowed(self.limiter.apply_shadow(response.decision))?;
+
+            Ok(AsyncReservation {
+                store: self.limiter.store().clone(),
+                limit: self.limit.clone(),
+                key: key.to_vec(),
+                at: response.at,
+                cost: response.taken,
+            })
+        }
+    }
+}
+
+impl<S: Store + Clone> fmt::Debug for AsyncReservation<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncReservation")
+            .field("cost", &self.cost)
+            .finish_non_exhaustive()
+    }
+}
