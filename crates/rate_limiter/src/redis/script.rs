@@ -8,7 +8,7 @@
 //! | 1 | the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, the digits before the last are the length of the key's prefix plus 1. With that, the script finds the key that the limit had without a name |
 //! | 2 | the cost, in tokens |
 //! | 3 | the time in microseconds, for tests; 0 for the server's |
-//! | 4 | when the tokens were taken, for a refund; otherwise 0, or 1 to append `remaining` and `reset_after` of each part to the grant of a limit with several |
+//! | 4 | when the tokens were taken, for a refund; otherwise 0, or 1 to append `remaining` and `reset_after` of each part to the grant of a limit with several, or 2 to append them to a denial as well |
 //! | 5, .. | for each part of the limit: 1 and the five numbers of a bucket; 2 and the same for a queue; 3 and the two numbers of a fixed window; 4 and the three of a sliding counter; 5 and the two of a log |
 //!
 //! It replies with integers: `{0, 0, at, retry_after}` for a denial,
@@ -21,6 +21,8 @@
 //!
 //! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a
 //! state for each part. They are not public.
+//!
+//! The scripts are assembled from the files in `lua`. `lua/complete/token_bucket.lua` shows one as it runs.
 //!
 //! Waiting times of more than 2^53 microseconds (285 years) are reported as 2^53.
 
@@ -54,6 +56,9 @@ const TAKE_UP_TO: u64 = 2;
 const PEEK: u64 = 3;
 const REFUND: u64 = 4;
 
+/// The fourth argument, to have a grant or a denial report each part.
+pub(super) const REPORT_PARTS: u64 = 2;
+
 // The first argument of each part of a limit.
 const BUCKET: u64 = 1;
 const QUEUE: u64 = 2;
@@ -82,22 +87,45 @@ pub enum Script {
     All,
 }
 
-/// Concatenates files of the directory `lua`.
-///
-/// A script typically reads the state (`get`), runs an algorithm, writes the state (`set`) and replies. In a
-/// script for many keys, `each_key` and `next_key` enclose these steps in a loop.
+/// Concatenates files of the directory `lua`. Each file closes the blocks that it opens.
 macro_rules! lua {
     ($($file:literal)+) => {
         concat!($(include_str!(concat!("lua/", $file, ".lua"))),+)
     };
 }
 
-/// Builds a script for limits of one part: the prelude, followed by these files. `$head` is the first two
-/// bytes of its state as a big-endian number. They are the version of the format and a letter for the
-/// algorithm: 12642 is `1b` (bucket), 12646 is `1f` (fixed window), and 12643 is `1c` (counter).
-macro_rules! single_part_script {
-    ($head:literal $($file:literal)+) => {
-        concat!(lua!("prelude"), "local head = ", $head, "\n", lua!($($file)+))
+/// Builds a script from the steps of its function `main`, which typically read the state (`get`), run an
+/// algorithm, write the state (`set`) and reply. The helpers are arguments of `main`, so that they can follow it.
+macro_rules! script {
+    ($($step:expr),+) => {
+        concat!(
+            lua!("header"),
+            "local function main(holds_state, ignore_foreign, wide_arithmetic)\n",
+            lua!("prelude"),
+            $($step,)+
+            "end\n",
+            lua!("helpers" "wide"),
+            "\nreturn main(holds_state, ignore_foreign, wide_arithmetic)\n",
+        )
+    };
+}
+
+/// Runs these files for each key. After an error, the reply has the decisions on the keys before it.
+macro_rules! for_each_key {
+    ($($file:literal)+) => {
+        concat!(
+            lua!("each_key"),
+            "pcall(function()\nfor n = 1, #KEYS do\nkey, cost = KEYS[n], asked\n",
+            lua!($($file)+ "reply_each"),
+            "end\nend)\nreturn replies\n",
+        )
+    };
+}
+
+/// Declares the first two bytes of the state of a limit with one part: the version, and the algorithm.
+macro_rules! state_format {
+    ($format:literal) => {
+        concat!("local FORMAT = '", $format, "'\n")
     };
 }
 
@@ -115,10 +143,15 @@ macro_rules! algorithm_function {
     };
 }
 
-/// The functions of all algorithms.
+/// The functions of all algorithms. `$id_args` is the number of arguments that identify a part: 2 for a named
+/// limit, and otherwise 0.
 macro_rules! algorithm_functions {
-    () => {
+    ($id_args:literal) => {
         concat!(
+            lua!("log_entries"),
+            "local id_args = ",
+            $id_args,
+            "\n",
             algorithm_function!("token_bucket"),
             algorithm_function!("fixed_window"),
             algorithm_function!("sliding_window_counter"),
@@ -127,26 +160,27 @@ macro_rules! algorithm_functions {
     };
 }
 
-/// Builds a script for any number of parts. `$id_args` is the number of arguments that identify a part: 2 for
-/// a named limit, and otherwise 0. The two lists name the files before and after the functions of the
-/// algorithms.
-macro_rules! multi_part_script {
-    ($id_args:literal, $($before:literal)+, $($after:literal)+) => {
-        concat!(lua!("prelude" $($before)+), "local id_args = ", $id_args, "\n", algorithm_functions!(), lua!($($after)+))
+/// The scripts of a named limit, which store the state of each part together with its `PartId`.
+macro_rules! named_scripts {
+    (is_plan: $is_plan:literal) => {
+        SourcePair::new(
+            script!(
+                algorithm_functions!(2),
+                lua!("one_named"),
+                concat!("if has_one_slot then\n", lua!("one_slot" "set" "reply"), "end\n"),
+                concat!("local IS_PLAN = ", $is_plan, "\n"),
+                lua!("parts" "get_named" "all" "set_named" "reply_parts" "reply")
+            ),
+            script!(
+                lua!("numbers"),
+                algorithm_functions!(2),
+                concat!("local IS_PLAN = ", $is_plan, "\n"),
+                lua!("parts"),
+                for_each_key!("get_named" "all" "set_named")
+            ),
+        )
     };
 }
-
-/// The script for one key of a named limit. It stores the state of each part together with its `PartId`.
-///
-/// `one_named.lua` opens the `if` of a fast path, which `end` closes. The general path follows.
-const NAMED_FOR_ONE: &str = concat!(
-    multi_part_script!("2", "log_entries", "one_named" "set" "reply"),
-    "end\n",
-    lua!("parts" "get_named" "all" "set_named" "reply_parts" "reply"),
-);
-
-/// The script for many keys of a named limit.
-const NAMED_FOR_MANY: &str = multi_part_script!("2", "numbers" "log_entries", "parts" "each_key" "get_named" "all" "set_named" "next_key");
 
 /// The text of a script, and the hash by which servers know it.
 pub(super) struct Source {
@@ -159,6 +193,7 @@ pub(super) struct Sources {
     /// In the order of [`Script::ALL`].
     unnamed: [SourcePair; Script::ALL.len()],
     named: SourcePair,
+    plan: SourcePair,
 }
 
 /// The script for one key, and its twin for many.
@@ -171,7 +206,8 @@ impl Sources {
     pub(super) fn new() -> Self {
         Self {
             unnamed: Script::ALL.map(|script| SourcePair::new(script.text(), script.text_for_many())),
-            named: SourcePair::new(NAMED_FOR_ONE, NAMED_FOR_MANY),
+            named: named_scripts!(is_plan: false),
+            plan: named_scripts!(is_plan: true),
         }
     }
 
@@ -185,10 +221,12 @@ impl Sources {
 
     fn pair_for(&self, limit: &Limit) -> &SourcePair {
         // Only a limit that the user has named stores an id with each part.
-        if limit.has_slots() {
-            &self.named
-        } else {
+        if !limit.has_slots() {
             &self.unnamed[Script::of(limit) as usize]
+        } else if limit.is_counted() {
+            &self.plan
+        } else {
+            &self.named
         }
     }
 }
@@ -236,13 +274,20 @@ impl Script {
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
-            Self::Bucket => single_part_script!("12642" "get" "token_bucket" "set" "reply"),
-            Self::Window => single_part_script!("12646" "get" "fixed_window" "set" "reply"),
-            Self::Counter => single_part_script!("12643" "get" "sliding_window_counter" "set" "reply"),
-            Self::Log => lua!("prelude" "log_entries" "get_log" "sliding_window_log" "set_log" "reply"),
-            Self::All => {
-                multi_part_script!("0", "log_entries", "parts" "get_all" "all" "set_all" "reply_parts" "reply")
-            }
+            Self::Bucket => script!(state_format!("1b"), lua!("get" "token_bucket" "set" "reply")),
+            Self::Window => script!(state_format!("1f"), lua!("get" "fixed_window" "set" "reply")),
+            Self::Counter => script!(
+                state_format!("1c"),
+                lua!("get" "sliding_window_counter" "set" "reply")
+            ),
+            Self::Log => script!(
+                state_format!("1l"),
+                lua!("log_entries" "get_log" "sliding_window_log" "set_log" "reply")
+            ),
+            Self::All => script!(
+                algorithm_functions!(0),
+                lua!("parts" "get_all" "all" "set_all" "reply_parts" "reply")
+            ),
         }
     }
 
@@ -252,21 +297,32 @@ impl Script {
     #[must_use]
     pub const fn text_for_many(self) -> &'static str {
         match self {
-            Self::Bucket => {
-                single_part_script!("12642" "numbers" "each_key" "get" "token_bucket" "set" "next_key")
-            }
-            Self::Window => {
-                single_part_script!("12646" "numbers" "each_key" "get" "fixed_window" "set" "next_key")
-            }
-            Self::Counter => {
-                single_part_script!("12643" "numbers" "each_key" "get" "sliding_window_counter" "set" "next_key")
-            }
-            Self::Log => {
-                lua!("prelude" "numbers" "log_entries" "each_key" "get_log" "sliding_window_log" "set_log" "next_key")
-            }
-            Self::All => {
-                multi_part_script!("0", "numbers" "log_entries", "parts" "each_key" "get_all" "all" "set_all" "next_key")
-            }
+            Self::Bucket => script!(
+                state_format!("1b"),
+                lua!("numbers"),
+                for_each_key!("get" "token_bucket" "set")
+            ),
+            Self::Window => script!(
+                state_format!("1f"),
+                lua!("numbers"),
+                for_each_key!("get" "fixed_window" "set")
+            ),
+            Self::Counter => script!(
+                state_format!("1c"),
+                lua!("numbers"),
+                for_each_key!("get" "sliding_window_counter" "set")
+            ),
+            Self::Log => script!(
+                state_format!("1l"),
+                lua!("numbers" "log_entries"),
+                for_each_key!("get_log" "sliding_window_log" "set_log")
+            ),
+            Self::All => script!(
+                lua!("numbers"),
+                algorithm_functions!(0),
+                lua!("parts"),
+                for_each_key!("get_all" "all" "set_all")
+            ),
         }
     }
 }
@@ -423,6 +479,12 @@ pub fn parse_response(reply: &[i64]) -> Result<Response> {
     })
 }
 
+/// Splits a reply into the response, and the two numbers for each part that may follow it.
+pub(super) fn split_off_parts(reply: &[i64]) -> (&[i64], &[i64]) {
+    let response_len = if reply.first() == Some(&ALLOWED) { 6 } else { 4 };
+    reply.split_at(reply.len().min(response_len))
+}
+
 /// Parses the reply of a [script for many keys](Script::text_for_many): the responses for the first keys, up
 /// to the first error.
 ///
@@ -488,6 +550,15 @@ mod tests {
 
     fn limit(algorithm: Algorithm, quota: &str) -> Limit {
         Limit::new(algorithm, quota.parse().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_complete_token_bucket_script_is_the_one_that_runs() {
+        let expected = Script::Bucket.text();
+        assert!(
+            include_str!("lua/complete/token_bucket.lua") == expected,
+            "replace src/redis/lua/complete/token_bucket.lua with:\n{expected}"
+        );
     }
 
     #[test]

@@ -20,7 +20,8 @@ end
 local status_of, new_state_of, new_ring_of, new_slot_of, new_entries_of = {}, {}, {}, {}, {}
 local status, left, reset, delay, longest_ttl, changed = ALLOWED, EXACT, 0, 0, 0, false
 -- If the caller asks for it: the remaining tokens and the reset of each part.
-local by_part = ARGV[4] == '1' and {}
+local report = ARGV[4]
+local by_part = (report == '1' or report == '2') and {}
 for part = 1, parts do
   local this_status, _, own_left, own_reset, own_delay, state, ttl_micros, new_ring, new_slot, new_entries =
     decide(part, part_op, cost)
@@ -38,8 +39,11 @@ for part = 1, parts do
   end
   if this_status == ALLOWED then
     if status == ALLOWED then
-      left, reset, delay = min(left, own_left), max(reset, own_reset), max(delay, own_delay)
-      longest_ttl = max(longest_ttl, ttl_micros)
+      -- Comparisons are much cheaper than calls of `min` and `max`.
+      left = own_left < left and own_left or left
+      reset = own_reset > reset and own_reset or reset
+      delay = own_delay > delay and own_delay or delay
+      longest_ttl = ttl_micros > longest_ttl and ttl_micros or longest_ttl
     end
   elseif this_status == NEVER then
     left = status == NEVER and min(left, own_left) or own_left

@@ -1,4 +1,5 @@
--- Decides on all keys, one after the other. The arguments and the time are the same for each of them, and a key may be repeated.
+-- Prepares the loop that decides on all keys, one after the other. The arguments and the time are the same for each of them,
+-- and a key may be repeated.
 --
 -- KEYS   the keys; their names have the same layout
 -- ARGV   as for one key; only requests for decisions
@@ -25,19 +26,13 @@ local function any_former_key_exists()
   return #names > 1000 or redis.pcall('EXISTS', unpack(names)) ~= 0
 end
 
--- Returns a function that calls `lookup` only if a former key exists.
-local has_former_keys = nil
-local function if_former_keys(lookup)
-  return function(name)
-    if has_former_keys == nil then
-      has_former_keys = prefix > 0 and any_former_key_exists()
-    end
-    return has_former_keys and lookup(name)
+-- Skips the lookup for each key if none of them has a former key.
+local has_former_keys, look_up = nil, holds_state
+local function holds_state(name, copy)
+  if has_former_keys == nil then
+    has_former_keys = prefix > 0 and any_former_key_exists()
   end
+  return has_former_keys and look_up(name, copy)
 end
-holds_state, adopt = if_former_keys(holds_state), if_former_keys(adopt)
 
 local asked, replies, length = cost, { now }, 1
-local function decide_on_each()
-  for n = 1, #KEYS do
-    key, cost = KEYS[n], asked

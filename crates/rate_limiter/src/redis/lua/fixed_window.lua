@@ -2,6 +2,7 @@
 --
 -- ARGV   tokens; period, or 0 for a calendar month in UTC
 -- state  "1f"; 8 bytes: the end of the latest window; 8 bytes: the number of tokens taken in that window
+local WINDOW_V1 = '1f'
 local tokens, period = ARGV[arg + 1] + 0, ARGV[arg + 2] + 0
 if cost > tokens and (op == TAKE or op == PEEK) then
   status, left = NEVER, tokens
@@ -15,14 +16,16 @@ elseif value or op ~= REFUND then
       return 365 * year + floor(year / 4) - floor(year / 100) + floor(year / 400)
     end
     function end_of_month(time)
-      local today = floor(time / 86400000000)
+      local DAY = 86400000000
+      local today = floor(time / DAY)
       local day = (today + 719468) % 146097
       local year = floor((day - floor(day / 1460) + floor(day / 36524) - floor(day / 146096)) / 365)
       local month = floor((5 * (day - days_before(year)) + 2) / 153)
       local next_month = month == 11 and days_before(year + 1) or days_before(year) + floor((153 * (month + 1) + 2) / 5)
-      return (today + next_month - day) * 86400000000
+      return (today + next_month - day) * DAY
     end
-    ends, period = end_of_month(now), 31 * 86400000000
+    local LONGEST_MONTH = 31 * 86400000000
+    ends, period = end_of_month(now), LONGEST_MONTH
   end
   local taken, changed = 0, false
   if value then
@@ -58,6 +61,6 @@ elseif value or op ~= REFUND then
   end
   if changed then
     ttl_micros = ends - now
-    reset, state = ttl_micros, write('>I2I8I8', 12646, ends, taken)
+    reset, state = ttl_micros, write('>c2I8I8', WINDOW_V1, ends, taken)
   end
 end

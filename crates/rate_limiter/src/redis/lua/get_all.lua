@@ -2,15 +2,17 @@
 --
 -- state  "1a"; 1 byte: the number of parts; for each part its state, or "1n" if it has none; then the rings of all sliding
 --        window logs, in the order of the parts
+local ALL_V1 = '1a'
 front = call('GETRANGE', key, 0, max(1023, 3 + parts * HEADER))
-if front == '' and adopt() then
+if front == '' and prefix > 0 and holds_state(sub(key, prefix + 1, -18), key) then
+  -- The state was copied from the key that a release without names has used.
   front = call('GETRANGE', key, 0, max(1023, 3 + parts * HEADER))
 end
 local known = front ~= ''
 if not known then
   known = call('EXISTS', key) == 1 and ignore_foreign(front)
-elseif #front < 3 or read('>I2', front) ~= 12641 then
-  known = ignore_foreign(front, 97)
+elseif #front < 3 or sub(front, 1, 2) ~= ALL_V1 then
+  known = ignore_foreign(front, ALL_V1)
 elseif byte(front, 3) ~= parts then
   known = false
 end
@@ -23,8 +25,8 @@ if known then
   for part = 1, parts do
     local version, letter = byte(front, offset, offset + 1)
     offset_of[part], letter_of[part], has_log = offset, letter, has_log or letter == LOG
-    offset = offset + (letter == LOG and HEADER or letter == 110 and 2 or 18)
-    if version ~= 49 or #front < offset - 1 then
+    offset = offset + (letter == LOG and HEADER or letter == NONE and 2 or 18)
+    if version ~= VERSION or #front < offset - 1 then
       ignore_foreign('1')
     end
   end

@@ -1,5 +1,5 @@
 -- Reads the entries of a sliding window log. `front` contains the beginning of the value of the key, which was read already.
-local HEADER, ENTRY, SHORT, TIME_RANGE = 38, 8, 64, 281474976710656
+local HEADER, ENTRY, SHORT, TIME_RANGE = 38, 8, 64, 2 ^ 48
 local front = ''
 
 -- The last entries that were read from behind `front`: their bytes, the index of the first, the index after the last, and
@@ -22,7 +22,7 @@ local function entry(n, ring, first, count, capacity, last)
     entry_at, tokens = struct.unpack('>I6I2', chunk, (n - chunk_from) * 8 + 1)
   end
   -- Restores the time, which is stored modulo 2^48.
-  return last - (last - entry_at) % 281474976710656, tokens + 1
+  return last - (last - entry_at) % 2 ^ 48, tokens + 1
 end
 
 -- Returns the bytes of the value from `start` up to `stop`, exclusive.

@@ -3,7 +3,7 @@
 if changed and op ~= PEEK and status ~= NEVER then
   -- Rounded up, and increased by 2 ms if the number is not exact, so that the key never expires early.
   local ttl_millis = ceil(longest_ttl / 1000) + (longest_ttl < EXACT and 0 or 2) + extra_ttl
-  local states, any_state, has_log, same_layout = { '1a' .. string.char(parts) }, false, false, known
+  local states, any_state, has_log, same_layout = { ALL_V1 .. string.char(parts) }, false, false, known
   for part = 1, parts do
     local state = new_state_of[part]
     if state == nil then

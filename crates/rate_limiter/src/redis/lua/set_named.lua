@@ -1,7 +1,7 @@
 
 -- Writes the state of a named limit; see get_named.lua. Slots keep their order, so that long logs are changed in place.
 if changed and op ~= PEEK and status ~= NEVER then
-  local MAX_OTHERS, COUNTER = 32, 99
+  local MAX_OTHERS = 32
   local states, logs, expires, others, same_layout = { '' }, {}, now, 0, is_own
 
   local function end_of(state, period)
@@ -26,7 +26,7 @@ if changed and op ~= PEEK and status ~= NEVER then
   local function add_part(part)
     local state, slot = new_state_of[part], slot_of[part]
     if state == nil then
-      state = slot and sub(front, slot.first, slot.last)
+      state = slot and sub(stored_front, slot.first, slot.last)
     end
     add(period_of[part], variant_of[part], state, slot, part)
   end
@@ -36,7 +36,7 @@ if changed and op ~= PEEK and status ~= NEVER then
     if slot.owner then
       add_part(slot.owner)
     else
-      local state = sub(front, slot.first, slot.last)
+      local state = sub(stored_front, slot.first, slot.last)
       local is_kept = others < MAX_OTHERS and end_of(state, slot.period) > now
       others = others + (is_kept and 1 or 0)
       add(slot.period, slot.variant, is_kept and state, slot, 0)
@@ -49,7 +49,7 @@ if changed and op ~= PEEK and status ~= NEVER then
     end
   end
 
-  states[1] = write('>I2I2', 12656, #states - 1)
+  states[1] = write('>c2I2', SLOTS_V1, #states - 1)
   -- Increased by 2 ms if the number is not exact, so that the key never expires early.
   local ttl_millis = ceil((expires - now) / 1000) + (expires < EXACT and 0 or 2) + extra_ttl
   if expires <= now then

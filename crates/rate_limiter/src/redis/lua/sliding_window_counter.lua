@@ -3,6 +3,7 @@
 -- ARGV   tokens; ticks per period; microseconds per tick
 -- state  "1c"; 8 bytes: the end of the current window; 4 bytes: the number of tokens taken in the previous window;
 --        4 bytes: the number of tokens taken in the current window
+local COUNTER_V1 = '1c'
 local tokens, ticks, tick = ARGV[arg + 1] + 0, ARGV[arg + 2] + 0, ARGV[arg + 3] + 0
 if cost > tokens and (op == TAKE or op == PEEK) then
   status, left = NEVER, tokens
@@ -57,6 +58,6 @@ elseif value or op ~= REFUND then
   end
   if changed then
     ttl_micros = ends + period - now
-    reset, state = ttl_micros, write('>I2I8I4I4', 12643, ends, before, taken)
+    reset, state = ttl_micros, write('>c2I8I4I4', COUNTER_V1, ends, before, taken)
   end
 end

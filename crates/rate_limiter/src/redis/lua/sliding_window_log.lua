@@ -14,12 +14,13 @@
 -- A log of up to `SHORT` entries has no free slots, and is rewritten as a whole. In a longer log, a request writes only its
 -- own slot and the header, so its cost does not depend on the length of the log.
 --
--- In addition to the variables in prelude.lua, this file uses:
+-- In addition to the variables in header.lua, this file uses:
 --   ring         the offset of the ring in the value of the key
 --   state        the new header
 --   new_ring     the new ring, if the whole ring has to be rewritten
 --   new_entries  otherwise, the entries to write at slot `new_slot`
 --   ttl_micros   nil leaves the expiry of the key unchanged
+local LOG_V1 = '1l'
 local tokens, period = ARGV[arg + 1] + 0, ARGV[arg + 2] + 0
 if cost > tokens and (op == TAKE or op == PEEK) then
   status, left = NEVER, tokens
@@ -103,12 +104,12 @@ elseif value or op ~= REFUND then
       status, left = DENIED, free_at - now
       if expired >= SHORT and not entries then
         -- Removes the expired entries, so that the next denial does not have to skip them again.
-        state = write('>I2I8I8I4I4I4I6I2', 12652, covered, last, (first + expired) % capacity, count - expired, capacity,
+        state = write('>c2I8I8I4I4I4I6I2', LOG_V1, covered, last, (first + expired) % capacity, count - expired, capacity,
           oldest_at % TIME_RANGE, oldest_tokens - 1)
       end
     else
       -- A request with an earlier time than the newest entry gets the time of that entry, so that the log stays sorted.
-      last, taken = max(now, last), covered + cost
+      last, taken = now > last and now or last, covered + cost
       status, left, ttl_micros = ALLOWED, tokens - taken, last + period - now
       reset = ttl_micros
       -- `extra` is the number of tokens without an entry; after the loop, the number of new entries.
@@ -122,7 +123,7 @@ elseif value or op ~= REFUND then
       new_slot = capacity > SHORT and (first + count) % capacity or 0
       if not entries and live_count > 0 and live_count + extra > SHORT / 2 and live_count + extra <= capacity
         and new_slot + extra <= capacity and capacity > SHORT then
-        state = write('>I2I8I8I4I4I4I6I2', 12652, taken, last, (first + expired) % capacity, live_count + extra, capacity,
+        state = write('>c2I8I8I4I4I4I6I2', LOG_V1, taken, last, (first + expired) % capacity, live_count + extra, capacity,
           oldest_at % TIME_RANGE, oldest_tokens - 1)
       else
         entries = (entries and string.sub(entries, expired * ENTRY + 1) or rest(expired, ring, first, count, capacity))
@@ -140,7 +141,7 @@ elseif value or op ~= REFUND then
       capacity = max(length, min(2 * length, tokens))
     end
     ttl_micros = last + period - now
-    state = write('>I2I8I8I4I4I4', 12652, taken, last, 0, length, capacity) .. string.sub(entries, 1, ENTRY)
-    new_ring = entries .. string.rep('\0', (capacity - length) * ENTRY)
+    state = write('>c2I8I8I4I4I4', LOG_V1, taken, last, 0, length, capacity) .. string.sub(entries, 1, ENTRY)
+    new_ring = capacity > length and entries .. string.rep('\0', (capacity - length) * ENTRY) or entries
   end
 end

@@ -1,41 +1,27 @@
 -- Token bucket, GCRA and leaky bucket (algorithm 1), and leaky bucket as a queue (algorithm 2). Mirrors bucket.rs.
 --
+-- The state is the time at which the bucket is full again, and the missing tokens follow from it. To avoid fractions, tokens
+-- are counted in units and time in ticks, so that a whole number of units flows in during each tick.
+--
 -- ARGV   burst in tokens; units per token; units of inflow per tick; microseconds per tick; ticks per period
 -- state  "1b"; 8 bytes: the time at which the bucket is full; 8 bytes: the units by which the inflow until then exceeds the
 --        missing units
+local BUCKET_V1, QUEUE, MAX_EXACT_HIGH = '1b', 2, 2 ^ 21
 local burst, scale, inflow, tick = ARGV[arg + 1] + 0, ARGV[arg + 2] + 0, ARGV[arg + 3] + 0, ARGV[arg + 4] + 0
 if cost > burst and (op == TAKE or op == PEEK) then
   status, left = NEVER, burst
 elseif value or op ~= REFUND then
   local capacity = burst * scale
-  local at = floor(now / tick)
-  -- The microseconds of the current tick that have passed.
-  local over = now - at * tick
-  -- The units that the bucket lacks, and the number of ticks until the inflow begins.
+  -- The microseconds of the current tick that have passed, and its number.
+  local over = now % tick
+  local at = (now - over) / tick
+
+  -- Step 1: find the units that the bucket lacks, and the number of ticks until the inflow begins.
   local missing, ahead, changed = 0, 0, false
   if value then
     local high, low, spare = read('>I4I4I8', value, offset)
-    local ticks
-    if high < 2097152 then
-      ticks = ceil((high * 4294967296 + low) / tick) - at
-    else
-      -- The time exceeds 2^53, which happens only with slow quotas and large bursts. This long division returns the ticks
-      -- until then, rounded up. A result that is not exact is longer than any bucket takes to fill.
-      local begins = at * tick
-      high, low = high - floor(begins / 4294967296), low - begins % 4294967296
-      if low < 0 then
-        high, low = high - 1, low + 4294967296
-      end
-      local rest = 0
-      ticks = 0
-      for n = 7, 0, -1 do
-        local half = n > 3 and high or low
-        rest = rest * 256 + floor(half / 256 ^ (n % 4)) % 256
-        local digit = floor(rest / tick)
-        ticks, rest = ticks * 256 + digit, rest - digit * tick
-      end
-      ticks = rest > 0 and ticks + 1 or ticks
-    end
+    local ticks = high < MAX_EXACT_HIGH and ceil((high * 2 ^ 32 + low) / tick) - at
+      or wide_arithmetic().ticks_until(high, low, at * tick, tick)
     if ticks > 0 then
       local fill = ceil(capacity / inflow)
       if ticks <= fill then
@@ -52,6 +38,8 @@ elseif value or op ~= REFUND then
       end
     end
   end
+
+  -- Step 2: decide.
   if op == REFUND then
     status, changed = REFUNDED, true
     -- Units that have flowed in since the tokens were taken are not refunded.
@@ -67,7 +55,7 @@ elseif value or op ~= REFUND then
     if ahead > 0 or missing > room then
       status, left = DENIED, min((ahead + ceil((missing - room) / inflow)) * tick - over, EXACT)
     else
-      if missing > 0 and ARGV[arg] + 0 == 2 then
+      if missing > 0 and ARGV[arg] + 0 == QUEUE then
         -- The request waits until everything before it has left the queue.
         delay = min(ceil(missing / inflow) * tick - over, EXACT)
       end
@@ -75,6 +63,8 @@ elseif value or op ~= REFUND then
       status, left = ALLOWED, floor((capacity - missing) / scale)
     end
   end
+
+  -- Step 3: encode the time at which the bucket is full. A full bucket needs no state.
   if changed then
     local fill = ceil(missing / inflow)
     local spare = fill * inflow - missing
@@ -83,24 +73,13 @@ elseif value or op ~= REFUND then
       state = false
     else
       ttl_micros = fill * tick - over
-      reset = min(ttl_micros, EXACT)
+      reset = ttl_micros < EXACT and ttl_micros or EXACT
       local whole = now + ttl_micros
       if whole < EXACT then
-        state = write('>I2I8I8', 12642, whole, spare)
+        state = write('>c2I8I8', BUCKET_V1, whole, spare)
       else
-        -- Calculates `fill * tick + at * tick` in 64 bits, byte by byte.
-        local high, low, carry, begins = 0, 0, 0, at * tick
-        for n = 0, 7 do
-          carry = carry + fill % 256 * tick + begins % 256
-          fill, begins = floor(fill / 256), floor(begins / 256)
-          if n < 4 then
-            low = low + carry % 256 * 256 ^ n
-          else
-            high = high + carry % 256 * 256 ^ (n - 4)
-          end
-          carry = floor(carry / 256)
-        end
-        state = write('>I2I4I4I8', 12642, high, low, spare)
+        local high, low = wide_arithmetic().time_after(fill, at * tick, tick)
+        state = write('>c2I4I4I8', BUCKET_V1, high, low, spare)
       end
     end
   end

@@ -1,0 +1,33 @@
+-- A script of the rate limiter makes one atomic decision on one key, in one round trip. `script.rs` assembles each script from
+-- the files in its directory `lua`. The function `main` reads the state, runs the algorithm, writes the state and replies. Its
+-- body is not indented. The helpers for rare cases follow it.
+--
+-- KEYS   1 the key of the limit
+-- ARGV   1 the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, 10 * (length of the prefix + 1) is
+--          added; the key is then the prefix, the key of releases without names in braces, and 16 digits.
+--        2 the cost in tokens
+--        3 the time, for tests; 0 for the time of the server
+--        4 for a refund, the time at which the tokens were taken; otherwise 1 to report each part after a grant, or 2 to do
+--          so after a denial as well
+--        5 and following: for each part of the limit, the number of its algorithm and the arguments listed in its file
+-- reply  {0, 0, at, retry_after}                        denied
+--        {1, taken, at, remaining, reset_after, delay}  allowed
+--        {2, 0, at, burst}                              the cost exceeds the burst
+--        {3, 0, at}                                     refunded
+-- state  the format version "1", the letter of the algorithm, and the fields listed in its file; integers are big-endian
+--
+-- Times are whole microseconds. Lua numbers are exact up to 2^53. All numbers are integers below that, and so are the
+-- quotients of two of them after rounding. Longer times are reported as 2^53, which is 285 years.
+--
+-- The file of an algorithm is inlined, because a function call would cost more than the decision. It reads:
+--   op, cost, now  the operation, the tokens and the time
+--   arg            the index in ARGV of the number of the algorithm; its arguments follow
+--   value, offset  the state begins at this offset of the value; `value` is false if there is no state
+-- and it sets:
+--   status         DENIED, ALLOWED, NEVER or REFUNDED
+--   cost           the number of tokens it decided on
+--   left           the remaining tokens; after a denial, the waiting time; for NEVER, the burst
+--   reset, delay   the last two fields of the reply
+--   state          the new state; nil if it is unchanged, false if the key has to be deleted
+--   ttl_micros     how long the new state is needed
+
