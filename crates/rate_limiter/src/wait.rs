@@ -1,6 +1,8 @@
 //! Waiting for tokens. The callers of one key form a *queue*, and take turns through a fair semaphore.
 //!
-//! That is unrelated to the algorithm *leaky bucket as a queue*, which admits a request with a `delay` that
+//! A store may be a round trip away, so callers take turns only while tokens are scarce: see `take_from_store`.
+//!
+//! The queue is unrelated to the algorithm *leaky bucket as a queue*, which admits a request with a `delay` that
 //! the caller has to wait out.
 
 #![expect(
@@ -14,7 +16,10 @@ use std::{
     future::ready,
     hash::{BuildHasher as _, Hash, RandomState},
     ops::Deref,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -23,11 +28,11 @@ use bytemuck::TransparentWrapper;
 use clock::Clock;
 use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep, timeout_at},
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use crate::{Decision, Direct, KeyedLimiter, RateLimiter, Request, Response, Store};
+use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request, Response, Store, Under};
 
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
@@ -36,6 +41,9 @@ impl<S: Store> RateLimiter<S> {
     /// may come in between. If the wait would foreseeably exceed `max_wait`, the request is denied at once;
     /// if the queue turns out to be too long, it is denied after that time. Under a leaky bucket as a queue,
     /// the call returns when the request may go ahead.
+    ///
+    /// While there are enough tokens, requests go to the store concurrently. Requests that are on their way at
+    /// the same time may be served in any order.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///
@@ -54,12 +62,33 @@ impl<S: Store> RateLimiter<S> {
         cost: u32,
         max_wait: Duration,
     ) -> impl Future<Output = Result<Decision>> + Send {
+        self.under_own_limit().wait(key, cost, max_wait)
+    }
+}
+
+impl<S: Store> Under<'_, S> {
+    /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::wait`].
+    pub fn wait(
+        self,
+        key: impl AsRef<[u8]> + Send,
+        cost: u32,
+        max_wait: Duration,
+    ) -> impl Future<Output = Result<Decision>> + Send {
         async move {
-            let key = key.as_ref();
-            let ticket = self.queues().ticket(key);
-            let ask = |request| async move { Ok(self.shadowed(self.decide(key, request).await?)) };
-            let refund = |taken_at| self.store().refund(key, self.limit(), cost, taken_at);
-            wait_in_turn(&ticket.turn, cost, max_wait, ask, refund).await
+            let (key, limiter) = (key.as_ref(), self.limiter);
+            let ask = |request| async move { Ok(limiter.shadowed(self.decide(key, request).await?)) };
+            let waiter = Waiter::new(cost, max_wait, ask);
+
+            let queue = limiter.queues().id(key, self.limit);
+            let response = waiter.take_from_store(limiter.queues(), queue).await?;
+            wait_out_delay(response, waiter.deadline, |taken_at| {
+                self.refund(key, cost, taken_at)
+            })
+            .await
         }
     }
 }
@@ -103,16 +132,49 @@ impl<K, C: Clock> KeyedWait<K, C> {
         K: Borrow<Q>,
         Q: Hash + ToOwned<Owned = K> + ?Sized,
     {
-        let (limiter, store, limit) = (&self.0, self.0.store(), self.0.limit());
-        let ticket = limiter.queues().ticket(key);
+        KeyedWaitUnder(self.0.under_own_limit())
+            .wait(key, cost, max_wait)
+            .await
+    }
+}
 
-        let ask = |request| {
+/// Provides `wait` under a plan for a [`KeyedLimiter`] with any type of key, in the same way as [`KeyedWait`].
+#[derive(Debug, TransparentWrapper)]
+#[repr(transparent)]
+pub struct KeyedWaitUnder<U>(U);
+
+impl<K, C> Deref for Under<'_, Memory<K, Limit, C>> {
+    type Target = KeyedWaitUnder<Self>;
+
+    fn deref(&self) -> &Self::Target {
+        KeyedWaitUnder::wrap_ref(self)
+    }
+}
+
+impl<K, C: Clock> KeyedWaitUnder<Under<'_, Memory<K, Limit, C>>> {
+    /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`KeyedWait::wait`].
+    pub async fn wait<Q>(&self, key: &Q, cost: u32, max_wait: Duration) -> Result<Decision>
+    where
+        K: Borrow<Q>,
+        Q: Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let limiter = self.0.limiter;
+        let (store, limit) = (limiter.store(), self.0.limit.in_memory());
+        let ticket = limiter.queues().ticket(limiter.queues().id(key, self.0.limit));
+
+        let waiter = Waiter::new(cost, max_wait, |request| {
             let response = store.try_decide(key, limit, request);
             let response = response.inspect(|response| limiter.count_in_memory(response));
             ready(response.map(|response| limiter.shadowed(response)))
-        };
+        });
+        let response = waiter.take_in_turn(&ticket.turns.head, None).await?;
+
         let refund = |taken_at| ready(store.try_refund(key, limit, cost, taken_at));
-        wait_in_turn(&ticket.turn, cost, max_wait, ask, refund).await
+        wait_out_delay(response, waiter.deadline, refund).await
     }
 }
 
@@ -124,77 +186,157 @@ impl<C: Clock> Direct<C> {
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) when `cost` is zero.
     pub async fn wait(&self, cost: u32, max_wait: Duration) -> Result<Decision> {
-        let ask = |request| ready(self.decide(request));
+        let waiter = Waiter::new(cost, max_wait, |request| ready(self.decide(request)));
+        let response = waiter.take_in_turn(&self.turn, None).await?;
+
         let refund = |taken_at| {
             self.leave_queue(cost, taken_at);
             ready(Ok(()))
         };
-        wait_in_turn(&self.turn, cost, max_wait, ask, refund).await
+        wait_out_delay(response, waiter.deadline, refund).await
     }
 }
 
-/// Waits for the `turn`, and then for the tokens. `refund` gives back those that were taken at a time.
-async fn wait_in_turn<Asked, Refunded>(
-    turn: &Semaphore,
+/// One call of `wait`.
+struct Waiter<F> {
     cost: u32,
-    max_wait: Duration,
-    ask: impl Fn(Request) -> Asked,
-    refund: impl FnOnce(u64) -> Refunded,
-) -> Result<Decision>
+    /// `None` if the time is beyond the range of the clock.
+    deadline: Option<Instant>,
+    /// Sends a request to the store.
+    ask: F,
+}
+
+impl<F, Asked> Waiter<F>
 where
+    F: Fn(Request) -> Asked,
     Asked: Future<Output = Result<Response>>,
-    Refunded: Future<Output = Result<()>>,
 {
-    // `None` if the time is beyond the range of the clock.
-    let deadline = Instant::now().checked_add(max_wait);
-
-    // While this call holds the turn, the later callers of the key wait. `None` after a timeout.
-    let turn = match deadline {
-        Some(deadline) => timeout_at(deadline, turn.acquire()).await.ok(),
-        None => Some(turn.acquire().await),
-    };
-
-    if turn.is_none() {
-        return Ok(denial_after_timeout(ask(Request::Peek(cost)).await?.decision));
-    }
-
-    loop {
-        let response = ask(Request::Take(cost)).await?;
-        match response.decision {
-            Decision::Denied { retry_after } if ends_in_time(retry_after, deadline) => {
-                sleep(retry_after).await;
-            }
-            Decision::Allowed {
-                delay,
-                remaining,
-                reset_after,
-            } if !delay.is_zero() => {
-                if !ends_in_time(delay, deadline) {
-                    // A leaky bucket as a queue has admitted the request, but for too late a time.
-                    refund(response.at).await?;
-                    return Ok(Decision::Denied { retry_after: delay });
-                }
-
-                // Give up the turn, so that the next callers of the key get their decisions during
-                // this delay.
-                drop(turn);
-                sleep(delay).await;
-                return Ok(Decision::allowed(remaining, reset_after.saturating_sub(delay)));
-            }
-            decision => return Ok(decision),
+    fn new(cost: u32, max_wait: Duration, ask: F) -> Self {
+        Self {
+            cost,
+            deadline: Instant::now().checked_add(max_wait),
+            ask,
         }
     }
+
+    /// Takes the tokens from a store that may be slow to reply. If each caller held the turn during its round
+    /// trip, a key would get only one grant per round trip, whatever its quota.
+    async fn take_from_store(&self, queues: &WaitQueues, id: u64) -> Result<Response> {
+        let mut retry_at = None;
+        if !queues.has_waiters(id) {
+            let response = (self.ask)(Request::Take(self.cost)).await?;
+            retry_at = self.retry_at(response.decision);
+            if retry_at.is_none() {
+                return Ok(response);
+            }
+        }
+
+        let ticket = queues.ticket(id);
+        let Turns {
+            entrance,
+            head,
+            spare,
+        } = &*ticket.turns;
+        let Some(entered) = self.acquire(entrance).await else {
+            return self.denial_after_timeout().await;
+        };
+
+        let claim = |tokens: u64| tokens.checked_sub(self.cost.into());
+        if spare
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim)
+            .is_err()
+        {
+            let response = self.take_in_turn(head, retry_at).await?;
+            let left = match response.decision {
+                Decision::Allowed { remaining, .. } => remaining,
+                Decision::Denied { .. } | Decision::NeverFits { .. } => 0,
+            };
+            spare.store(left, Ordering::Relaxed);
+            return Ok(response);
+        }
+
+        // An earlier caller has seen enough tokens for this one, so the next need not wait for the reply.
+        drop(entered);
+        let response = (self.ask)(Request::Take(self.cost)).await?;
+        let Some(retry_at) = self.retry_at(response.decision) else {
+            return Ok(response);
+        };
+
+        // Another process has taken them. This caller stays ahead of everyone who has not entered yet.
+        spare.store(0, Ordering::Relaxed);
+        self.take_in_turn(head, Some(retry_at)).await
+    }
+
+    /// Waits for the `turn`, and holds it until the tokens are granted or the deadline is too close. `retry_at`
+    /// comes from an earlier denial.
+    async fn take_in_turn(&self, turn: &Semaphore, mut retry_at: Option<Instant>) -> Result<Response> {
+        let Some(_turn) = self.acquire(turn).await else {
+            return self.denial_after_timeout().await;
+        };
+
+        loop {
+            if let Some(at) = retry_at {
+                sleep_until(at).await;
+            }
+
+            let response = (self.ask)(Request::Take(self.cost)).await?;
+            retry_at = self.retry_at(response.decision);
+            if retry_at.is_none() {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Returns `None` if the deadline comes first.
+    async fn acquire<'a>(&self, turn: &'a Semaphore) -> Option<SemaphorePermit<'a>> {
+        match self.deadline {
+            Some(deadline) => timeout_at(deadline, turn.acquire()).await.ok()?.ok(),
+            None => turn.acquire().await.ok(),
+        }
+    }
+
+    /// When to ask again after `decision`. `None` unless it is a denial that is over by the deadline.
+    fn retry_at(&self, decision: Decision) -> Option<Instant> {
+        let at = Instant::now().checked_add(decision.retry_after()?)?;
+        self.deadline.is_none_or(|deadline| at <= deadline).then_some(at)
+    }
+
+    /// Denies a request whose turn did not come in time. A peek finds out when to try again.
+    async fn denial_after_timeout(&self) -> Result<Response> {
+        let mut response = (self.ask)(Request::Peek(self.cost)).await?;
+
+        // The tokens are there, but earlier callers come first. Suggest the time when the quota is full again.
+        if let Decision::Allowed { reset_after, .. } = response.decision {
+            response.decision = Decision::Denied {
+                retry_after: reset_after,
+            };
+        }
+        Ok(response)
+    }
 }
 
-/// The denial of a request whose turn did not come in time. A `peek` has found out when to try again.
-const fn denial_after_timeout(peek: Decision) -> Decision {
-    match peek {
-        // The tokens are there, but earlier callers come first. Suggest the time when the quota is full
-        // again.
-        Decision::Allowed { reset_after, .. } => Decision::Denied {
-            retry_after: reset_after,
-        },
-        refusal => refusal,
+/// Waits for the delay that a leaky bucket as a queue has given a request. If that would pass the deadline, it
+/// calls `refund` with the time of the grant, and denies the request.
+async fn wait_out_delay<Refunded: Future<Output = Result<()>>>(
+    response: Response,
+    deadline: Option<Instant>,
+    refund: impl FnOnce(u64) -> Refunded,
+) -> Result<Decision> {
+    match response.decision {
+        Decision::Allowed {
+            delay,
+            remaining,
+            reset_after,
+        } if !delay.is_zero() => {
+            if !ends_in_time(delay, deadline) {
+                refund(response.at).await?;
+                return Ok(Decision::Denied { retry_after: delay });
+            }
+
+            sleep(delay).await;
+            Ok(Decision::allowed(remaining, reset_after.saturating_sub(delay)))
+        }
+        decision => Ok(decision),
     }
 }
 
@@ -216,26 +358,51 @@ pub(crate) struct WaitQueues {
 
 #[derive(Debug)]
 struct Queue {
-    /// Has one permit, which the request at the head of the queue holds.
-    turn: Arc<Semaphore>,
+    turns: Arc<Turns>,
     /// The number of tickets. The count of the `Arc` cannot replace it: a dropped ticket releases its
     /// reference only after it has unlocked the map.
     tickets: usize,
+}
+
+/// The order of the callers of one key. Each semaphore has one permit.
+#[derive(Debug)]
+struct Turns {
+    /// Callers of a store wait here first, in the order of their arrival.
+    entrance: Semaphore,
+    /// Held by the caller that gets the next tokens.
+    head: Semaphore,
+    /// The tokens that the store had left after the last grant, minus those that callers have claimed since.
+    spare: AtomicU64,
 }
 
 /// A position in the queue of a key. Dropping the last one removes the queue.
 struct QueueTicket<'a> {
     queues: &'a WaitQueues,
     key: u64,
-    turn: Arc<Semaphore>,
+    turns: Arc<Turns>,
 }
 
 impl WaitQueues {
-    fn ticket(&self, key: &(impl Hash + ?Sized)) -> QueueTicket<'_> {
-        let key = self.hasher.hash_one(key);
+    /// Identifies the queue of `key`. Plans that count different things have separate queues.
+    fn id(&self, key: &(impl Hash + ?Sized), limit: &Limit) -> u64 {
+        self.hasher.hash_one(key) ^ limit.name()
+    }
+
+    fn has_waiters(&self, id: u64) -> bool {
+        self.queues.lock().get(&id).is_some_and(|queue| {
+            let Turns { entrance, head, .. } = &*queue.turns;
+            entrance.available_permits() == 0 || head.available_permits() == 0
+        })
+    }
+
+    fn ticket(&self, key: u64) -> QueueTicket<'_> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(key).or_insert_with(|| Queue {
-            turn: Arc::new(Semaphore::new(1)),
+            turns: Arc::new(Turns {
+                entrance: Semaphore::new(1),
+                head: Semaphore::new(1),
+                spare: AtomicU64::new(0),
+            }),
             tickets: 0,
         });
         queue.tickets += 1;
@@ -243,7 +410,7 @@ impl WaitQueues {
         QueueTicket {
             queues: self,
             key,
-            turn: Arc::clone(&queue.turn),
+            turns: Arc::clone(&queue.turns),
         }
     }
 }
@@ -265,11 +432,11 @@ impl Drop for QueueTicket<'_> {
 #[test]
 fn two_tickets_that_are_dropped_at_once_remove_their_queue() {
     let queues = WaitQueues::default();
-    let first = queues.ticket(b"key");
-    let second = queues.ticket(b"key");
+    let first = queues.ticket(7);
+    let second = queues.ticket(7);
 
     // The thread of the first ticket has unlocked the map, and still holds its reference.
-    let reference = Arc::clone(&first.turn);
+    let reference = Arc::clone(&first.turns);
     drop(first);
     assert_eq!(queues.queues.lock().len(), 1);
 

@@ -2,8 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rate_limiter::{Algorithm, Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, TokioClock};
+use rate_limiter::{Algorithm, Decision, Direct, KeyedLimiter, Limit, Memory, Plan, RateLimiter, TokioClock};
 use tokio::{sync::mpsc, time::Instant};
+
+mod distant;
 
 const LONG: Duration = Duration::from_secs(3_600);
 
@@ -244,5 +246,30 @@ async fn a_limiter_without_keys_serves_waiting_callers_in_order() {
             "{text}"
         );
         assert!(direct.wait(0, LONG).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn plans_that_count_different_things_wait_separately() {
+    let plan = |counted| Plan::counting(counted, "pro", "1/min".parse().unwrap()).unwrap();
+    let (exports, searches) = (plan("exports"), plan("searches"));
+    let keyed = KeyedLimiter::<u64, _>::keyed_with_clock("9/s", TokioClock::new()).unwrap();
+    let of_bytes = limiter("9/s");
+
+    for is_keyed in [true, false] {
+        let start = Instant::now();
+        let served_after = async |plan| {
+            let decision = if is_keyed {
+                keyed.under(plan).wait(&7, 1, LONG).await
+            } else {
+                of_bytes.under(plan).wait("ann", 1, LONG).await
+            };
+            assert!(decision.unwrap().is_allowed());
+            start.elapsed().as_secs()
+        };
+
+        let seconds =
+            tokio::join!(biased; served_after(&exports), served_after(&exports), served_after(&searches));
+        assert_eq!(seconds, (0, 60, 0));
     }
 }

@@ -1,0 +1,112 @@
+//! Waiting on a store that takes time to reply.
+
+use std::time::Duration;
+
+use rate_limiter::{
+    Capability, Limit, Memory, RateLimiter, Request, Response, Result, SharedLimiter, Store, Time, TokioClock,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
+
+use super::LONG;
+
+const ROUND_TRIP: Duration = Duration::from_millis(5);
+
+#[derive(Debug)]
+struct Distant(Memory<Vec<u8>, Limit, TokioClock>);
+
+impl Store for Distant {
+    fn capability(&self) -> Capability {
+        Capability::new("distant")
+    }
+
+    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        let response = self.0.try_decide(key, limit, request);
+        sleep_until(Instant::now() + ROUND_TRIP).await;
+        response
+    }
+
+    async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
+        self.0.try_refund(key, limit, cost, taken_at)
+    }
+
+    async fn health(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+fn limiter(limit: &str) -> SharedLimiter {
+    let memory = Memory::builder()
+        .clock(TokioClock::starting_at(Time::ZERO))
+        .build()
+        .unwrap();
+    RateLimiter::new(Distant(memory), limit.parse().unwrap()).into_shared()
+}
+
+/// Starts `count` callers in order. Each returns its position if it is allowed.
+async fn start_callers(limiter: &SharedLimiter, count: u32, max_wait: Duration) -> JoinSet<Option<u32>> {
+    let mut callers = JoinSet::new();
+    for position in 0..count {
+        let limiter = limiter.clone();
+        callers.spawn(async move {
+            let decision = limiter.wait("k", 1, max_wait).await.unwrap();
+            decision.is_allowed().then_some(position)
+        });
+        tokio::task::yield_now().await;
+    }
+    callers
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_on_a_full_bucket_share_one_round_trip() {
+    let (limiter, start) = (limiter("150/h"), Instant::now());
+    let callers = start_callers(&limiter, 200, Duration::ZERO).await;
+
+    assert_eq!(callers.join_all().await.into_iter().flatten().count(), 150);
+    assert_eq!(start.elapsed(), ROUND_TRIP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_moves_at_the_rate_of_the_quota_and_not_of_the_round_trips() {
+    let limiter = limiter("1000/s");
+    assert!(limiter.acquire("k", 1_000).await.unwrap().is_allowed());
+
+    let start = Instant::now();
+    let callers = start_callers(&limiter, 500, LONG).await;
+    assert_eq!(callers.join_all().await.into_iter().flatten().count(), 500);
+    assert!(
+        start.elapsed() < Duration::from_millis(550),
+        "{:?}",
+        start.elapsed()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
+    let limiter = limiter("2/s fixed-window");
+    let window_end = Instant::now() + Duration::from_secs(1);
+    assert!(limiter.acquire("k", 2).await.unwrap().is_allowed());
+
+    let mut callers = JoinSet::new();
+    for position in 0..6 {
+        let limiter = limiter.clone();
+        callers.spawn(async move {
+            assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+            position
+        });
+        sleep_until(Instant::now() + 2 * ROUND_TRIP).await;
+    }
+
+    // The first caller has been told of a second token, which is gone before the next caller asks for it.
+    sleep_until(window_end + ROUND_TRIP * 3 / 2).await;
+    assert!(limiter.allow("k").await.unwrap());
+
+    let order = callers.join_all().await;
+    assert!(order[..3].contains(&1), "{order:?}");
+}
