@@ -259,14 +259,16 @@ where
     pub fn fill_now(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> FillResponse {
         // A value that can never fit is not stored. The lease is released, so that others need not wait for
         // it.
-        if self.weight_if_too_heavy(key, &fill).is_some() {
+        let weight = self.weigh(key, &fill);
+        if self.is_too_heavy(weight) {
             self.release_now(key, token);
             return FillResponse::Refused(Refusal::Revoked);
         }
 
         let lookup = self.lookup(key);
         let content = to_content(fill, lookup.now);
-        let (filled, evicted) = self.store_content(lookup, |shard| shard.fill(lookup, key, token, content));
+        let (filled, evicted) =
+            self.store_content(lookup, |shard| shard.fill(lookup, key, token, content, weight));
         drop(evicted);
         filled
     }
@@ -297,14 +299,15 @@ where
 
     /// Stores a row without a lease, regardless of the floor. See [`Store::put`].
     pub fn put_now(&self, key: &K, fill: Fill<V>) {
-        if self.weight_if_too_heavy(key, &fill).is_some() {
+        let weight = self.weigh(key, &fill);
+        if self.is_too_heavy(weight) {
             // The new value can never fit, and the old one must not stay.
             return self.remove_now(key);
         }
 
         let lookup = self.lookup(key);
         let content = to_content(fill, lookup.now);
-        drop(self.store_content(lookup, |shard| shard.put(lookup, key, content)));
+        drop(self.store_content(lookup, |shard| shard.put(lookup, key, content, weight)));
     }
 
     /// Applies `write` to the shard of a key, and then drops what has expired or weighs too much.
@@ -351,12 +354,19 @@ where
         stats.entries - stats.bare
     }
 
-    /// Returns the weight of the value if it alone exceeds the limit for the whole store, and otherwise
-    /// `None`.
-    fn weight_if_too_heavy(&self, key: &K, fill: &Fill<V>) -> Option<u64> {
-        let weight_limit = self.weight_limit.as_ref()?;
-        let weight = weight_limit.weigh_value(key, fill.value.as_ref());
-        (weight > weight_limit.limit()).then_some(weight)
+    /// Returns the weight of the value, or 0 if the store has no weight limit.
+    #[inline]
+    fn weigh(&self, key: &K, fill: &Fill<V>) -> u64 {
+        let weight_limit = self.weight_limit.as_ref();
+        weight_limit.map_or(0, |limit| limit.weigh_value(key, fill.value.as_ref()))
+    }
+
+    /// Returns whether a value of this weight alone exceeds the limit for the whole store.
+    #[inline]
+    fn is_too_heavy(&self, weight: u64) -> bool {
+        self.weight_limit
+            .as_ref()
+            .is_some_and(|limit| weight > limit.limit())
     }
 
     /// Evicts entries until the total weight is within the limit. `lookup` is that of the key that was just stored.
@@ -402,9 +412,11 @@ where
     /// Fails for a value that is too heavy. The methods of `Store` report that, whereas the `_now` ones
     /// cannot.
     pub(crate) fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
-        let Some(weight) = self.weight_if_too_heavy(key, fill) else {
+        let weight = self.weigh(key, fill);
+        if !self.is_too_heavy(weight) {
             return Ok(());
-        };
+        }
+
         let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
         Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
     }

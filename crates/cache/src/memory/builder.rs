@@ -149,8 +149,8 @@ impl<C: Clock> MemoryBuilder<C> {
     /// may exceed the limit by that value. A value that is heavier than `max` is refused with
     /// [`Invalid`](ErrorKind::Invalid).
     ///
-    /// `weigh` is called under the lock of a shard, and more than once for a value. It must always return the
-    /// same weight for the same value.
+    /// A value is weighed when it is stored, and counts with that weight until it is removed. If you change a
+    /// value in place, store it again to update its weight.
     ///
     /// ```
     /// use std::sync::Arc;

@@ -61,6 +61,9 @@ pub(super) struct Shard<K, V> {
     weight_limit: Option<Arc<WeightLimit<K, V>>>,
     /// With a weight limit, when the node at the same index entered its queue, in the order of the whole store.
     places: Vec<u64>,
+    /// With a weight limit, the weight that the value at the same index had when it was stored. It is recorded
+    /// because a value with interior mutability may weigh something else by the time it is removed.
+    weights: Vec<u64>,
     /// The node that was filled last.
     newest: Option<u32>,
 }
@@ -112,6 +115,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             stats: ShardStats::default(),
             weight_limit,
             places: Vec::new(),
+            weights: Vec::new(),
             newest: None,
         }
     }
@@ -192,6 +196,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         key: &K,
         token: LeaseToken,
         content: Content<V>,
+        weight: u64,
     ) -> (FillResponse, Evicted<K, V>) {
         let Some(index) = self.find(lookup.hash, key) else {
             // Without a node there is no lease, so an empty slot refuses the fill.
@@ -199,9 +204,10 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         };
 
         self.sweep.record_expiry(content.expires_at);
-        let filled = self.change_content(index, |slot| slot.fill(lookup.now, token, content));
+        let filled = self.with_slot(index, |slot| slot.fill(lookup.now, token, content));
         match filled {
             FillResponse::Stored => {
+                self.set_weight(index, weight);
                 self.record_fill(lookup, index);
                 (filled, None)
             }
@@ -242,17 +248,25 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
 
         let (index, evicted) = self.find_or_insert(lookup, key);
-        self.change_content(index, |slot| slot.invalidate(lookup.now, floor, keep_ms));
+        self.with_slot(index, |slot| slot.invalidate(lookup.now, floor, keep_ms));
+        self.set_weight(index, 0);
         self.queues.move_to_front(index, Queue::Bare);
 
         // At most one of these is set: a new floor that displaced another entry has not ended.
         self.remove_if_ended(lookup, index).or(evicted)
     }
 
-    pub(super) fn put(&mut self, lookup: Lookup<'_>, key: &K, content: Content<V>) -> Evicted<K, V> {
+    pub(super) fn put(
+        &mut self,
+        lookup: Lookup<'_>,
+        key: &K,
+        content: Content<V>,
+        weight: u64,
+    ) -> Evicted<K, V> {
         let (index, evicted) = self.find_or_insert(lookup, key);
         self.sweep.record_expiry(content.expires_at);
-        self.change_content(index, |slot| slot.put(content));
+        self.with_slot(index, |slot| slot.put(content));
+        self.set_weight(index, weight);
         self.record_fill(lookup, index);
         evicted
     }
@@ -274,7 +288,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
             // This drops the content and the lease, and sets no new floor. A node stays only for an earlier
             // floor.
-            self.change_content(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
+            self.with_slot(index, |slot| slot.invalidate(lookup.now, Floor::UNKNOWN, 0));
+            self.set_weight(index, 0);
 
             if self.has_ended(lookup.now, index)
                 && let Some(node) = &self.nodes[index as usize]
@@ -351,27 +366,14 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         result
     }
 
-    /// Applies an operation that may change the content of a slot, and updates the total weight.
+    /// Records the weight of the entry at `index`, and updates the total. Does nothing without a weight limit.
     #[inline]
-    fn change_content<T>(&mut self, index: u32, operation: impl FnOnce(&mut Slot<V>) -> T) -> T {
-        let before = self.weight(index);
-        let result = self.with_slot(index, operation);
+    fn set_weight(&mut self, index: u32, weight: u64) {
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.record_change(self.queues.queue(index), before, self.weight(index));
+            self.weights.resize(self.nodes.len(), 0);
+            let before = std::mem::replace(&mut self.weights[index as usize], weight);
+            weight_limit.record_change(self.queues.queue(index), before, weight);
         }
-        result
-    }
-
-    /// Returns the weight of an entry, or 0 if there is no limit.
-    #[inline]
-    fn weight(&self, index: u32) -> u64 {
-        let Some(weight_limit) = &self.weight_limit else {
-            return 0;
-        };
-        self.nodes[index as usize].as_ref().map_or(0, |node| {
-            let value = node.content.as_ref().and_then(|content| content.value.as_ref());
-            weight_limit.weigh_value(&node.key, value)
-        })
     }
 
     /// Returns the index of the node of `key`. A missing one is created without content, and may evict
@@ -471,7 +473,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     #[inline]
     fn move_to_front(&mut self, index: u32, queue: Queue) {
         if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.record_move(self.queues.queue(index), queue, self.weight(index));
+            weight_limit.record_move(self.queues.queue(index), queue, self.weights[index as usize]);
             self.set_place(index, weight_limit.next_place());
         }
         self.queues.move_to_front(index, queue);
@@ -500,9 +502,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     }
 
     fn remove_node(&mut self, hash: u64, index: u32) -> Evicted<K, V> {
-        if let Some(weight_limit) = &self.weight_limit {
-            weight_limit.record_change(self.queues.queue(index), self.weight(index), 0);
-        }
+        self.set_weight(index, 0);
 
         if let Ok(entry) = self.table.find_entry(hash, |other| *other == index) {
             entry.remove();

@@ -85,7 +85,7 @@ where
     }
 
     /// Also limits the total weight of the values or copies in memory. `weigh` returns the weight of a
-    /// value, such as its length in bytes, and must always return the same for it. A value that is heavier
+    /// value, such as its length in bytes, and is called when the value is stored. A value that is heavier
     /// than `max` is not kept in memory.
     pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
         Self {

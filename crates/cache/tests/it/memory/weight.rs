@@ -1,10 +1,15 @@
 //! A bound by weight evicts the same kind of entries as a bound by count.
 
-use cache::{Memory, Policy};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use cache::{Fill, Floor, Memory, Policy, Version};
 use clock::ManualClock;
 use testkit::SplitMix64;
 
-use super::{POLICIES, read, value};
+use super::{POLICIES, lease_request, ms, read, token, value};
 
 type Store = Memory<u64, u64, ManualClock>;
 
@@ -94,5 +99,53 @@ fn large_values_that_are_read_once_do_not_displace_small_hot_ones() {
             store.put_now(&(1_000 + round), value(400));
         }
         assert_eq!(misses, 100, "{policy:?}");
+    }
+}
+
+#[test]
+fn a_value_that_changes_in_place_counts_with_the_weight_that_it_was_stored_with() {
+    type Size = Arc<AtomicUsize>;
+    type Sizes = Memory<u64, Size, ManualClock>;
+
+    fn sized(size: usize) -> Fill<Size> {
+        Fill {
+            value: Some(Arc::new(size.into())),
+            version: Version::MAX,
+            fresh: ms(60_000),
+            keep: ms(60_000),
+            load_time: ms(0),
+        }
+    }
+
+    // Each way for the value of key 0 to leave the store, and the weight that remains.
+    let removals: [(fn(&Sizes), u64); 5] = [
+        (|store| store.remove_now(&0), 0),
+        (|store| store.invalidate_now(&0, Floor::UNKNOWN, ms(1_000)), 0),
+        (Sizes::clear, 0),
+        (|store| store.put_now(&0, sized(7)), 7),
+        (|store| store.put_now(&1, sized(950)), 950),
+    ];
+
+    for policy in POLICIES {
+        for (remove, remaining) in removals {
+            for new_size in [1, 5_000] {
+                let builder = Memory::builder().policy(policy).clock(ManualClock::new());
+                let weighted = builder.max_weight(1_000, |_, size: &Size| size.load(Relaxed));
+                let store = weighted.build().unwrap();
+
+                store.lease_now(&0, lease_request(1));
+                store.fill_now(&0, token(1), sized(100));
+                store.get_now(&0).unwrap().value.unwrap().store(new_size, Relaxed);
+                // This fill has no lease, so its weight must not count.
+                store.fill_now(&0, token(2), sized(300));
+                assert_eq!(store.stats().weight, 100);
+
+                remove(&store);
+                assert_eq!(store.stats().weight, remaining, "{policy:?}, {new_size}");
+                store.put_now(&2, sized(10));
+                store.put_now(&3, sized(10));
+                assert!(store.get_now(&2).is_some(), "{policy:?}, {new_size}");
+            }
+        }
     }
 }
