@@ -28,7 +28,7 @@ use std::{
 };
 
 use backends::Error;
-use hashbrown::{DefaultHashBuilder, HashMap};
+use hashbrown::{DefaultHashBuilder, HashMap, hash_map::EntryRef};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -315,11 +315,10 @@ impl<K: Eq + Hash, V> Drop for Leader<K, V> {
     fn drop(&mut self) {
         // If the flight was detached, another one may have replaced it.
         let mut flights = self.shard.lock();
-        if flights
-            .get(&self.key)
-            .is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
+        if let EntryRef::Occupied(entry) = flights.entry_ref(&self.key)
+            && Arc::ptr_eq(entry.get(), &self.flight)
         {
-            flights.remove(&self.key);
+            entry.remove();
         }
 
         drop(flights);

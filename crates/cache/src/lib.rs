@@ -9,6 +9,7 @@
 //! [`invalidate.lua`]: #files-in-the-repository
 //! [`late_load.rs`]: #files-in-the-repository
 //! [`lease.lua`]: #files-in-the-repository
+//! [`load.rs`]: ../src/cache/load.rs.html
 //! [`shard.rs`]: ../src/cache/memory/shard.rs.html
 //! [`SimpleCache`]: crate::SimpleCache
 //! [`slot.rs`]: ../src/cache/slot.rs.html

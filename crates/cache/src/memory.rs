@@ -10,11 +10,13 @@ use std::{
     fmt,
     hash::{BuildHasher, Hash},
     ops::Deref,
+    pin::Pin,
     str::FromStr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -181,7 +183,7 @@ where
     V: Clone,
 {
     /// Returns the entry of `key`, fresh or stale. See [`Store::get`].
-    #[inline]
+    #[inline(always)]
     pub fn get_now<Q>(&self, key: &Q) -> Option<Entry<V>>
     where
         K: Borrow<Q>,
@@ -192,7 +194,7 @@ where
 
     /// Returns the entry of `key`, and keeps it for at least another `idle_ms`, but not beyond the time at
     /// which it becomes stale. [`NO_IDLE_TIME`] changes nothing.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get_and_touch<Q>(&self, key: &Q, idle_ms: u64) -> Option<Entry<V>>
     where
         K: Borrow<Q>,
@@ -323,7 +325,9 @@ where
             self.sweep_for_elapsed_time(lookup);
         }
 
-        self.enforce_weight_limit(lookup);
+        if let Some(weight_limit) = &self.weight_limit {
+            self.enforce_weight_limit(weight_limit, lookup);
+        }
         result
     }
 
@@ -370,12 +374,7 @@ where
     }
 
     /// Evicts entries until the total weight is within the limit. `lookup` is that of the key that was just stored.
-    #[inline]
-    fn enforce_weight_limit(&self, lookup: Lookup<'_>) {
-        let Some(weight_limit) = &self.weight_limit else {
-            return;
-        };
-
+    fn enforce_weight_limit(&self, weight_limit: &WeightLimit<K, V>, lookup: Lookup<'_>) {
         // The first eviction starts at the shard that has grown, which keeps the shards at their size. A heavy value
         // needs many evictions, and spreads them.
         let written = self.shard_index(lookup);
@@ -411,6 +410,7 @@ where
 
     /// Fails for a value that is too heavy. The methods of `Store` report that, whereas the `_now` ones
     /// cannot.
+    #[inline]
     pub(crate) fn check_weight(&self, op: &'static str, key: &K, fill: &Fill<V>) -> Result<()> {
         let weight = self.weigh(key, fill);
         if !self.is_too_heavy(weight) {
@@ -513,7 +513,13 @@ where
         (lookup.hash >> 40) as usize & (self.shards.len() - 1)
     }
 
-    fn check_open(&self, op: &'static str) -> Result<()> {
+    /// Makes [`check_open`](Self::check_open) fail from now on.
+    pub(crate) fn mark_closed(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn check_open(&self, op: &'static str) -> Result<()> {
         if self.closed.load(Ordering::Relaxed) {
             return Err(Error::new(ErrorKind::Closed, BACKEND, op, "the store was closed"));
         }
@@ -579,6 +585,19 @@ fn millis_rounded_up(duration: Duration) -> u64 {
     millis_rounded_down(duration.saturating_add(Duration::from_nanos(999_999)))
 }
 
+/// A future that calls a function when it is polled. Unlike an `async` block, it is always inlined, so a hit does
+/// not copy the fields of the entry that its caller ignores.
+struct WhenPolled<F>(F);
+
+impl<T, F: Fn() -> T> Future for WhenPolled<F> {
+    type Output = T;
+
+    #[inline(always)]
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<T> {
+        Poll::Ready((self.0)())
+    }
+}
+
 impl<K, V, C> Store<K, V> for Memory<K, V, C>
 where
     K: Clone + Eq + Hash + Send + Sync + 'static,
@@ -589,9 +608,11 @@ where
         Capability::new(BACKEND).max_entries(self.capacity).renews()
     }
 
-    async fn get(&self, key: &K) -> Result<Option<Entry<V>>> {
-        self.check_open("get")?;
-        Ok(self.get_now(key))
+    fn get(&self, key: &K) -> impl Future<Output = Result<Option<Entry<V>>>> + Send {
+        WhenPolled(
+            #[inline(always)]
+            move || self.check_open("get").map(|()| self.get_now(key)),
+        )
     }
 
     async fn get_many(&self, keys: &[K]) -> Vec<Result<Option<Entry<V>>>> {
@@ -663,7 +684,7 @@ where
     }
 
     async fn close(&self) -> Result<()> {
-        self.closed.store(true, Ordering::Relaxed);
+        self.mark_closed();
         self.clear();
         Ok(())
     }

@@ -216,12 +216,12 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
             }
 
             lone_read.finish(&reply);
-            return self.decode_get_reply(key, reply);
+            return self.decode_get_reply(key, reply, (self.clock)());
         }
 
         // The box keeps the future of a lone read small.
         match Box::pin(self.same_key_reads.share(connection, self.redis.backend(), name)).await {
-            Ok(bytes) => Ok(bytes.and_then(|bytes| self.decode_or_miss(key, bytes))),
+            Ok(bytes) => Ok(bytes.and_then(|bytes| self.decode_or_miss(key, bytes, (self.clock)()))),
             Err(error) if self.count_if_wrong_type(&error) => Ok(None),
             Err(error) => Err(error.clone_without_source()),
         }
@@ -295,11 +295,11 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         reply.map_err(|error| redis_error(self.redis.backend(), "get", error))
     }
 
-    /// Decodes the reply to a `GET`.
-    fn decode_get_reply(&self, key: &K, reply: Result<Value>) -> Result<Option<Entry<V>>> {
+    /// Decodes the reply to a `GET` at the time `now`.
+    fn decode_get_reply(&self, key: &K, reply: Result<Value>, now: u64) -> Result<Option<Entry<V>>> {
         match reply {
             Ok(Value::Nil) => Ok(None),
-            Ok(Value::BulkString(bytes)) => Ok(self.decode_or_miss(key, bytes.into())),
+            Ok(Value::BulkString(bytes)) => Ok(self.decode_or_miss(key, bytes.into(), now)),
             Ok(reply) => Err(self.unexpected_reply("get", &reply)),
             Err(error) if self.count_if_wrong_type(&error) => Ok(None),
             Err(error) => Err(error),
@@ -307,8 +307,8 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
     }
 
     /// Decodes an entry. Content that cannot be decoded is a miss.
-    fn decode_or_miss(&self, key: &K, bytes: Bytes) -> Option<Entry<V>> {
-        self.decode_entry(bytes, (self.clock)()).unwrap_or_else(|_| {
+    fn decode_or_miss(&self, key: &K, bytes: Bytes, now: u64) -> Option<Entry<V>> {
+        self.decode_entry(bytes, now).unwrap_or_else(|_| {
             self.own_fills.record_unreadable(&self.key_name(key));
             None
         })
@@ -440,9 +440,10 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         }
 
         let replies = connection.send("get", &gets).await.into_iter();
+        let now = (self.clock)();
         replies
             .zip(keys)
-            .map(|(reply, key)| self.decode_get_reply(key, reply.map(Reply::into_value)))
+            .map(|(reply, key)| self.decode_get_reply(key, reply.map(Reply::into_value), now))
             .collect()
     }
 

@@ -210,7 +210,7 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection, and [`Invalid`](crate::ErrorKind::Invalid) for
+    /// In memory, none before `close`. On Redis, the errors of the connection, and [`Invalid`](crate::ErrorKind::Invalid) for
     /// a value that is larger than 8 MiB or cannot be encoded. The old entry is then invalidated.
     ///
     /// # Cancel safety
@@ -224,7 +224,7 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried
+    /// In memory, none before `close`. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried
     /// in the background, and this process does not use their entries in the meantime. Other processes may
     /// still read them.
     ///
@@ -244,7 +244,7 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection. Some entries remain then; repeat the call.
+    /// In memory, none before `close`. On Redis, the errors of the connection. Some entries remain then; repeat the call.
     ///
     /// # Cancel safety
     ///
@@ -259,7 +259,7 @@ where
     ///
     /// # Errors
     ///
-    /// None in memory. On Redis, the errors of the connection.
+    /// In memory, none before `close`. On Redis, the errors of the connection.
     pub async fn entry_count(&self) -> Result<u64> {
         self.entries().count().await
     }
@@ -280,6 +280,25 @@ where
     /// or for ten seconds.
     pub async fn health(&self) -> Result<()> {
         self.entries().health().await
+    }
+
+    /// Closes this cache and its clones, and frees the values in memory. Call it at shutdown to learn whether an
+    /// invalidation was lost.
+    ///
+    /// Afterwards, every read is a miss that runs its load and caches nothing, and all other async methods return
+    /// [`Closed`](crate::ErrorKind::Closed). The [`Backend`](crate::Backend) stays open, and entries on Redis
+    /// remain for other caches. In memory, open caches of the same name share their entries and are closed too.
+    ///
+    /// # Errors
+    ///
+    /// [`Conflict`](crate::ErrorKind::Conflict) if failed invalidations were still waiting for a retry. Other
+    /// processes may read those entries until they expire. The cache is closed even then.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel-safe. You can call it more than once.
+    pub async fn close(&self) -> Result<()> {
+        self.entries().close().await
     }
 
     /// Returns the counters of this cache and its clones.

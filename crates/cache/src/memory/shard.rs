@@ -134,7 +134,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     /// Returns the entry of `key`. A hit keeps the entry for at least another `idle_ms`; see `Slot::touch`.
     /// After a miss, call `record_miss` with the `node_index` of the `Miss`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get<Q>(&mut self, lookup: Lookup<'_>, key: &Q, idle_ms: u64) -> Result<Entry<V>, Miss>
     where
         K: Borrow<Q>,
@@ -164,6 +164,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     /// Requests a lease for `ttl_ms`. `seen` is the `fresh_until` of the content that the caller wants to
     /// replace.
+    #[inline]
     pub(super) fn lease(
         &mut self,
         lookup: Lookup<'_>,
@@ -190,6 +191,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         (leased, evicted)
     }
 
+    #[inline]
     pub(super) fn fill(
         &mut self,
         lookup: Lookup<'_>,
@@ -370,7 +372,6 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
     #[inline]
     fn set_weight(&mut self, index: u32, weight: u64) {
         if let Some(weight_limit) = &self.weight_limit {
-            self.weights.resize(self.nodes.len(), 0);
             let before = std::mem::replace(&mut self.weights[index as usize], weight);
             weight_limit.record_change(self.queues.queue(index), before, weight);
         }
@@ -427,6 +428,9 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         } else {
             self.nodes.push(Some(node));
             self.admissions.push(Admission::default());
+            if self.weight_limit.is_some() {
+                self.weights.push(0);
+            }
         }
 
         index

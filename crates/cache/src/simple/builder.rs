@@ -256,13 +256,12 @@ where
                 // Values in memory are not encoded.
                 drop(codec);
 
-                // The backend keeps one store for each name, and creates it on first use.
-                let always_healthy = |_| std::future::ready(Ok(()));
+                // The backend keeps one store for each name, and creates it on first use or after `close`.
+                let check_open =
+                    |shared: Arc<SharedStore<K, V>>| std::future::ready(shared.memory.check_open("open"));
                 // Unlike in `build`, the clock always runs: a later cache of this name may have an expiry.
                 let create = || Ok(self.create_store(ExpiryClock::Tokio(Instant::now())));
-                let shared = backend
-                    .in_memory(valid_name.as_str(), always_healthy, create)
-                    .await?;
+                let shared = backend.in_memory(valid_name.as_str(), check_open, create).await?;
 
                 Ok(self.build_in_memory(shared, name))
             }

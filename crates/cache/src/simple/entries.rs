@@ -46,6 +46,8 @@ pub(super) trait Entries<K, V>: Send + Sync {
     fn count(&self) -> BoxFuture<'_, Result<u64>>;
 
     fn health(&self) -> BoxFuture<'_, Result<()>>;
+
+    fn close(&self) -> BoxFuture<'_, Result<()>>;
 }
 
 /// What a read has found.

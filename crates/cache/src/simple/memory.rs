@@ -147,6 +147,10 @@ where
     }
 
     fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
+        if self.shared.memory.check_open("lease").is_err() {
+            return Box::pin(ready(LeaseOutcome::NotGranted));
+        }
+
         let own_token = to_token(leader.flight_id());
         // A step marks the start of a read, and callers accept a result only if they joined before its step.
         // So it begins before `share_lease`, which may find an entry.
@@ -177,6 +181,10 @@ where
     }
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
+        if let Err(closed) = self.shared.memory.check_open("insert") {
+            return Box::pin(ready(Err(closed)));
+        }
+
         self.shared.flights.detach(&key);
         match self.to_fill(&key, value) {
             Some(fill) => self.shared.memory.put_now(&key, fill),
@@ -192,22 +200,33 @@ where
         self.shared.memory.remove_now(&key);
         self.shared.watches.changed(&key);
         self.counters.invalidations.increment();
-        Box::pin(ready(Ok(())))
+        Box::pin(ready(self.shared.memory.check_open("invalidate")))
     }
 
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
         self.shared.flights.detach_all();
         self.shared.memory.clear();
         self.shared.watches.changed_all();
-        Box::pin(ready(Ok(())))
+        Box::pin(ready(self.shared.memory.check_open("invalidate_all")))
     }
 
     fn count(&self) -> BoxFuture<'_, Result<u64>> {
-        Box::pin(ready(Ok(self.shared.memory.count_content() as u64)))
+        let memory = &self.shared.memory;
+        let open = memory.check_open("entry_count");
+        Box::pin(ready(open.map(|()| memory.count_content() as u64)))
     }
 
     fn health(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(ready(self.rejections.health(&self.counters)))
+        let open = self.shared.memory.check_open("health");
+        Box::pin(ready(open.and_then(|()| self.rejections.health(&self.counters))))
+    }
+
+    fn close(&self) -> BoxFuture<'_, Result<()>> {
+        self.shared.memory.mark_closed();
+        // A running load whose flight is still attached would take its lease again, and store its value.
+        self.shared.flights.detach_all();
+        self.shared.memory.clear();
+        Box::pin(ready(Ok(())))
     }
 }
 

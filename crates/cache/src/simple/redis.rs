@@ -392,6 +392,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
     fn health(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.cache.health())
     }
+
+    fn close(&self) -> BoxFuture<'_, Result<()>> {
+        let inner = Arc::clone(&self.cache);
+        Box::pin(async move { Cache { inner }.close().await })
+    }
 }
 
 struct ServerLease<'a, K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cache::{Backend, SimpleBuilder, SimpleCache};
+use cache::{Backend, ErrorKind, SimpleBuilder, SimpleCache};
 use serde::{Deserialize, Serialize};
 use testkit::{Backend as Server, Failed, Suite, Trials, on_storages, unique};
 use tokio::sync::{Notify, oneshot};
@@ -33,7 +33,10 @@ pub(crate) fn trials() -> Trials {
     let lifetimes = on_all("an_entry_has_its_own_lifetime", async |url: &str| {
         lifetimes(url).await
     });
-    let all = late.and(shared).and(overdue).and(lifetimes);
+    let closed = on_all("a_closed_cache_loads_every_read", async |url: &str| {
+        closed(url).await
+    });
+    let all = late.and(shared).and(overdue).and(lifetimes).and(closed);
 
     #[cfg(feature = "redis")]
     let all = {
@@ -114,6 +117,48 @@ async fn until(users: &Users, expected: Option<User>) {
     while users.get("ann").await != expected {
         tokio::task::yield_now().await;
     }
+}
+
+async fn closed(url: &str) -> Result<(), Failed> {
+    let backend = Backend::open(url).await?;
+
+    for has_copies in [false, true] {
+        let name = unique("simple");
+        let users = builder(has_copies).open(&backend, &name).await?;
+        users.insert("ann".to_owned(), User { age: 1 }).await?;
+        assert_eq!(users.get("ann").await, Some(User { age: 1 }));
+
+        // A load that is running when the cache closes returns its value, but does not cache it.
+        let close_during_load = async {
+            tokio::task::yield_now().await;
+            users.clone().close().await.map(|()| User { age: 2 })
+        };
+        assert_eq!(users.get_with("bob", close_during_load).await?.age, 2);
+
+        for (key, age) in [("ann", 3), ("ann", 4), ("bob", 5)] {
+            assert_eq!(
+                users.get_or_insert_with(key, async { User { age } }).await.age,
+                age
+            );
+        }
+        for result in [
+            users.insert("ann".to_owned(), User { age: 6 }).await,
+            users.invalidate("ann").await,
+            users.invalidate_all().await,
+            users.entry_count().await.map(drop),
+            users.health().await,
+        ] {
+            assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::Closed));
+        }
+        users.close().await?;
+
+        // The backend is still open, and the name can be used again.
+        let reopened = builder(has_copies).open(&backend, &name).await?;
+        reopened.insert("ann".to_owned(), User { age: 7 }).await?;
+        assert_eq!(reopened.get("ann").await, Some(User { age: 7 }));
+        assert_eq!(users.get("ann").await, None);
+    }
+    Ok(())
 }
 
 async fn late_load(url: &str) -> Result<(), Failed> {
@@ -496,9 +541,9 @@ mod on_redis {
     pub(super) async fn outage(url: &str) -> Result<(), Failed> {
         let (address, proxy) = start_proxy(url)?;
         let name = unique("simple");
-        let near = builder(true)
-            .open(&Backend::open(&format!("redis://{}", proxy.addr())).await?, &name)
-            .await?;
+        let through_proxy = Backend::open(&format!("redis://{}", proxy.addr())).await?;
+        let near = builder(true).open(&through_proxy, &name).await?;
+        let closing = builder(false).open(&through_proxy, &name).await?;
 
         let far = builder(false)
             .open(&Backend::open(&format!("redis://{address}")).await?, &name)
@@ -508,6 +553,10 @@ mod on_redis {
 
         proxy.refuse();
         proxy.cut();
+        assert!(closing.invalidate("eve").await.is_err());
+        let lost = closing.close().await.map_err(|error| error.kind());
+        assert_eq!(lost, Err(cache::ErrorKind::Conflict));
+
         assert!(near.invalidate("ann").await.is_err());
         assert_eq!(
             near.get_or_insert_with("ann", async { User { age: 38 } }).await,
