@@ -109,7 +109,10 @@ pub(crate) struct Ticket {
     kind: CallKind,
 }
 
+/// This takes a whole word, because a `Ticket` is copied word by word. Reading a word right after writing one byte
+/// of it stalls the CPU (a failed store forwarding).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u64)]
 enum CallKind {
     /// An ordinary call, whose outcome goes into the window.
     Counted,
@@ -150,7 +153,7 @@ impl<C: Clock> AtomicCircuit<C> {
     #[inline]
     fn ticket(&self, word: u64, kind: CallKind) -> Ticket {
         let started_at = if self.settings.slow_after.is_some() {
-            self.clock.now()
+            self.now()
         } else {
             Time::ZERO
         };
@@ -208,7 +211,7 @@ impl<C: Clock> AtomicCircuit<C> {
             return self.admit_not_closed(word);
         }
 
-        let now = self.clock.now();
+        let now = self.now();
         let from = locked.state();
         let (admission, cause) = locked.circuit.admit(now.as_micros(), &self.settings.timing);
         let event = cause.map(|cause| self.record_change(&mut locked, from, cause, now));
@@ -229,7 +232,7 @@ impl<C: Clock> AtomicCircuit<C> {
     /// ahead because the clock was set back. The caller must then take the lock.
     fn remaining(&self) -> Option<u64> {
         let deadline = self.deadline.load(Ordering::Acquire);
-        let remaining = deadline.saturating_sub(self.clock.now().as_micros());
+        let remaining = deadline.saturating_sub(self.now().as_micros());
         if remaining == 0 || remaining > self.settings.timing.longest() {
             return None;
         }
@@ -281,19 +284,18 @@ impl<C: Clock> AtomicCircuit<C> {
     /// epoch has changed.
     #[inline]
     fn try_count_success(&self, ticket: Ticket) -> bool {
-        let now = if self.settings.needs_time() {
-            self.clock.now()
-        } else {
-            Time::ZERO
-        };
-        if self.settings.is_slow(ticket.started_at, now) {
-            return false;
+        let mut bucket = None;
+        if self.settings.needs_time() {
+            let now = self.now();
+            if self.settings.is_slow(ticket.started_at, now) {
+                return false;
+            }
+            bucket = self.settings.bucket(now);
         }
 
         // The stripes count the success only if the circuit is still in the epoch that admitted the call.
         let is_current = || epoch_of(self.word.load(Ordering::Acquire)) == ticket.epoch;
-        self.stripes
-            .count_success(ticket.epoch, self.settings.bucket(now), is_current)
+        self.stripes.count_success(ticket.epoch, bucket, is_current)
     }
 
     /// Records the end of any call except a timely success through a closed circuit.
@@ -310,7 +312,7 @@ impl<C: Clock> AtomicCircuit<C> {
             return;
         }
 
-        let now = self.clock.now();
+        let now = self.now();
         let is_slow = self.settings.is_slow(ticket.started_at, now);
         locked.count_outcome(outcome, is_slow);
 
@@ -420,7 +422,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let outcome = if std::thread::panicking() {
             self.settings.on_panic
         } else {
-            let is_slow = || self.settings.is_slow(ticket.started_at, self.clock.now());
+            let is_slow = || self.settings.is_slow(ticket.started_at, self.now());
             match self.settings.on_drop.unwrap_or(default) {
                 Dropped::Failure => Outcome::Failure,
                 Dropped::FailureIfSlow if is_slow() => Outcome::Failure,
@@ -463,7 +465,7 @@ impl<C: Clock> AtomicCircuit<C> {
             return;
         }
 
-        let now = self.clock.now();
+        let now = self.now();
         locked.circuit.reset(now.as_micros());
         let event = self.record_change(&mut locked, from, Cause::ByHand, now);
         self.publish(&locked);
@@ -474,7 +476,7 @@ impl<C: Clock> AtomicCircuit<C> {
 
     pub(crate) fn counts(&self) -> Counts {
         let mut locked = self.locked.lock();
-        let now = self.clock.now();
+        let now = self.now();
         self.window_counts(&mut locked, now)
     }
 
@@ -495,7 +497,7 @@ impl<C: Clock> AtomicCircuit<C> {
     /// window of time, a streak of failures that have left the window is disregarded.
     pub(crate) fn is_idle(&self) -> bool {
         let mut locked = self.locked.lock();
-        let now = self.clock.now();
+        let now = self.now();
         let counts = self.window_counts(&mut locked, now);
         let successes = self.stripes.successes_in_epoch(locked.circuit.epoch) + locked.slow_successes;
         let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.length(successes) > 0;
@@ -550,7 +552,7 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Reports a change. Must be called without the lock, as receivers may be slow.
     fn emit(&self, event: Option<Event>) {
         let Some(event) = event else { return };
-        self.telemetry.changed(&event);
+        self.telemetry.changed(&event, self.settings.key.as_deref());
 
         #[cfg(feature = "fleet")]
         // A change that came from the fleet need not be reported back to it.
@@ -561,6 +563,14 @@ impl<C: Clock> AtomicCircuit<C> {
         #[cfg(feature = "tower")]
         if event.to == State::Open {
             self.readiness_waiters.wake_all();
+        }
+    }
+
+    #[inline]
+    fn now(&self) -> Time {
+        match &self.settings.clock {
+            None => self.clock.now(),
+            Some(clock) => clock.now(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! called *probes*. The *window* is the recent calls from which the rates of failed and slow calls are
 //! computed.
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
@@ -13,7 +13,7 @@ use crate::{
     CircuitBreaker, Dropped, Outcome,
     atomic_circuit::seed,
     rule::{Timing, window::TripThresholds},
-    settings::{Settings, WindowSize, micros},
+    settings::{Settings, SharedClock, WindowSize, micros},
 };
 
 /// Settings of a circuit. Its opening rules can be combined: the first one that applies opens it.
@@ -44,6 +44,7 @@ use crate::{
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
     name: Option<Arc<str>>,
+    clock: Option<SharedClock>,
     consecutive_failures: Option<u32>,
     failure_percent: Option<u32>,
     slow_calls: Option<SlowCallRule>,
@@ -79,6 +80,7 @@ impl Default for Builder {
     fn default() -> Self {
         Self {
             name: None,
+            clock: None,
             consecutive_failures: None,
             failure_percent: None,
             slow_calls: None,
@@ -99,7 +101,8 @@ impl Default for Builder {
 
 impl Builder {
     /// Names the circuit in metrics and logs, as the label `name` and the field `circuit`. All circuits of a
-    /// [`Registry`](crate::Registry) have the same name.
+    /// [`Registry`](crate::Registry) have the same name, so use
+    /// [`log_keys`](crate::Registry::log_keys) to tell them apart in the log.
     pub fn name(self, name: &str) -> Self {
         Self {
             name: Some(name.into()),
@@ -251,6 +254,32 @@ impl Builder {
         }
     }
 
+    /// Sets the clock without changing the type of the circuit or of its [`Registry`](crate::Registry). Use it
+    /// to control time in tests, for example with a `TokioClock` (feature `tokio`) when Tokio's time is paused.
+    ///
+    /// This clock takes precedence over one that you pass to [`build_with`](Self::build_with) or
+    /// [`Registry::with_clock`](crate::Registry::with_clock).
+    ///
+    /// ```
+    /// use circuit_breaker::{CircuitBreaker, clock::ManualClock};
+    /// use std::time::Duration;
+    ///
+    /// let clock = ManualClock::new();
+    /// let breaker: CircuitBreaker = CircuitBreaker::builder().consecutive_failures(1).clock(clock.clone()).build()?;
+    /// let _ = breaker.call(|| Err::<(), _>("refused"));
+    /// assert!(breaker.try_acquire().is_err());
+    ///
+    /// clock.advance(Duration::from_secs(30));
+    /// assert!(breaker.try_acquire().is_ok());
+    /// # Ok::<(), circuit_breaker::Error>(())
+    /// ```
+    pub fn clock(self, clock: impl Clock) -> Self {
+        Self {
+            clock: Some(Arc::new(AssertUnwindSafe(Box::new(clock)))),
+            ..self
+        }
+    }
+
     /// Builds a closed circuit.
     ///
     /// # Errors
@@ -260,8 +289,8 @@ impl Builder {
         self.build_with(PreciseClock::new())
     }
 
-    /// Builds a closed circuit on another clock: a [`CoarseClock`](clock::CoarseClock) is faster to read, a
-    /// [`ManualClock`](clock::ManualClock) is for tests.
+    /// Builds a closed circuit whose clock is part of its type, such as a [`CoarseClock`](clock::CoarseClock),
+    /// which is faster to read. For tests, prefer [`clock`](Self::clock).
     ///
     /// # Errors
     ///
@@ -339,6 +368,8 @@ impl Builder {
 
         Settings {
             name: self.name.clone().unwrap_or_default(),
+            key: None,
+            clock: self.clock.clone(),
             thresholds: TripThresholds {
                 consecutive_failures: self.consecutive_failures.unwrap_or(default_consecutive),
                 failure_percent: self.failure_percent.unwrap_or(0).into(),

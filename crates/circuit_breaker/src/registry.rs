@@ -3,6 +3,7 @@
 use std::{
     borrow::Borrow,
     collections::{HashMap, VecDeque},
+    fmt::Debug,
     hash::Hash,
     sync::{
         Arc,
@@ -27,7 +28,7 @@ use crate::{Builder, CircuitBreaker, settings::Settings, sync::Mutex};
 /// ```
 /// use circuit_breaker::{CircuitBreaker, Registry};
 ///
-/// let registry: Registry = Registry::new(10_000, CircuitBreaker::builder().consecutive_failures(3))?;
+/// let registry: Registry = Registry::new(10_000, CircuitBreaker::builder().consecutive_failures(3))?.log_keys();
 /// for _ in 0..3 {
 ///     let _ = registry.get("10.0.0.7:443").call(|| Err::<(), _>("refused"));
 /// }
@@ -40,6 +41,8 @@ pub struct Registry<K = String, C = PreciseClock> {
     capacity: usize,
     settings: Settings,
     clock: C,
+    /// Formats a key for the log. Keys need not implement `Debug`, so only `log_keys` can provide this.
+    format_key: Option<fn(&K) -> Arc<str>>,
     not_kept: AtomicU64,
 }
 
@@ -61,7 +64,7 @@ impl<K> Registry<K> {
 }
 
 impl<K, C> Registry<K, C> {
-    /// A registry whose circuits use another clock.
+    /// A registry whose clock is part of its type. For tests, prefer [`Builder::clock`].
     ///
     /// # Errors
     ///
@@ -90,8 +93,22 @@ impl<K, C> Registry<K, C> {
             capacity,
             settings: builder.validated_settings()?,
             clock,
+            format_key: None,
             not_kept: AtomicU64::new(0),
         })
+    }
+
+    /// Adds the field `key` to the log events of circuits that are created from now on, so that you can see which
+    /// endpoint is failing (feature `tracing`). Do not use it if your keys contain secrets, as some URLs do.
+    #[must_use]
+    pub fn log_keys(self) -> Self
+    where
+        K: Debug,
+    {
+        Self {
+            format_key: Some(|key| format!("{key:?}").into()),
+            ..self
+        }
     }
 
     /// How many new circuits were not stored because all others had relevant state.
@@ -125,7 +142,12 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
             return breaker.clone();
         }
 
-        let breaker = CircuitBreaker::with_settings(self.settings.clone(), self.clock.clone());
+        let settings = Settings {
+            key: self.format_key.map(|format| format(&endpoint.to_owned())),
+            ..self.settings.clone()
+        };
+        let breaker = CircuitBreaker::with_settings(settings, self.clock.clone());
+
         let is_full = table.circuits.len() >= self.capacity;
         if is_full && !table.try_evict_one() {
             self.not_kept.fetch_add(1, Ordering::Relaxed);

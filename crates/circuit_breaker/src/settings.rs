@@ -1,8 +1,8 @@
 //! The validated settings of a circuit.
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use clock::Time;
+use clock::{Clock, Time};
 
 use crate::{
     Dropped, Outcome,
@@ -17,6 +17,10 @@ use crate::{
 pub(crate) struct Settings {
     /// Identifies the circuit in metrics and logs; empty if it has no name.
     pub(crate) name: Arc<str>,
+    /// The key of the circuit in a registry, if that logs its keys.
+    pub(crate) key: Option<Arc<str>>,
+    /// Replaces the clock in the type of the circuit.
+    pub(crate) clock: Option<SharedClock>,
     /// The rules for opening the circuit.
     pub(crate) thresholds: TripThresholds,
     /// Calls that take longer are slow.
@@ -36,6 +40,9 @@ pub(crate) struct Settings {
     /// The seed for the jitter of open intervals.
     pub(crate) seed: u64,
 }
+
+/// A clock of any type. The wrapper keeps [`Builder`](crate::Builder) usable in `catch_unwind`.
+pub(crate) type SharedClock = Arc<AssertUnwindSafe<Box<dyn Clock>>>;
 
 /// The size of the window for rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -57,13 +57,14 @@ impl Telemetry {
         let _ = end;
     }
 
-    /// Reports a change of the circuit.
-    pub(crate) fn changed(&self, event: &Event) {
+    /// Reports a change of the circuit. Its `key` in a registry goes only to the log, because a label with
+    /// unbounded values would create too many time series.
+    pub(crate) fn changed(&self, event: &Event, key: Option<&str>) {
         #[cfg(feature = "metrics")]
         self.count_change(event);
         #[cfg(feature = "tracing")]
-        self.log_change(event);
-        let _ = event;
+        self.log_change(event, key);
+        let _ = (event, key);
     }
 
     #[cfg(feature = "metrics")]
@@ -73,7 +74,7 @@ impl Telemetry {
     }
 
     #[cfg(feature = "tracing")]
-    fn log_change(&self, event: &Event) {
+    fn log_change(&self, event: &Event, key: Option<&str>) {
         use tracing::Level;
 
         // A macro, because `tracing` needs the level as a constant.
@@ -83,6 +84,7 @@ impl Telemetry {
                     name: "patterns.circuit_breaker.change",
                     $level,
                     circuit = &*self.name,
+                    key = key.map(tracing::field::display),
                     from = %event.from,
                     to = %event.to,
                     cause = %event.cause,

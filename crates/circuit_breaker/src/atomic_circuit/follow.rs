@@ -41,7 +41,7 @@ impl<C: Clock> AtomicCircuit<C> {
         }
 
         let from = locked.state();
-        let now = self.clock.now();
+        let now = self.now();
         let has_changed = change(&mut locked.circuit, now.as_micros(), &self.settings.timing);
         let event = has_changed.then(|| self.record_change(&mut locked, from, Cause::Fleet, now));
         // Calls read the state from atomics, without the lock. `publish` updates these.

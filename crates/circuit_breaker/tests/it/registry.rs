@@ -90,3 +90,51 @@ fn a_registry_of_nothing_is_refused() {
     assert!(Registry::<String>::new(0, CircuitBreaker::builder()).is_err());
     assert!(Registry::<String>::new(1, CircuitBreaker::builder().probes(0)).is_err());
 }
+
+#[cfg(feature = "tokio")]
+#[tokio::test(start_paused = true)]
+async fn a_registry_of_the_default_type_can_follow_paused_time() {
+    let rule = CircuitBreaker::builder().consecutive_failures(1);
+    let paused: Registry = Registry::new(1, rule.clone().clock(clock::TokioClock::new())).unwrap();
+    let real: Registry = Registry::new(1, rule).unwrap();
+    for registry in [&paused, &real] {
+        registry.get("shop").try_acquire().unwrap().failure();
+    }
+
+    tokio::time::advance(29 * SECOND).await;
+    assert_eq!(paused.get("shop").try_acquire().unwrap_err().retry_after, SECOND);
+
+    tokio::time::advance(SECOND).await;
+    assert!(paused.get("shop").try_acquire().is_ok());
+    assert!(real.get("shop").try_acquire().is_err());
+}
+
+#[cfg(feature = "tracing")]
+#[test]
+fn keys_are_logged_on_request() {
+    // With a single subscriber, `tracing` may cache that events are disabled because another test has none.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let scratch = testkit::Scratch::new().unwrap();
+    let path = scratch.path().join("log");
+    let subscriber = tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(std::fs::File::create(&path).unwrap());
+
+    tracing::subscriber::with_default(subscriber.finish(), || {
+        let logged = registry(1).0.log_keys();
+        end(&logged.get("shop:443"), 2, Outcome::Failure);
+        // The registry is full, so it does not keep this circuit.
+        end(&logged.get("bank:443"), 2, Outcome::Failure);
+        end(&registry(1).0.get("secret"), 2, Outcome::Failure);
+    });
+
+    let log = std::fs::read_to_string(path).unwrap();
+    let lines: Vec<_> = log.lines().collect();
+    assert_eq!(lines.len(), 3, "{log}");
+    assert!(lines[0].contains(r#"key="shop:443""#), "{log}");
+    assert!(lines[1].contains(r#"key="bank:443""#), "{log}");
+    assert!(
+        !lines[2].contains("key=") && !lines[2].contains("secret"),
+        "{log}"
+    );
+}
