@@ -12,8 +12,6 @@
 //! Records of other producers can be read too. If their `ce_type` is missing or does not begin with the name
 //! of the Kafka topic, that name is their topic.
 
-use std::io::Write as _;
-
 use rdkafka::message::{Header, OwnedHeaders};
 
 use crate::{Message, Origin};
@@ -74,13 +72,24 @@ fn header<'a>(key: &'a str, value: &'a [u8]) -> Header<'a, &'a [u8]> {
     }
 }
 
-/// Writes the same text as the `Display` of [`Origin`].
+/// Writes the same text as the `Display` of [`Origin`]. This runs for every message, and `write!` would take
+/// several times as many instructions.
 fn write_origin(origin: Origin, buffer: &mut [u8; MAX_ORIGIN_LEN]) -> &[u8] {
-    let mut unwritten = &mut buffer[..];
-    // This cannot fail: 16 digits, a dash and at most 20 digits fit into the buffer.
-    let _ = write!(unwritten, "{origin}");
-    let len = MAX_ORIGIN_LEN - unwritten.len();
-    &buffer[..len]
+    let decimal_len = origin.sequence.checked_ilog10().unwrap_or(0) as usize + 1;
+    let text = &mut buffer[..17 + decimal_len];
+
+    write_digits::<16>(origin.publisher, &mut text[..16]);
+    text[16] = b'-';
+    write_digits::<10>(origin.sequence, &mut text[17..]);
+    text
+}
+
+/// Fills `digits` with `number`, padded with leading zeros.
+fn write_digits<const BASE: u64>(mut number: u64, digits: &mut [u8]) {
+    for digit in digits.iter_mut().rev() {
+        *digit = b"0123456789abcdef"[(number % BASE) as usize];
+        number /= BASE;
+    }
 }
 
 /// Parses the text of an origin: the publisher in 16 hexadecimal digits, `-`, and the sequence number.
@@ -95,4 +104,21 @@ pub(super) fn parse_origin(text: &[u8]) -> Option<Origin> {
 
     let sequence = str::from_utf8(decimal_digits).ok()?.parse().ok()?;
     Some(Origin { publisher, sequence })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_is_written_as_it_is_displayed() {
+        let numbers = [0, 1, 9, 10, 99, 100, 0x0123_4567_89ab_cdef, u64::MAX];
+        for publisher in numbers {
+            for sequence in numbers {
+                let origin = Origin { publisher, sequence };
+                let mut buffer = [0; MAX_ORIGIN_LEN];
+                assert_eq!(write_origin(origin, &mut buffer), origin.to_string().as_bytes());
+            }
+        }
+    }
 }
