@@ -3,5 +3,6 @@ patterns leaderboard --requests 1k --participants 100
 cp -r README.md docs "$out"
 scripts/tables --root "$out" "$out/a.json"
 grep -Eq '^limiter,redis-cluster,([0-9]+,){3}5[0-9]{3},1,' "$out/docs/figures/runs.csv"
-# The committed table of the peers is that of its data.
+# The committed plots of the peers match their data.
 cmp docs/figures/peers.svg "$out/docs/figures/peers.svg"
+cmp docs/figures/ceilings.svg "$out/docs/figures/ceilings.svg"
