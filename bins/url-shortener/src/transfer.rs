@@ -109,21 +109,17 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 
-    print(&format!("{report}\n"))?;
+    // A file without used columns could not be read at all, and its report would only repeat the error.
+    let mut hint = "";
+    if !report.used_columns.is_empty() {
+        print(&with_flags(&format!("{report}\n")))?;
+        hint = "; --skip-invalid imports the valid lines";
+    }
     // `refused` means that errors in the file kept all of it from being imported.
     if report.refused
         && let Some(first_error) = report.errors.first()
     {
-        // A file without used columns could not be read at all.
-        let has_rows = !report.used_columns.is_empty();
-        let hint = if has_rows {
-            "; --skip-invalid imports the valid lines"
-        } else {
-            ""
-        };
-        // The message also serves the HTTP API, where the option is a parameter.
-        let reason = first_error.to_string().replace("the option columns", "--columns");
-        bail!("{file_name}: {reason}{hint}");
+        bail!("{file_name}: {}{hint}", with_flags(&first_error.to_string()));
     }
 
     if report.without_owner > 0 && args.owner.is_none() {
@@ -172,6 +168,12 @@ pub(crate) fn reassign(args: &ReassignArgs) -> anyhow::Result<ExitStatus> {
         print(&format!("links that belong to {} now: {count} more\n", args.to))?;
         Ok(ExitStatus::Ok)
     })
+}
+
+/// The messages of an import also serve the HTTP API, where the flag `--columns` is a parameter.
+fn with_flags(text: &str) -> String {
+    text.replace("the option columns", "--columns")
+        .replace("\n  columns=", "\n  --columns ")
 }
 
 /// Fails if an owner has no links while others have: its name is then probably mistyped.

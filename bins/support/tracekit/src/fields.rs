@@ -6,6 +6,7 @@
 use std::{borrow::Cow, cmp::Reverse};
 
 use anyhow::{anyhow, bail};
+use service::table::parts::list_choices;
 
 use crate::{
     TraceArgs,
@@ -212,51 +213,52 @@ impl Sample<'_> {
             KeyKind::Clients => ([ADDRESS_NAMES, CLIENT_NAMES].concat(), "client"),
             KeyKind::Objects => (OBJECT_NAMES.to_vec(), "key"),
         };
-        let doubt = format!("the field of the {what} is in doubt");
-
-        for name in &usual {
-            let mut found: Vec<usize> = self.find_of_request(name).collect();
-            let Some(&first) = found.first() else { continue };
-
-            // Addresses may be hashed, so other values only raise a doubt beside a field with addresses.
-            if ADDRESS_NAMES.contains(name) && !self.has_any(first, has_address) {
-                found.extend(self.with_addresses());
-            } else if !self.has_any(first, |_| true) {
-                let others = self.find_usual(&usual);
-                found.extend(others.filter(|index| self.has_any(*index, |_| true)));
-            }
-            return match found[..] {
-                [only] => Ok(only),
-                _ => Err(self.doubt(&doubt, "--trace-key", &found)),
-            };
-        }
-
         let times: Vec<usize> = self.find_usual(TIME_NAMES).collect();
         let others = self.indexes(|index| !times.contains(&index));
-        if let [only] = others[..] {
+
+        let best = usual
+            .iter()
+            .find_map(|name| Some((name, self.find_of_request(name).next()?)));
+        if let Some((name, index)) = best {
+            // Addresses may be hashed, so other values only raise a doubt next to a field with addresses.
+            let has_better = if ADDRESS_NAMES.contains(name) && !self.has_any(index, has_address) {
+                !self.with_addresses().is_empty()
+            } else {
+                !self.has_any(index, |_| true)
+                    && self.find_usual(&usual).any(|other| self.has_any(other, |_| true))
+            };
+            if !has_better && self.find_of_request(name).count() == 1 {
+                return Ok(index);
+            }
+        } else if let [only] = others[..] {
             return Ok(only);
         }
 
-        let offered = fitting_or_all(others, |index| match kind {
+        let offered = fitting_first(others, |index| match kind {
             KeyKind::Clients => self.has_mostly(index, has_address),
             KeyKind::Objects => self.has_mostly(index, has_url),
         });
-        bail!(
-            "read as {}, but {}. If each line is one key, add --trace-format keys",
-            layout.describe(),
-            self.doubt(&doubt, "--trace-key", &offered)
-        )
+        let reason = format!(
+            "read as {}, but the field of the {what} is in doubt",
+            layout.describe()
+        );
+        let doubt = self.doubt(&reason, "--trace-key", &offered);
+        bail!("{doubt}\nor, if each line is one key, add --trace-format keys")
     }
 
     fn with_addresses(&self) -> Vec<usize> {
         self.indexes(|index| !is_of_server(&self.names[index]) && self.has_mostly(index, has_address))
     }
 
-    /// A field with any name will do if most lines have a method in it, which cannot be mistaken. Lower case does not
-    /// count then, because `get` is also a command of a key-value store.
+    /// A field with any name will do if most lines have a method in it. A key-value store has a `GET` too, so in a
+    /// trace without URLs the field must have nothing but methods in upper case, and must not be called `op`.
     fn method(&self) -> Option<usize> {
-        let is_http = |cell: &&str| has_method(cell) && !cell.bytes().take(3).any(|b| b.is_ascii_lowercase());
-        let fits = |index: &usize| self.values(*index).filter(is_http).count() * 2 > self.rows.len();
+        let is_http = |cell: &str| has_method(cell) && !cell.bytes().take(3).any(|b| b.is_ascii_lowercase());
+        let has_urls = (0..self.names.len()).any(|index| self.has_mostly(index, has_url));
+        let fits = |index: &usize| {
+            self.values(*index).filter(|cell| is_http(cell)).count() * 2 > self.rows.len()
+                && (has_urls || (self.values(*index).all(is_http) && !self.find("op").contains(index)))
+        };
         let named = self.find_with(METHOD_NAMES, has_method);
         named.or_else(|| (0..self.names.len()).find(fits))
     }
@@ -298,14 +300,21 @@ impl Sample<'_> {
             return Ok(None);
         }
 
-        let has_dates = |index| self.time_field(vec![index]).is_ok_and(|time| time.has_dates);
-        let others = fitting_or_all(self.indexes(|index| !key.contains(&index)), has_dates);
+        let others = self.possible_times(key);
         let doubt = self.doubt("the field of the time is in doubt", "--trace-time", &others);
         match times {
             Times::Required(advice) if others.is_empty() => bail!("the file has no times; {advice}"),
-            Times::Required(advice) => bail!("{doubt}; or {advice}"),
+            Times::Required(advice) => bail!("{doubt}\nor {advice}"),
             _ => Err(doubt),
         }
+    }
+
+    /// The fields that an error offers for the time: all that have digits, and first those with dates.
+    fn possible_times(&self, key: &[usize]) -> Vec<usize> {
+        let has_digit = |cell: &str| cell.contains(char::is_numeric);
+        let has_dates = |index| self.time_field(vec![index]).is_ok_and(|time| time.has_dates);
+        let with_digits = self.indexes(|index| !key.contains(&index) && self.has_any(index, has_digit));
+        fitting_first(with_digits, has_dates)
     }
 
     /// The fields that may have the time, the best first. The last is a date with a time of day beside it.
@@ -368,7 +377,7 @@ impl Sample<'_> {
         let rivals = self.indexes(|other| !key.contains(&other) && self.varies(other) && is_rival(other));
         if !rivals.is_empty() || (is_creation && is_constant) {
             let reason = format!("{} may not be the time of the request", self.list(&[index]));
-            return Err(self.doubt(&reason, "--trace-time", &[rivals, vec![index]].concat()));
+            return Err(self.doubt(&reason, "--trace-time", &self.possible_times(key)));
         }
         Ok(time)
     }
@@ -438,10 +447,10 @@ impl Sample<'_> {
         match (&found[..], given.parse::<usize>()) {
             ([index], _) => Ok(*index),
             (_, Ok(number)) if (1..=self.names.len()).contains(&number) => Ok(number - 1),
-            ([], _) => bail!(
-                "{flag}: no field {given:?} is in the first lines; they have {}",
-                self.list(&self.indexes(|_| true))
-            ),
+            ([], _) => {
+                let reason = format!("no field {given:?} is in the first lines");
+                Err(self.doubt(&reason, flag, &self.indexes(|_| true)))
+            }
             (several, _) => Err(self.doubt("several fields fit", flag, several)),
         }
     }
@@ -467,15 +476,11 @@ impl Sample<'_> {
 
     /// The error that shows, for each candidate, the flag that chooses it and one of its values.
     fn doubt(&self, reason: &str, flag: &str, candidates: &[usize]) -> anyhow::Error {
-        /// A table may have thousands of columns.
-        const MAX_SHOWN: usize = 50;
-
-        let choices = candidates.iter().take(MAX_SHOWN).map(|index| {
+        let choices = candidates.iter().map(|index| {
             let example = quoted(self.values(*index).next().unwrap_or_default());
             format!("{flag} {} (as in {example})", self.flag_value(*index))
         });
-        let choices = choices.reduce(|all, choice| format!("{all}, or {choice}"));
-        anyhow!("{reason}; add {}", choices.unwrap_or_else(|| flag.to_owned()))
+        anyhow!(list_choices(&format!("{reason}; choose with {flag}"), choices))
     }
 
     /// The name of a field if it is unique and needs no quotes in a shell, and else its number.
@@ -516,11 +521,10 @@ fn is_forwarded(name: &str) -> bool {
     normalised(name).contains("forwardedfor")
 }
 
-/// Whether a nested field, such as `host.ip`, describes the receiver of a request.
+/// Whether a nested field, such as `host.ip`, describes the receiver of a request or its log file.
 fn is_of_server(name: &str) -> bool {
-    name.rsplit('.')
-        .skip(1)
-        .any(|parent| SERVER_NAMES.contains(&&*normalised(parent)))
+    let mut parents = name.rsplit('.').skip(1);
+    name.starts_with("log.file.") || parents.any(|parent| SERVER_NAMES.contains(&&*normalised(parent)))
 }
 
 /// Whether a nested field is a header or a parameter, such as `response.headers.date`, which the log only quotes.
@@ -529,10 +533,10 @@ fn is_of_message(name: &str) -> bool {
     parents.any(|parent| parent.ends_with("headers") || matches!(&*parent, "querystring" | "params"))
 }
 
-/// The fields that an error offers: those whose values fit the role, if there are any.
-fn fitting_or_all(indexes: Vec<usize>, fits: impl Fn(usize) -> bool) -> Vec<usize> {
-    let fitting: Vec<usize> = indexes.iter().copied().filter(|index| fits(*index)).collect();
-    if fitting.is_empty() { indexes } else { fitting }
+/// Moves the fields whose values fit a role to the front of those that an error offers.
+fn fitting_first(mut indexes: Vec<usize>, fits: impl Fn(usize) -> bool) -> Vec<usize> {
+    indexes.sort_by_cached_key(|index| !fits(*index));
+    indexes
 }
 
 /// `Client IP`, `client_ip` and `clientIp` are one name. A slash stays, since `/user` is a key and no header.

@@ -278,18 +278,30 @@ fn a_header_or_a_parameter_gives_the_time_only_if_no_other_field_has_one() {
 }
 
 #[test]
-fn a_refusal_offers_only_the_fields_whose_values_fit() {
-    let file = "from,site,bytes,call,began\n192.0.2.1:80,a.org,512,GET /a HTTP/1.1,1773482400";
-    for (flags, needs, offer) in [
-        (&[][..], CLIENTS, "add --trace-key from "),
-        (&[], OBJECTS, "add --trace-key call "),
-        (&["--trace-key", "from"], CLIENTS, "add --trace-time began "),
+fn a_question_lists_every_candidate_with_the_most_likely_first() {
+    let file = "site,bytes,from,call,began\na.org,512,192.0.2.1:80,GET /a HTTP/1.1,1773482400";
+    for (flags, needs, flag, expected) in [
+        (&[][..], CLIENTS, "--trace-key", "from site bytes call began"),
+        (&[], OBJECTS, "--trace-key", "call site bytes from began"),
+        (
+            &["--trace-key", "token"],
+            OBJECTS,
+            "--trace-key",
+            "site bytes from call began",
+        ),
+        (
+            &["--trace-key", "from"],
+            CLIENTS,
+            "--trace-time",
+            "began bytes call",
+        ),
     ] {
         let message = read(file, flags, needs).unwrap_err().to_string();
-        assert!(
-            message.contains(offer) && !message.contains(", or --"),
-            "{message}"
-        );
+        let offered: Vec<&str> = message
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix(flag)?.split_whitespace().next())
+            .collect();
+        assert_eq!(offered.join(" "), expected, "{message}");
     }
     check_refused("ip,tick\na,1", &[], "--trace-time tick");
 }
@@ -317,6 +329,30 @@ fn a_cache_gets_the_reads_of_any_server() {
     ] {
         check(file, flags, OBJECTS, "/a");
     }
+}
+
+#[test]
+fn the_operations_of_a_key_value_store_are_not_http_methods() {
+    for (file, expected) in [
+        ("op,key\nGET,a\nGET,b\nGET_LEASE,c", "a b c"),
+        ("op,key\nGET,a\nGET,b\nDELETE,c", "a b c"),
+        ("type,key\nGET,a\nGET,b\nSET,c", "a b c"),
+        // These are requests to a web server.
+        ("op,url\nGET,/a\nPOST,/b\nPROPFIND,/c", "/a"),
+        ("verb,object\nGET,a\nPOST,b", "a"),
+    ] {
+        check(file, &[], OBJECTS, expected);
+    }
+}
+
+#[test]
+fn the_path_of_the_log_file_is_not_the_key() {
+    let file = r#"{"log":{"file":{"path":"/var/log/web"}},"url":{"original":"/a"}}"#;
+    let message = read(file, &[], OBJECTS).unwrap_err().to_string();
+    assert!(message.contains("--trace-key url.original"), "{message}");
+
+    check(file.replace("original", "path"), &[], OBJECTS, "/a");
+    check(r#"{"file":{"path":"/a"},"size":3}"#, &[], OBJECTS, "/a");
 }
 
 #[test]
@@ -521,12 +557,12 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
         (
             b"time,op,lbn\n1,2,3",
             &[],
-            r#"--trace-key op (as in "2"), or --trace-key lbn"#,
+            "--trace-key op (as in \"2\")\n  --trace-key lbn",
         ),
         (
             b"time,ip,ip\n1,a,b",
             &[],
-            r#"--trace-key 2 (as in "a"), or --trace-key 3"#,
+            "--trace-key 2 (as in \"a\")\n  --trace-key 3",
         ),
         (b"2026/03/14 [error] 7#7: oh\n", &[], "--trace-format keys"),
         (b"time,ip\n01/02/2026 10:00,a", &[], "day-first, or month-first"),
@@ -540,9 +576,9 @@ fn what_is_in_doubt_is_refused_with_the_remedy() {
         (
             br#"{"ts":1,"a":{"ip":"x"},"b":{"ip":"y"}}"#,
             &[],
-            r#"--trace-key a.ip (as in "x"), or --trace-key b.ip"#,
+            "--trace-key a.ip (as in \"x\")\n  --trace-key b.ip",
         ),
-        (LOG.as_bytes(), &["--trace-key", "token"], "they have ip, user"),
+        (LOG.as_bytes(), &["--trace-key", "token"], "no field \"token\""),
         (
             LOG.as_bytes(),
             &["--trace-time-format", "ms"],

@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         what_makes_no_sense_is_refused_with_a_reason,
         links_are_made_and_followed_and_each_is_checked,
         links_are_exported_and_imported_elsewhere,
+        an_import_lists_the_flag_for_each_choice,
         links_on_disk_are_made_in_a_folder_of_their_own,
     ];
 
@@ -177,6 +178,26 @@ fn links_are_exported_and_imported_elsewhere() {
         1,
         "missing.csv",
     );
+}
+
+fn an_import_lists_the_flag_for_each_choice() {
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("links.csv");
+    fs::write(
+        &file,
+        "Long URL,Shortened URL\nhttps://example.com/,https://t.example/sale\n",
+    )
+    .unwrap();
+    let import = format!("import '{}' --backend memory:", file.display());
+
+    let rejected = BINARY.run(&import);
+    let flags: Vec<&str> = rejected.stderr.lines().skip(1).map(str::trim).collect();
+    assert_eq!(rejected.code, Some(1));
+    assert_eq!(flags, ["--columns 'short_url:Shortened URL'", "--columns code:"]);
+
+    for flag in flags {
+        assert_eq!(BINARY.run(&format!("{import} {flag}")).code, Some(0), "{flag}");
+    }
 }
 
 fn links_on_disk_are_made_in_a_folder_of_their_own() {

@@ -10,7 +10,7 @@
 //!
 //! A value with two readings, such as `1,234` or `01/02/2021`, is read as the other values of its column
 //! show. If they show nothing, the error names the line, the value and the remedy. If several columns may hold
-//! the same thing, the error names them, and the user decides by a [`ColumnChoice`].
+//! the same thing, the error lists the [`ColumnChoice`] for each of them.
 //!
 //! ```
 //! use service::table::{Column, Table};
@@ -53,6 +53,7 @@ pub use writer::Writer;
 pub mod parts {
     pub use super::{
         encoding::encoding_of,
+        error::list_choices,
         records::{is_padding, split_row},
         time::DateFormat,
     };

@@ -82,7 +82,9 @@ impl ColumnChoice {
     ) -> Result<Vec<Option<&'static str>>, LineError> {
         let mut names = vec![None; width];
         for (name, label) in self.pairs.iter().filter(|(_, label)| !label.is_empty()) {
-            let position = find(label, header, width).map_err(|message| LineError::new(line, message))?;
+            let options = (0..width).map(|position| self.option(header, name, Some(position)));
+            let position =
+                find(label, header, width).map_err(|reason| LineError::asking(line, &reason, options))?;
             if let Some(other) = names[position].replace(*name) {
                 let message = format!("the column {} cannot be both {other} and {name}", quote(label));
                 return Err(LineError::new(line, message));
@@ -90,6 +92,30 @@ impl ColumnChoice {
         }
 
         Ok(names)
+    }
+
+    /// The option that gives `name` to the column at `position`, or to none. It keeps the user's other choices, so
+    /// that it can replace the option that they gave.
+    pub(super) fn option(&self, header: &[String], name: &str, position: Option<usize>) -> String {
+        let others = self.pairs.iter().filter(|(other, _)| *other != name);
+        let mut parts: Vec<String> = others.map(|(other, label)| format!("{other}:{label}")).collect();
+        let label = position.map_or_else(String::new, |position| choosable_label(header, position));
+        parts.push(format!("{name}:{label}"));
+
+        // Punctuation does not count in a label, so leave out what a shell or a URL would have to escape.
+        let mut value = parts.join(",");
+        value.retain(|c| c.is_alphanumeric() || " :,._-".contains(c));
+        let mark = if value.contains(' ') { "'" } else { "" };
+        format!("columns={mark}{value}{mark}")
+    }
+}
+
+/// The label of a column if that identifies it, and otherwise its number.
+fn choosable_label(header: &[String], position: usize) -> String {
+    let is_unique = |label| find(label, header, 0) == Ok(position);
+    match header.get(position) {
+        Some(label) if label.contains(char::is_alphabetic) && is_unique(label) => label.replace(',', ""),
+        _ => (position + 1).to_string(),
     }
 }
 
@@ -100,7 +126,7 @@ fn find(label: &str, header: &[String], width: usize) -> Result<usize, String> {
 
     match (positions.next(), positions.next(), number) {
         (Some(position), None, _) => Ok(position),
-        (Some(_), Some(_), _) => Err(format!("two columns are named {}; give a number", quote(label))),
+        (Some(_), Some(_), _) => Err(format!("two columns are named {}", quote(label))),
         (None, _, Some(number)) => Ok(number - 1),
         (None, _, None) => Err(format!("the file has no column {}", quote(label))),
     }

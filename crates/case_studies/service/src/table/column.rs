@@ -66,13 +66,6 @@ fn normalized(label: &str) -> impl Iterator<Item = char> {
         .flat_map(char::to_lowercase)
 }
 
-/// A label of the header that matches a column.
-struct LabelMatch {
-    /// See [`Column::rank`].
-    rank: usize,
-    position: usize,
-}
-
 /// Returns, for each label of the header on `line`, the name of the column that it stands for.
 pub(super) fn match_header(
     header: &[String],
@@ -82,30 +75,30 @@ pub(super) fn match_header(
     let mut names = choice.names(header, header.len(), line)?;
 
     for column in columns.iter().filter(|column| !choice.has(column.name)) {
-        // The labels that match, among those that no earlier column has taken; the best first.
+        // The rank and the position of each matching label that no earlier column has taken, the best first.
         let mut matches = Vec::new();
         for (position, label) in header.iter().enumerate() {
             if names[position].is_none()
                 && let Some(rank) = column.rank(label)
             {
-                matches.push(LabelMatch { rank, position });
+                matches.push((rank, position));
             }
         }
-        matches.sort_by_key(|found| found.rank);
+        matches.sort_unstable();
 
         if !column.is_repeated {
-            if let [best, second, ..] = &matches[..]
-                && best.rank == second.rank
+            if let [(best_rank, position), (next_rank, _), ..] = matches[..]
+                && best_rank == next_rank
             {
-                let label = quote(&header[best.position]);
+                let label = quote(&header[position]);
                 let message = format!("two columns are named {label}; rename or remove one");
                 return Err(LineError::new(line, message));
             }
             matches.truncate(1);
         }
 
-        for found in matches {
-            names[found.position] = Some(column.name);
+        for (_, position) in matches {
+            names[position] = Some(column.name);
         }
     }
 

@@ -30,6 +30,15 @@ impl LineError {
         }
     }
 
+    /// An error that asks the user to pick one of the `options`, which are values of the option `columns`.
+    pub(super) fn asking(line: u64, reason: &str, options: impl Iterator<Item = String>) -> Self {
+        let reason = shorten(reason.into(), MAX_MESSAGE_LENGTH);
+        let question = format!("{reason}; choose with the option columns");
+        // `Errors` shows only the messages that fit into its text.
+        let message = shorten(list_choices(&question, options).into(), MAX_TOTAL_LENGTH - 100);
+        Self { line, message }
+    }
+
     /// The number of the line, from 1.
     #[must_use]
     pub const fn line(&self) -> u64 {
@@ -149,3 +158,15 @@ impl fmt::Display for Errors {
 }
 
 impl Error for Errors {}
+
+/// Returns `question`, followed by the `choices` on one line each. Every request for a column or a field has this
+/// form.
+pub fn list_choices(question: &str, mut choices: impl Iterator<Item = String>) -> String {
+    /// A table may have thousands of columns.
+    const MAX_SHOWN: usize = 50;
+
+    let mut lines = vec![question.to_owned()];
+    lines.extend(choices.by_ref().take(MAX_SHOWN));
+    lines.extend(choices.next().map(|_| "and more".to_owned()));
+    lines.join("\n  ")
+}

@@ -97,16 +97,14 @@ pub(super) fn find_header(rows: &[Record<'_>], known: KnownLabels<'_>) -> Result
     // A row above the header is data if it has values, and at least as many cells as there are known labels.
     let min_cells = count_known_labels(header, known);
     let is_data = |row: &&Record<'_>| row.filled_cells().count() >= min_cells && has_values(row);
-    match rows[..index].iter().find(is_data) {
-        Some(row) => {
-            let message = format!(
-                "this looks like a row of the table, but the header is on line {}; move it down, or remove it",
-                header.line
-            );
-            Err(LineError::new(row.line, message))
-        }
-        None => Ok(Some(index)),
+    if let Some(row) = rows[..index].iter().find(is_data) {
+        let message = format!(
+            "this looks like a row of the table, but the header is on line {}; move it down, or remove it",
+            header.line
+        );
+        return Err(LineError::new(row.line, message));
     }
+    Ok(Some(index))
 }
 
 /// The index of the first of the rows with the most known labels.

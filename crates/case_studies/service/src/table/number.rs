@@ -165,14 +165,11 @@ impl NumberFormat {
     /// The decimal mark that the cells of the column require, or `fallback` if none does. `None` if they
     /// contradict each other.
     const fn detected_mark(self, fallback: Option<DecimalMark>) -> Option<DecimalMark> {
-        if self.requires_point && self.requires_comma {
-            None
-        } else if self.requires_point {
-            Some(DecimalMark::Point)
-        } else if self.requires_comma {
-            Some(DecimalMark::Comma)
-        } else {
-            fallback
+        match (self.requires_point, self.requires_comma) {
+            (true, true) => None,
+            (true, false) => Some(DecimalMark::Point),
+            (false, true) => Some(DecimalMark::Comma),
+            (false, false) => fallback,
         }
     }
 

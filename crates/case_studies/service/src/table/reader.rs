@@ -3,7 +3,7 @@
 //! A column has a *position* in the file, from 0, and a *label* in its header. The caller refers to it by the
 //! *name* of the [`Column`] that the label matches.
 
-use std::{borrow::Cow, collections::BTreeSet, fmt, sync::OnceLock};
+use std::{borrow::Cow, collections::BTreeMap, fmt, sync::OnceLock};
 
 use jiff::{Timestamp, tz::TimeZone};
 
@@ -29,12 +29,13 @@ pub struct Table<'a> {
     text: Cow<'a, str>,
     separator: u8,
     header: Header,
+    choice: ColumnChoice,
     /// The number of rows above the header, such as a title.
     title_lines: usize,
     /// One for each position.
-    columns: Vec<FileColumn>,
-    /// The positions that have or had a name, in order. A sheet may have thousands of other columns.
-    named_positions: BTreeSet<usize>,
+    formats: Vec<Formats>,
+    /// The names of the columns by their positions. A sheet may have thousands of other columns, which are ignored.
+    names: BTreeMap<usize, &'static str>,
     /// This and `decimal_mark` replace the detected formats if the caller has set them.
     date_order: Option<DateOrder>,
     decimal_mark: Option<DecimalMark>,
@@ -58,23 +59,11 @@ impl From<&Record<'_>> for Header {
     }
 }
 
-/// What is known about a column of the file.
-struct FileColumn {
-    /// `None` if the column is ignored.
-    name: Option<&'static str>,
-    /// Each is detected when it is first needed, by one pass over the file.
-    number_format: OnceLock<NumberFormat>,
-    date_format: OnceLock<DateFormat>,
-}
-
-impl FileColumn {
-    const fn new(name: Option<&'static str>) -> Self {
-        Self {
-            name,
-            number_format: OnceLock::new(),
-            date_format: OnceLock::new(),
-        }
-    }
+/// How the values of a column are written. Each format is detected when it is first needed, by one pass over the file.
+#[derive(Clone, Default)]
+struct Formats {
+    number: OnceLock<NumberFormat>,
+    date: OnceLock<DateFormat>,
 }
 
 impl<'a> Table<'a> {
@@ -131,11 +120,13 @@ impl<'a> Table<'a> {
                 labels: Vec::new(),
                 line: declaration_line,
             }),
+            choice: choice.clone(),
             title_lines: header_index.unwrap_or(0),
-            named_positions: (0..names.len())
-                .filter(|position| names[*position].is_some())
+            formats: vec![Formats::default(); names.len()],
+            names: (0..)
+                .zip(names)
+                .filter_map(|(position, name)| Some((position, name?)))
                 .collect(),
-            columns: names.into_iter().map(FileColumn::new).collect(),
             date_order: None,
             decimal_mark: None,
             time_zone: TimeZone::UTC,
@@ -168,9 +159,8 @@ impl<'a> Table<'a> {
 
         let first_row = self.records().next().map(|record| Header::from(&record));
         if let Some(header) = first_row {
-            self.columns.truncate(header.labels.len());
-            self.named_positions
-                .retain(|position| *position < header.labels.len());
+            self.formats.truncate(header.labels.len());
+            self.names.retain(|position, _| *position < header.labels.len());
             self.header = header;
         }
     }
@@ -184,7 +174,7 @@ impl<'a> Table<'a> {
     /// The number of cells in the header or, without one, in the widest row.
     #[must_use]
     pub fn width(&self) -> usize {
-        self.columns.len()
+        self.formats.len()
     }
 
     /// The position of the first column with this name, from 0.
@@ -195,7 +185,7 @@ impl<'a> Table<'a> {
 
     /// The positions of the columns without a name.
     pub fn unnamed(&self) -> impl Iterator<Item = usize> {
-        (0..self.width()).filter(|position| self.columns[*position].name.is_none())
+        (0..self.width()).filter(|position| !self.names.contains_key(position))
     }
 
     /// Whether the column at `position` has one of these labels, without regard to case, spaces and punctuation.
@@ -237,21 +227,25 @@ impl<'a> Table<'a> {
     }
 
     /// The error for a file in which any of the `candidates`, which are positions, may be the column `name`. It
-    /// shows how a [`ColumnChoice`] settles that.
+    /// lists the [`ColumnChoice`] for each of them.
     #[must_use]
     pub fn doubt(&self, name: &str, candidates: &[usize]) -> LineError {
-        let labels: Vec<String> = candidates
-            .iter()
-            .map(|position| quote(&self.label(*position)).to_string())
-            .collect();
-        let example = candidates
-            .last()
-            .map_or_else(String::new, |position| self.choosable_label(*position));
+        let labels = self.quoted_labels(candidates.iter().copied(), " or ");
+        let reason = format!("{labels} may be the column {name}");
+        self.ask(&reason, name, candidates.iter().copied())
+    }
 
-        self.header_error(format!(
-            "{} may be the column {name}; choose by the option columns, such as {name}:{example}",
-            labels.join(" or ")
-        ))
+    /// An error that gives `reason`, and then lists the [`ColumnChoice`] for each of the first 50 `options` on a
+    /// line of its own. An option is a name and the position of its column, or `None` if no column has that name.
+    pub fn ask_among(&self, reason: &str, options: &[(&str, Option<usize>)]) -> LineError {
+        let to_text = |(name, position): &(&str, _)| self.choice.option(self.header(), name, *position);
+        LineError::asking(self.header.line.max(1), reason, options.iter().map(to_text))
+    }
+
+    /// Like [`ask_among`](Self::ask_among), with an option for each position that may be the column `name`.
+    pub fn ask(&self, reason: &str, name: &str, candidates: impl IntoIterator<Item = usize>) -> LineError {
+        let options = candidates.into_iter().map(|position| (name, Some(position)));
+        self.ask_among(reason, &options.collect::<Vec<_>>())
     }
 
     /// An error on the line of the header.
@@ -261,17 +255,14 @@ impl<'a> Table<'a> {
 
     /// Gives a name to the column at `position`, if there is one.
     pub fn assign(&mut self, position: usize, name: &'static str) {
-        if let Some(column) = self.columns.get_mut(position) {
-            column.name = Some(name);
-            self.named_positions.insert(position);
+        if position < self.width() {
+            self.names.insert(position, name);
         }
     }
 
     /// Removes the name of the column at `position`.
     pub fn ignore(&mut self, position: usize) {
-        if let Some(column) = self.columns.get_mut(position) {
-            column.name = None;
-        }
+        self.names.remove(&position);
     }
 
     /// Checks that there are columns with these names.
@@ -285,16 +276,8 @@ impl<'a> Table<'a> {
         };
 
         let message = if self.has_header() {
-            let labels: Vec<String> = self
-                .header
-                .labels
-                .iter()
-                .map(|label| quote(label).to_string())
-                .collect();
-            format!(
-                "there is no column {missing}; the header has {}",
-                labels.join(", ")
-            )
+            let labels = self.quoted_labels(0..self.width(), ", ");
+            format!("there is no column {missing}; the header has {labels}")
         } else {
             format!(
                 "there is no column {missing}; add a header such as {}",
@@ -307,9 +290,9 @@ impl<'a> Table<'a> {
     /// The label and the name of each column that has a name. Without a label, it is called `column 2`.
     #[must_use]
     pub fn used(&self) -> Vec<(String, &'static str)> {
-        let columns = self.columns.iter().enumerate();
-        columns
-            .filter_map(|(position, column)| Some((self.label(position), column.name?)))
+        let names = self.names.iter();
+        names
+            .map(|(position, name)| (self.label(*position), *name))
             .collect()
     }
 
@@ -323,10 +306,8 @@ impl<'a> Table<'a> {
             }
         }
 
-        (0..self.width())
-            .filter(|position| has_content[*position] && self.columns[*position].name.is_none())
-            .map(|position| self.label(position))
-            .collect()
+        let ignored = self.unnamed().filter(|position| has_content[*position]);
+        ignored.map(|position| self.label(position)).collect()
     }
 
     /// Reads all dates like `01/02/2021` in this order, whatever their columns show.
@@ -378,10 +359,8 @@ impl<'a> Table<'a> {
     }
 
     fn positions(&self, name: &str) -> impl Iterator<Item = usize> {
-        self.named_positions
-            .iter()
-            .copied()
-            .filter(move |position| self.columns[*position].name == Some(name))
+        let names = self.names.iter();
+        names.filter_map(move |(position, other)| (*other == name).then_some(*position))
     }
 
     fn label(&self, position: usize) -> String {
@@ -391,19 +370,16 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The label by which a `ColumnChoice` names a column, or else its number.
-    fn choosable_label(&self, position: usize) -> String {
-        match self.header.labels.get(position) {
-            Some(label) if label.contains(char::is_alphabetic) => self.label(position).replace(',', ""),
-            _ => (position + 1).to_string(),
-        }
+    fn quoted_labels(&self, positions: impl Iterator<Item = usize>, separator: &str) -> String {
+        let labels = positions.map(|position| quote(&self.label(position)).to_string());
+        labels.collect::<Vec<_>>().join(separator)
     }
 
     fn number_format(&self, position: usize) -> NumberFormat {
         let detect = || NumberFormat::detect(self.column(position), self.separator);
         match self.decimal_mark {
             Some(mark) => NumberFormat::declared(mark),
-            None => *self.columns[position].number_format.get_or_init(detect),
+            None => *self.formats[position].number.get_or_init(detect),
         }
     }
 
@@ -411,7 +387,7 @@ impl<'a> Table<'a> {
         let detect = || DateFormat::detect(self.column(position));
         match self.date_order {
             Some(order) => DateFormat::declared(order),
-            None => *self.columns[position].date_format.get_or_init(detect),
+            None => *self.formats[position].date.get_or_init(detect),
         }
     }
 }
@@ -583,10 +559,8 @@ impl Row<'_> {
             return Ok(None);
         };
 
-        match parse(position, cell) {
-            Ok(value) => Ok(Some(value)),
-            Err(reason) => Err(self.cell_error(position, &reason)),
-        }
+        let value = parse(position, cell).map_err(|reason| self.cell_error(position, &reason))?;
+        Ok(Some(value))
     }
 
     fn cell_error(&self, position: usize, reason: &str) -> LineError {

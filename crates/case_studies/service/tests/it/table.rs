@@ -1,6 +1,6 @@
 //! Tables as people, spreadsheets and databases save them.
 
-use service::table::{Column, DateOrder, DecimalMark, Errors, LineError, Row, Table};
+use service::table::{Column, ColumnChoice, DateOrder, DecimalMark, Errors, LineError, Row, Table};
 use testkit::check_mutations;
 
 mod properties;
@@ -141,6 +141,48 @@ fn a_table_reports_its_columns() {
     );
     assert_eq!(table.ignored(), ["Level", "column 5"]);
     assert_eq!(table.title_lines(), 1);
+}
+
+#[test]
+fn a_question_lists_a_working_choice_for_each_candidate() {
+    let file = b"Score,\"Name, first\",$(x) & y,Car,car,#\n1,a,b,c,d,e";
+    let open = |choice: &str| {
+        let choice = ColumnChoice::parse(choice, &["id", "points"]).unwrap();
+        Table::read_with_choice(file, COLUMNS, &choice)
+    };
+
+    let doubt = open("points:1").unwrap().doubt("id", &[1, 2, 3, 4, 5]);
+    let options: Vec<&str> = doubt.message().split("\n  columns=").skip(1).collect();
+    assert_eq!(
+        options,
+        [
+            "'points:1,id:Name first'",
+            "'points:1,id:x  y'",
+            "points:1,id:4",
+            "points:1,id:5",
+            "points:1,id:6"
+        ]
+    );
+    for (option, position) in options.into_iter().zip(1..) {
+        assert_eq!(open(option).unwrap().position("id"), Some(position));
+    }
+
+    let unknown = open("id:Rider").unwrap_err();
+    assert_eq!(unknown.message().matches("\n  columns=").count(), 6, "{unknown}");
+}
+
+#[test]
+fn a_question_about_a_wide_table_stays_short() {
+    for padding in [1, 150] {
+        let labels: String = (0..1_000)
+            .map(|n| format!(",{}{n}", "c".repeat(padding)))
+            .collect();
+        let file = format!("points{labels}\n1");
+        let table = Table::read(file.as_bytes(), COLUMNS).unwrap();
+
+        let text = Errors::from(table.ask("there is no id", "id", table.unnamed())).to_string();
+        assert!(text.len() < 4096 && text.ends_with("c49\n  and more"), "{text}");
+    }
 }
 
 #[test]

@@ -66,7 +66,9 @@ function summarize(report) {
 }
 
 function describeMessages(messages, count, style) {
-  const lines = messages.map(({ line, message }) => ({ text: `Line ${line}: ${message}`, style }));
+  // A message may list values for the field "Columns", one per line.
+  const texts = messages.flatMap(({ line, message }) => `Line ${line}: ${message}`.split("\n  columns="));
+  const lines = texts.map((text) => ({ text, style }));
   if (count > messages.length) lines.push({ text: `and ${count - messages.length} more`, style });
   return lines;
 }

@@ -42,10 +42,21 @@ pub(super) const CHOOSABLE: [&str; 7] = [TARGET, CODE, SHORT_URL, TITLE, CREATED
 /// The labels that leave no doubt about a role, so that two of them in one file compete.
 #[rustfmt::skip]
 const CLEAR_LABELS: [(&str, &[&str]); 4] = [
-    (CODE, &["keyword", "short code", "slug", "slashtag", "alias", "custom back-half", "back-half", "short id"]),
+    (CODE, CODE_LABELS),
     (CREATED, &["created", "date created", "created date", "creation date"]),
     (EXPIRES, EXPIRY_LABELS),
     (CLICKS, CLICKS_LABELS),
+];
+#[rustfmt::skip]
+const CODE_LABELS: &[&str] = &[
+    "keyword", "short code", "slug", "slashtag", "alias", "custom back-half", "back-half", "short id",
+];
+/// Further labels that mean a code if no other column has one.
+#[rustfmt::skip]
+const LOOSE_CODE_LABELS: &[&str] = &[
+    CODE, "address", "key", "path", "id", "hash", "handle", "from", "short", "shortened", "shortcut", "short name",
+    "short key", "short path", "hash code", "url code", "link code", "custom code", "url slug", "custom slug",
+    "url alias", "custom alias", "kürzel", "kurzcode", "kurzlink", "kurzname",
 ];
 const TARGET_LABELS: &[&str] = &[
     "long url",
@@ -121,7 +132,7 @@ pub(super) fn open_table<'a>(
 ) -> Result<Table<'a>, LineError> {
     let mut table = Table::read_with_choice(file, COLUMNS, choice)?;
 
-    assign_url_and_link(&mut table, choice)?;
+    assign_url_and_link(&mut table, choice);
     assign_name(&mut table, choice);
     if table.position(TARGET).is_none() {
         assign_by_content(&mut table, choice)?;
@@ -131,7 +142,7 @@ pub(super) fn open_table<'a>(
         check_target(&table)?;
     }
     if !has_codes(&table, choice) {
-        check_unused_paths(&table)?;
+        check_unused_columns(&table, choice)?;
     } else if !choice.has(CODE) {
         check_code(&table)?;
     }
@@ -188,7 +199,7 @@ pub(super) fn has_cells_after_target(table: &Table<'_>) -> bool {
 }
 
 /// `url` or `link` is the target if no other column is. Beside a target, `link` is the short URL.
-fn assign_url_and_link(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
+fn assign_url_and_link(table: &mut Table<'_>, choice: &ColumnChoice) {
     for name in ["url", "link"] {
         let Some(position) = table.position(name) else {
             continue;
@@ -199,19 +210,6 @@ fn assign_url_and_link(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(
             Some(_) if name == "link" && !choice.has(SHORT_URL) => table.assign(position, SHORT_URL),
             Some(_) => table.ignore(position),
         }
-    }
-
-    // Beside a target, `url` may have the short URLs, which would all get new codes.
-    let unused_url = table
-        .unnamed()
-        .find(|position| table.has_label(*position, &["url"]));
-    match unused_url {
-        Some(position)
-            if !has_codes(table, choice) && !choice.has(TARGET) && is_mostly(table, position, is_url) =>
-        {
-            Err(table.doubt(SHORT_URL, &[position]))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -262,23 +260,35 @@ fn check_target(table: &Table<'_>) -> Result<(), LineError> {
     table.refuse_rivals(TARGET, &rivals)
 }
 
-/// Refuses to make new codes while an unused column may have the old ones, as in `from,to,status`.
-fn check_unused_paths(table: &Table<'_>) -> Result<(), LineError> {
-    let unused = table.unnamed().take(MAX_CANDIDATES).find(|position| {
-        is_mostly(table, *position, |cell| cell.starts_with('/') && is_code(cell))
-            || (table.has_label(*position, &["from"]) && is_mostly(table, *position, is_path))
-    });
-    unused.map_or(Ok(()), |position| Err(table.doubt(CODE, &[position])))
+/// Stops the import from making new codes while an unused column may hold the old codes or short URLs.
+fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
+    const CODE_WORDS: [&str; 7] = ["code", "short", "slug", "alias", "half", "kurz", "kürz"];
+
+    let mut options = Vec::new();
+    for position in table.unnamed().take(4 * MAX_CANDIDATES) {
+        // Any single word is a valid code, so words do not count below a label such as `Team`.
+        let label = table.header().get(position).map(|label| label.to_lowercase());
+        let words_count = label.is_none_or(|label| CODE_WORDS.iter().any(|word| label.contains(word)))
+            || table.has_label(position, LOOSE_CODE_LABELS)
+            || (table.has_label(position, &["url"]) && !choice.has(TARGET));
+
+        if is_mostly(table, position, if words_count { is_path } else { is_short_link }) {
+            let has_codes = is_mostly(table, position, is_code);
+            options.push((if has_codes { CODE } else { SHORT_URL }, Some(position)));
+        }
+    }
+    if options.is_empty() {
+        return Ok(());
+    }
+
+    let reason = "an unused column may hold the old codes (an empty code: replaces them with new ones)";
+    options.push((CODE, None));
+    Err(table.ask_among(reason, &options))
 }
 
 /// Refuses a column of codes whose label may mean something else. Any single word is a valid code, so the teams in
 /// `Team,Website` would become short URLs.
 fn check_code(table: &Table<'_>) -> Result<(), LineError> {
-    /// Labels that mean a code beside a URL, and parts of such labels.
-    const LABELS: &[&str] = &[
-        "keyword", "slashtag", "address", "key", "path", "id", "hash", "handle", "from",
-    ];
-    const PARTS: [&str; 7] = ["code", "short", "slug", "alias", "half", "kurz", "kürz"];
     const STATUSES: [&str; 8] = ["301", "302", "303", "304", "307", "308", "404", "410"];
 
     let Some(position) = table.position(CODE).filter(|_| table.has_header()) else {
@@ -292,7 +302,6 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
         return Err(table.doubt(CODE, &[position, other]));
     }
 
-    let label = &table.header()[position];
     let has_target_label = table
         .position(TARGET)
         .is_some_and(|target| table.has_label(target, &[TARGET, "destination"]));
@@ -303,30 +312,25 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
         // Lists of redirects have `source,target`. Elsewhere, it is where the visitors come from.
         has_target_label || is_mostly(table, position, |cell| cell.starts_with('/'))
     } else {
-        table.has_label(position, LABELS) || PARTS.iter().any(|part| label.to_lowercase().contains(part))
+        table.has_label(position, CODE_LABELS) || table.has_label(position, LOOSE_CODE_LABELS)
     };
 
     if is_clear || table.column(position).next().is_none() {
         return Ok(());
     }
-    Err(table.header_error(format!(
-        "{} may or may not have the codes of the short URLs; choose by the option columns: code:{number}, \
-         title:{number}, or code: for none",
-        quote(label),
-        number = position + 1
-    )))
+    let label = quote(&table.header()[position]);
+    let reason = format!("{label} may or may not hold the codes (an empty code: makes new ones)");
+    let options = [(CODE, Some(position)), (TITLE, Some(position)), (CODE, None)];
+    Err(table.ask_among(&reason, &options))
 }
 
 /// Finds the column of URLs by its content, and the names and titles by their position beside it.
 fn assign_by_content(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
-    // The line that an error names.
-    let mut first_line = 1;
     let has_known_label = table.has_header();
     if !has_known_label {
         let first_row = table.rows().next().transpose()?;
-        let first_row = first_row.ok_or_else(|| LineError::new(1, "the file is empty"))?;
-        let has_url = (0..first_row.width()).any(|position| first_row.cell(position).contains("://"));
-        first_line = first_row.line();
+        let has_url =
+            first_row.is_some_and(|row| (0..row.width()).any(|position| row.cell(position).contains("://")));
 
         // The table has no header if it knows none of the labels. A first row without a URL is a header
         // anyway.
@@ -335,7 +339,7 @@ fn assign_by_content(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(),
         }
     }
 
-    let target = find_target_column(table).map_err(|message| LineError::new(first_line, message))?;
+    let target = find_target_column(table)?;
     table.assign(target, TARGET);
 
     if let Some(label) = table.header().get(target)
@@ -389,13 +393,12 @@ fn assign_beside_target(table: &mut Table<'_>, target: usize) {
 }
 
 /// The position of the only column of URLs.
-fn find_target_column(table: &Table<'_>) -> Result<usize, &'static str> {
-    match url_columns(table)[..] {
+fn find_target_column(table: &Table<'_>) -> Result<usize, LineError> {
+    let with_urls = url_columns(table);
+    match with_urls[..] {
         [position] => Ok(position),
-        [] => Err("no column has a URL in every row; name the column of the targets `url`"),
-        _ => Err(
-            "several columns have URLs; name the column of the targets `url`, and the column of the short URLs `short_url`",
-        ),
+        [] => Err(table.ask("no column has a URL in every row", TARGET, table.unnamed())),
+        _ => Err(table.ask("several columns have URLs", TARGET, with_urls)),
     }
 }
 
@@ -424,14 +427,15 @@ fn is_yourls_table(table: &Table<'_>, target: usize) -> bool {
     const URL_COLUMN: usize = 1;
     const ADDRESS_COLUMN: usize = 4;
 
-    table.width() >= 6 && target == URL_COLUMN && is_mostly(table, ADDRESS_COLUMN, is_ip_address)
+    let is_address = |cell: &str| cell.parse::<IpAddr>().is_ok();
+    table.width() >= 6 && target == URL_COLUMN && is_mostly(table, ADDRESS_COLUMN, is_address)
 }
 
 /// Gives a column the first role that most of its cells fit: code, short URL or title. It may get none.
 fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
     if is_mostly(table, position, is_code) {
         table.assign(position, CODE);
-    } else if is_mostly(table, position, is_short_url) {
+    } else if is_mostly(table, position, is_short_link) {
         table.assign(position, SHORT_URL);
     } else if is_mostly(table, position, is_text) {
         table.assign(position, TITLE);
@@ -441,13 +445,8 @@ fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
 /// Whether more than half of the first filled cells of a column pass a test. A few bad cells thus do not
 /// change the role of the column.
 fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
-    let results: Vec<bool> = table
-        .column(position)
-        .take(SAMPLE_SIZE)
-        .map(|cell| test(&cell))
-        .collect();
-    let passed = results.iter().filter(|passed| **passed).count();
-    2 * passed > results.len()
+    let cells: Vec<String> = table.column(position).take(SAMPLE_SIZE).collect();
+    2 * cells.iter().filter(|cell| test(cell)).count() > cells.len()
 }
 
 fn is_url(cell: &str) -> bool {
@@ -456,17 +455,13 @@ fn is_url(cell: &str) -> bool {
     })
 }
 
-fn is_ip_address(cell: &str) -> bool {
-    cell.parse::<IpAddr>().is_ok()
-}
-
 fn is_code(cell: &str) -> bool {
     Code::new(cell.trim_matches('/')).is_some()
 }
 
 /// Whether a cell may be what is redirected: `/spring`, `spring` or a whole URL.
 fn is_path(cell: &str) -> bool {
-    cell.contains('/') || (is_code(cell) && is_text(cell))
+    cell.starts_with('/') || (is_text(cell) && (cell.contains('/') || is_code(cell)))
 }
 
 /// Whether a cell is a word like `Google`, as titles are and few codes.
@@ -474,10 +469,12 @@ fn is_capitalized_word(cell: &str) -> bool {
     cell.starts_with(char::is_uppercase) && cell.chars().all(char::is_alphabetic)
 }
 
-/// Whether a cell looks like `bit.ly/sale`.
-fn is_short_url(cell: &str) -> bool {
-    cell.split_once('/')
-        .is_some_and(|(host, path)| host.contains('.') && !host.contains(' ') && is_code(path))
+/// Whether a cell looks like `/sale`, `bit.ly/sale` or `https://bit.ly/sale`.
+fn is_short_link(cell: &str) -> bool {
+    let cell = cell.split_once("://").map_or(cell, |(_, rest)| rest);
+    cell.split_once('/').is_some_and(|(host, path)| {
+        (host.is_empty() || host.contains('.')) && !host.contains(' ') && is_code(path)
+    })
 }
 
 /// Whether a cell has words, unlike a date or a number.

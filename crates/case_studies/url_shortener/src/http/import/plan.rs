@@ -29,7 +29,7 @@ pub(super) struct Plan {
 }
 
 /// One short URL. A row with several names becomes several of these, which share their texts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct PlannedLink {
     pub(super) line: u64,
     /// `None` for a link that gets a generated code.
@@ -37,6 +37,7 @@ pub(super) struct PlannedLink {
     /// The code under which the store has the link already.
     pub(super) existing: Option<Code>,
     pub(super) owner: Arc<str>,
+    /// The URL in the form that links store.
     pub(super) url: Arc<str>,
     pub(super) title: Arc<str>,
     pub(super) created: Option<Time>,
@@ -104,12 +105,12 @@ impl Plan {
             table.ignored(),
         );
 
-        let default_owner: Arc<str> = options.owner.as_str().into();
+        let has_owners = table.position(OWNER).is_some();
         let reader = RowReader {
             service,
             now: service.shortener.now(),
             is_own_export: plan.is_own_export,
-            has_owners: table.position(OWNER).is_some(),
+            owner: (!has_owners).then(|| options.owner.as_str().into()),
             usual_width: usual_width(&table),
             has_cells_after_target: has_cells_after_target(&table) && !options.choice.has(TARGET),
             title_position: main_title(&table),
@@ -117,7 +118,7 @@ impl Plan {
         };
 
         for row in table.rows() {
-            let added = row.and_then(|row| plan.add_row(row.line(), reader.read(&row)?, &default_owner));
+            let added = row.and_then(|row| plan.add_row(reader.read(&row)?));
             if let Err(error) = added {
                 plan.report.add_error(error.line(), error.message().to_owned());
             }
@@ -138,8 +139,8 @@ impl Plan {
     }
 
     /// Adds a link for each name of a row, unless an earlier row has one of the names for another link.
-    fn add_row(&mut self, line: u64, row: LinkRow, default_owner: &Arc<str>) -> Result<(), LineError> {
-        let owner = row.owner.map_or_else(|| Arc::clone(default_owner), Arc::from);
+    fn add_row(&mut self, row: LinkRow) -> Result<(), LineError> {
+        let link = row.link;
 
         // Check all names first, so that a refused row adds none of its links.
         for name in &row.names {
@@ -149,36 +150,27 @@ impl Plan {
             let earlier = &self.links[index];
 
             let is_same_link =
-                *earlier.url == *row.url && earlier.owner == owner && earlier.expires == row.expires;
+                earlier.url == link.url && earlier.owner == link.owner && earlier.expires == link.expires;
             if !is_same_link {
                 let message = format!("line {} has the name {name}, too, for another link", earlier.line);
-                return Err(LineError::new(line, message));
+                return Err(LineError::new(link.line, message));
             }
         }
 
-        let url: Arc<str> = row.url.into();
-        let title: Arc<str> = row.title.into();
         // A row without names makes one link, too.
         for position in 0..row.names.len().max(1) {
             // The clicks on all names of a row count for the first one.
             let is_first = position == 0;
             self.add_link(PlannedLink {
-                line,
                 name: row.names.get(position).copied(),
-                existing: None,
-                owner: Arc::clone(&owner),
-                url: Arc::clone(&url),
-                title: Arc::clone(&title),
-                created: row.created,
-                expires: row.expires,
-                passes_query: row.passes_query,
-                clicks: if is_first { row.clicks } else { 0 },
-                bots: if is_first { row.bots } else { 0 },
+                clicks: if is_first { link.clicks } else { 0 },
+                bots: if is_first { link.bots } else { 0 },
+                ..link.clone()
             });
         }
 
         for warning in row.warnings {
-            self.report.add_warning(line, warning);
+            self.report.add_warning(link.line, warning);
         }
         Ok(())
     }

@@ -3,6 +3,8 @@
 //!
 //! `Row::get` returns the text of a cell. `Row::value` returns `None` instead if that is empty or `NULL`.
 
+use std::sync::Arc;
+
 use clock::Time;
 use jiff::Timestamp;
 use service::{
@@ -14,6 +16,7 @@ use super::columns::{
     ACTIVE, BANNED, BOTS, CLICKS, CODE, CREATED, DISABLED, EXPIRES, MAX_CLICKS, OWNER, PASSES_QUERY,
     PASSWORD, SHORT_URL, STATUS, TARGET, TITLE, VALID_SINCE,
 };
+use super::plan::PlannedLink;
 use crate::{
     Code, CreateError,
     details::{MAX_TITLE_CHARS, normalize_title},
@@ -44,18 +47,10 @@ const INACTIVE_STATUSES: [&str; 11] = [
 /// The contents of a valid row.
 #[derive(Debug)]
 pub(super) struct LinkRow {
-    /// The URL in the form that links store.
-    pub(super) url: String,
+    /// The link without a name.
+    pub(super) link: PlannedLink,
     /// The names that lead to the URL; it gets a new code if there are none.
     pub(super) names: Vec<Code>,
-    /// `None` if the file has no column of owners.
-    pub(super) owner: Option<String>,
-    pub(super) title: String,
-    pub(super) created: Option<Time>,
-    pub(super) expires: Option<Time>,
-    pub(super) passes_query: bool,
-    pub(super) clicks: u64,
-    pub(super) bots: u64,
     /// What the link does not keep of the row.
     pub(super) warnings: Vec<String>,
 }
@@ -66,7 +61,8 @@ pub(super) struct RowReader<'a> {
     pub(super) now: Time,
     /// In an export of this service, `NULL` is a name or a title like any other. Elsewhere it means "empty".
     pub(super) is_own_export: bool,
-    pub(super) has_owners: bool,
+    /// The owner of all links, or `None` if each row names its own.
+    pub(super) owner: Option<Arc<str>>,
     /// The number of cells in most rows, if a row with more may have been split within its URL.
     pub(super) usual_width: Option<usize>,
     /// Whether nothing explains a cell that follows the URL.
@@ -97,16 +93,22 @@ impl RowReader<'_> {
             ));
         }
 
-        Ok(LinkRow {
-            url,
-            names,
-            owner: self.has_owners.then(|| row.get(OWNER).to_owned()),
-            title: self.title(row, &mut warnings),
+        let link = PlannedLink {
+            line: row.line(),
+            name: None,
+            existing: None,
+            owner: self.owner.clone().unwrap_or_else(|| row.get(OWNER).into()),
+            url: url.into(),
+            title: self.title(row, &mut warnings).into(),
             created: self.created(row, &mut warnings),
             expires: expiry(row)?,
             passes_query: row.boolean(PASSES_QUERY)?.unwrap_or(false),
             clicks: click_count(row, CLICKS)?,
             bots: click_count(row, BOTS)?,
+        };
+        Ok(LinkRow {
+            link,
+            names,
             warnings,
         })
     }
@@ -124,13 +126,14 @@ impl RowReader<'_> {
             has_extra_cells && (usual == after_url || Code::new(row.cell(row.width() - 1)).is_some())
         });
 
-        if is_unexplained || is_shifted {
-            return Err(row.error(
-                "this row goes on after its URL, which may be cut; put a URL with a comma in quotation marks, or \
-                 add a header that names all columns",
-            ));
-        }
-        Ok(())
+        let remedy = match (is_shifted, is_unexplained) {
+            (true, _) => "add a header that names all columns".to_owned(),
+            (_, true) => format!("confirm with the option columns target:{after_url}"),
+            _ => return Ok(()),
+        };
+        Err(row.error(format!(
+            "this row goes on after its URL, which may be cut; put a URL with a comma in quotation marks, or {remedy}"
+        )))
     }
 
     fn url(&self, row: &Row<'_>) -> Result<String, LineError> {
@@ -283,13 +286,11 @@ fn expiry(row: &Row<'_>) -> Result<Option<Time>, LineError> {
         return Ok(None);
     };
 
-    match to_time(timestamp) {
-        Some(time) => Ok(Some(time)),
-        None => Err(row.error(format!(
-            "the expiry time {} is before 1970",
-            quote(row.get(EXPIRES))
-        ))),
-    }
+    let Some(time) = to_time(timestamp) else {
+        let text = quote(row.get(EXPIRES));
+        return Err(row.error(format!("the expiry time {text} is before 1970")));
+    };
+    Ok(Some(time))
 }
 
 fn click_count(row: &Row<'_>, column: &'static str) -> Result<u64, LineError> {

@@ -225,6 +225,86 @@ async fn an_unknown_column_without_short_paths_is_ignored() {
     }
 }
 
+/// The values of `columns` that a rejected import offers.
+async fn offered(query: &str, file: &str) -> Vec<String> {
+    let (status, report) = import(&site(), query, file).await;
+    assert_eq!(status, 422, "{file}: {report}");
+
+    let options = report["detail"].as_str().unwrap().split("\n  columns=").skip(1);
+    options
+        .map(|option| option.trim_matches('\'').to_owned())
+        .collect()
+}
+
+#[tokio::test]
+async fn old_codes_are_replaced_only_if_the_user_says_so() {
+    for (file, given, keep) in [
+        ("id,short,url\n1,spring,*", "", "code:short"),
+        ("hash_code,long_url\nspring,*", "", "code:hash_code"),
+        ("Promo code,URL\nspring,*", "", "code:Promo code"),
+        (
+            "Original URL,Shortened URL\n*,https://t.example/spring",
+            "",
+            "short_url:Shortened URL",
+        ),
+        ("long_url,Tiny\n*,t.example/spring", "", "short_url:Tiny"),
+        ("1,spring,*", "", "code:2"),
+        ("https://t.example/spring,*", "target:2,", "short_url:1"),
+        ("spring,*,12", "target:2,", "code:1"),
+    ] {
+        let file = file.replace('*', "https://x.example/a/b");
+        let keep = format!("{given}{keep}");
+        let replace = format!("{given}code:");
+        assert_eq!(
+            offered(&format!("?columns={given}"), &file).await,
+            [&*keep, &*replace]
+        );
+
+        let kept = site();
+        import(&kept, &format!("?columns={}", keep.replace(' ', "+")), &file).await;
+        assert_eq!(exported(&kept, &[CODE]).await, ["spring"], "{file}");
+
+        let (_, report) = import(&site(), &format!("?columns={replace}"), &file).await;
+        assert_eq!(report["new_codes"], 1, "{file}: {report}");
+    }
+}
+
+#[tokio::test]
+async fn a_label_that_contains_a_known_word_is_not_that_column() {
+    for label in ["Zip Code", "Short description"] {
+        assert_eq!(
+            offered("", &format!("{label},Website\nab1,https://x.example/")).await,
+            [
+                format!("code:{label}"),
+                format!("title:{label}"),
+                "code:".to_owned()
+            ]
+        );
+    }
+
+    // These values cannot be old codes.
+    for file in [
+        "id,Zip Code,URL\n1,10115,https://x.example/",
+        "Short description,URL\nOur jobs,https://x.example/",
+        "long_url,referrer\nhttps://x.example/,https://y.example/news/1.html",
+    ] {
+        let (_, report) = import(&site(), "", file).await;
+        assert_eq!(report["new_codes"], 1, "{report}");
+    }
+}
+
+#[tokio::test]
+async fn a_file_without_a_header_is_told_how_to_choose_its_targets() {
+    let two_urls = "https://t.example/spring,https://x.example/";
+    assert_eq!(offered("", two_urls).await, ["target:1", "target:2"]);
+
+    let (_, report) = import(&site(), "", "spring,https://x.example/,12").await;
+    assert!(
+        report["detail"].as_str().unwrap().ends_with("columns target:2"),
+        "{report}"
+    );
+}
+
 #[tokio::test]
 async fn no_part_of_a_row_is_dropped_without_a_word() {
     let site = site();

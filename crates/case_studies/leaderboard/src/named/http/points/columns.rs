@@ -25,6 +25,8 @@ const POINTS_LABELS: &[&str] = &["score", "pts", "total points", "high score", "
 /// Labels of a column that identifies a person.
 #[rustfmt::skip]
 const PERSON_LABELS: &[&str] = &["participant id", "player id", "user id", "participant", "player", "user", "member"];
+/// Labels of a column that names the members of a team, even if the table has one member per team.
+const MEMBER_LABELS: &[&str] = &["driver", "rider", "athlete", "runner", "student", "employee"];
 /// Labels of a column that identifies the participants only if these are teams.
 const TEAM_LABELS: &[&str] = &["team", "team id"];
 /// Labels of a column that numbers the rows, and so is no id.
@@ -54,6 +56,7 @@ pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Ta
         ));
     }
 
+    let starts_with_words = matches!(table.rows().next(), Some(Ok(row)) if is_word(row.cell(1)));
     if table.has_header() {
         if !choice.has("id") {
             settle_id(&mut table, choice)?;
@@ -64,19 +67,21 @@ pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Ta
         if has_other_label && !choice.has("points") {
             table.refuse_rivals("points", POINTS_LABELS)?;
         }
+    } else if choice.is_empty() && starts_with_words {
+        table.use_first_row_as_header();
+        let reason = "the second cell is not a number, so this line may be a header";
+        return Err(table.ask(reason, "id", table.unnamed()));
     } else if choice.is_empty() {
         for (position, name) in NAMES.into_iter().enumerate() {
             table.assign(position, name);
         }
     }
 
-    table.require(&["id", "points"]).map_err(|error| {
-        let message = format!(
-            "{}; or choose by the option columns, as id:LABEL,points:LABEL or with the numbers of the columns",
-            error.message()
-        );
-        LineError::new(error.line(), message)
-    })?;
+    for name in ["id", "points"] {
+        if table.position(name).is_none() {
+            return Err(table.ask(&format!("there is no column {name}"), name, table.unnamed()));
+        }
+    }
     Ok(table)
 }
 
@@ -94,22 +99,24 @@ fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineErr
 
     // Without a column of ids, the names are all that identifies the participants.
     let Some(id) = table.position("id").or(name) else {
-        let mut others = table.unnamed().take(MAX_CANDIDATES);
-        let other = others.find(|other| may_be_id(table, *other) && has_words(table, *other));
-        return other.map_or(Ok(()), |other| Err(table.doubt("id", &[other])));
+        return Ok(());
     };
     let has_clear_id = table.position("id").is_some() && !table.has_label(id, TEAM_LABELS);
+    let may_number_rows = name.is_none() && table.has_label(id, &["id"]) && is_ascending(table, id);
+    let may_be_person = |other: usize| {
+        table.has_label(other, PERSON_LABELS) || (may_number_rows && has_id_label(table, other))
+    };
+
     let others = name.filter(|_| !has_clear_id).into_iter().chain(table.unnamed());
     let rivals = others
         .filter(|other| *other != id && may_be_id(table, *other))
-        .filter(|other| !has_clear_id || table.has_label(*other, PERSON_LABELS))
+        .filter(|other| !has_clear_id || may_be_person(*other))
         .take(MAX_CANDIDATES)
         .filter(|other| competes(table, id, *other, choice));
 
     let mut candidates: Vec<usize> = rivals.chain([id]).collect();
     if candidates.len() > 1 {
-        // The error suggests the last candidate, and ids tend to stand first.
-        candidates.reverse();
+        candidates.sort_unstable();
         return Err(table.doubt("id", &candidates));
     }
     table.assign(id, "id");
@@ -127,8 +134,9 @@ fn competes(table: &Table<'_>, id: usize, other: usize, choice: &ColumnChoice) -
     let rows = table.column(id).count();
     let distinct = count_distinct(table, other);
     let variety = distinct.cmp(&count_distinct(table, id));
+    let has_teams = table.position("id") == Some(id) && table.has_label(id, TEAM_LABELS);
 
-    if table.position("id") == Some(id) && !table.has_label(id, TEAM_LABELS) {
+    if table.position("id") == Some(id) && !has_teams {
         // In `id,user_id,score`, `id` may only number the rows.
         let is_other_id = table.has_label(id, &["id"])
             && has_id_label(table, other)
@@ -136,16 +144,17 @@ fn competes(table: &Table<'_>, id: usize, other: usize, choice: &ColumnChoice) -
         table.column(other).count() == rows && (variety.is_ne() || is_other_id)
     } else if table.has_label(other, TEAM_DETAIL_LABELS) {
         variety.is_gt()
-    } else if table.position("id").is_none() {
-        // Beside names, a column with an unknown label may have ids.
-        variety.is_gt() || (variety.is_eq() && other < id)
     } else if table.position("name") == Some(other) {
         // In `Team ID,Name`, the name is that of the team. In `Team,Name`, it may be that of a member.
         variety.is_gt() || (table.has_label(id, &["team"]) && !choice.has("name"))
-    } else if table.has_label(other, PERSON_LABELS) || has_id_label(table, other) {
+    } else if has_teams && (table.has_label(other, PERSON_LABELS) || table.has_label(other, MEMBER_LABELS)) {
         true
-    } else if has_words(table, other) {
-        variety.is_ge() || other < id
+    } else if has_teams && has_id_label(table, other) {
+        variety.is_ge()
+    } else if !has_teams || has_words(table, other) {
+        // A column with an unknown label may have ids. One that follows and tells no more rows apart describes the
+        // participant, like the top scorer in a league table.
+        variety.is_gt() || (variety.is_eq() && other < id)
     } else {
         // Numbers that tell all rows of a team apart may be those of its members.
         variety.is_gt() && distinct == rows
@@ -170,12 +179,19 @@ fn is_rank(table: &Table<'_>, position: usize) -> bool {
     table.has_label(position, RANK_LABELS) || table.has_label(position, &[""])
 }
 
-/// Whether most cells begin with a letter, unlike numbers and dates.
 fn has_words(table: &Table<'_>, position: usize) -> bool {
-    let words = table
-        .column(position)
-        .filter(|cell| cell.starts_with(char::is_alphabetic));
-    2 * words.count() > table.column(position).count()
+    2 * table.column(position).filter(|cell| is_word(cell)).count() > table.column(position).count()
+}
+
+/// Whether a cell starts with a letter, unlike a number or a date.
+fn is_word(cell: &str) -> bool {
+    cell.starts_with(char::is_alphabetic)
+}
+
+/// Whether a column has whole numbers in ascending order, as the primary key of a database table does.
+fn is_ascending(table: &Table<'_>, position: usize) -> bool {
+    let numbers: Option<Vec<u64>> = table.column(position).map(|cell| cell.parse().ok()).collect();
+    numbers.is_some_and(|numbers| numbers.is_sorted_by(|one, next| one < next))
 }
 
 fn count_distinct(table: &Table<'_>, position: usize) -> usize {

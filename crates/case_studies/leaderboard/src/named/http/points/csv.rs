@@ -92,10 +92,7 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
     for (index, row) in table.rows().enumerate() {
         if index == Batch::MAX_LEN {
             let line = row.map_or_else(|error| error.line(), |row| row.line());
-            errors.push(LineError::new(
-                line,
-                format!("a request has up to {index} rows; split the file"),
-            ));
+            errors.push(too_many_rows(line));
             break;
         }
 
@@ -134,20 +131,20 @@ fn check_size(file: &[u8]) -> Result<(), LineError> {
 
     for (index, line) in filled_lines.enumerate() {
         if index == MAX_LINES {
-            return Err(LineError::new(
-                1,
-                format!("a request has up to {} rows; split the file", Batch::MAX_LEN),
-            ));
+            return Err(too_many_rows(1));
         }
         if line.len() > MAX_LINE_BYTES {
-            return Err(LineError::new(
-                1,
-                format!("a line of the file has more than {MAX_LINE_BYTES} bytes"),
-            ));
+            let message = format!("a line of the file has more than {MAX_LINE_BYTES} bytes");
+            return Err(LineError::new(1, message));
         }
     }
 
     Ok(())
+}
+
+fn too_many_rows(line: u64) -> LineError {
+    let message = format!("a request has up to {} rows; split the file", Batch::MAX_LEN);
+    LineError::new(line, message)
 }
 
 /// Refuses `ann,1,234`, whose second and third cell may be one number, or else points and a name.

@@ -144,18 +144,18 @@ fn a_column_is_taken_only_if_no_other_competes() {
             Ok("Red=3 Red=1"),
         ),
         // The client has to choose.
-        (drivers, "", Err(r#""Team" or "Driver" may be the column id"#)),
-        ("Pos,Driver,Points\n1,Ann,25", "", Err("such as id:Driver")),
-        ("No,Driver,Laps,Points\n7,Ann,58,25", "", Err("such as id:Driver")),
+        (drivers, "", Err(r#""Driver" or "Team" may be the column id"#)),
+        ("Pos,Driver,Points\n1,Ann,25", "", Err("columns=id:Driver")),
+        ("No,Driver,Laps,Points\n7,Ann,58,25", "", Err("columns=id:Driver")),
         (drivers, "id:driver", Ok("Ann=30 Ben=20")),
         (drivers, "id:Team", Ok("Red=30 Red=20")),
-        ("id,user_id,score\n1,7,30\n2,7,20", "", Err("such as id:user_id")),
+        ("id,user_id,score\n1,7,30\n2,7,20", "", Err("columns=id:user_id")),
         (
             "login,points,name\na1,3,Ann",
             "",
-            Err(r#""name" or "login" may be"#),
+            Err(r#""login" or "name" may be"#),
         ),
-        ("Player,Score,Total\nAnn,4,40", "", Err("such as points:Total")),
+        ("Player,Score,Total\nAnn,4,40", "", Err("columns=points:Total")),
         ("Player,Score,Total\nAnn,4,40", "points:3", Ok("Ann=40")),
         (
             "Results\nFahrer;Auto;Punkte\nAnn;Red;3",
@@ -196,8 +196,57 @@ fn a_header_in_doubt_is_refused_whether_or_not_teams_repeat() {
     ] {
         for team in ["Red", "Blue"] {
             let file = format!("{header}\n{}", rows.replace("TEAM", team));
-            check_table(&file, "", 0, Err(&format!("such as id:{example}")));
+            check_table(&file, "", 0, Err(&format!("id:{example}")));
         }
+    }
+}
+
+#[test]
+fn a_league_table_is_read_by_team_whatever_describes_the_teams() {
+    for file in [
+        "rank,team,points,top_scorer\n1,Red,30,Ann Lee\n2,Blue,20,Ben Roy",
+        "Pos,Team,Pts,Last 5\n1,Red,30,WWDLW\n2,Blue,20,LLDWW",
+        "Team,Stadium,Pts\nRed,Arena,30\nBlue,Park,20",
+        "Region,Team,Pts\nEast,Red,30\nEast,Blue,20",
+        "league_id,team,points\n4,Red,30\n4,Blue,20",
+    ] {
+        check_table(file, "", 0, Ok("Red=30 Blue=20"));
+    }
+}
+
+#[test]
+fn ids_are_read_unless_they_may_number_the_rows() {
+    for (file, expected) in [
+        ("id,driver_id,points\n1,7,30\n2,7,20", Err("id:driver_id")),
+        ("id,club_id,points\nann,7,30\nben,7,20", Ok("ann=30 ben=20")),
+        ("id,club_id,points\n52,7,30\n17,7,20", Ok("52=30 17=20")),
+        ("id,game_id,points\n1,7,30\n2,7,20", Ok("1=30 2=20")),
+        ("id,name,club_id,points\n1,Ann,7,30", Ok("1=30(Ann)")),
+    ] {
+        check_table(file, "", 0, expected);
+    }
+}
+
+#[test]
+fn a_question_lists_every_candidate() {
+    for (file, choice, expected) in [
+        (
+            "id,year,driver_id,points\n1,2025,7,30\n2,2026,7,20",
+            "",
+            &["id:id", "id:driver_id"][..],
+        ),
+        (
+            "Timestamp,Name,Score\n10:00,Ann,3\n10:05,Ben,2",
+            "",
+            &["id:Timestamp", "id:Name"],
+        ),
+        ("Car,Driver,Points\nRed,Ann,25", "", &["id:Car", "id:Driver"]),
+        ("Student,Grade\nAnn,3", "", &["id:Student", "id:Grade"]),
+        ("Student,Grade\nAnn,3", "id:Student", &["id:Student,points:Grade"]),
+    ] {
+        let error = read_with_choice(CSV, file.as_bytes(), choice, 0).unwrap_err();
+        let options: Vec<&str> = error.split("\n  columns=").skip(1).collect();
+        assert_eq!(options, expected, "{error}");
     }
 }
 
@@ -280,7 +329,7 @@ fn errors_name_their_cause_and_line() {
         ),
         (LINES, "{}\n{\"id\":\"ann\"}", "line 2: missing field `points`"),
         (LINES, &too_many_lines, "line 10001: a request has up to 10000"),
-        (CSV, "ann,x\nben", "line 2: there are no points"),
+        (CSV, "ann,?\nben", "line 2: there are no points"),
         (CSV, "ann,3\nben,4,Ben,x", "line 2: this row has more"),
         (CSV, "ann,3,\"Ann\"x", "line 1"),
         (CSV, "\"ann,3", "line 1"),
