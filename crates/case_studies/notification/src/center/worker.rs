@@ -84,25 +84,39 @@ struct Worker {
 
 impl Worker {
     async fn run(self) {
-        let queue = &self.dispatcher.queue;
         let mut shutdown = self.shutdown.clone();
+        let mut next = self.next_batch(&mut shutdown).await;
 
-        while let Some(batch) = self.next_batch(&mut shutdown).await {
+        while let Some(batch) = next {
             let verdicts = self.send_batch(&batch).await;
 
-            // A recording provider reaches nobody. The queue notes that, so that the status can say so.
-            let settled = if self.dispatcher.is_recording(self.channel) {
-                queue.settle_recorded(verdicts).await
+            let mut settling = pin!(self.settle(verdicts));
+            let first_poll = poll_fn(|context| Poll::Ready(settling.as_mut().poll(context))).await;
+            next = if first_poll.is_ready() {
+                // With a queue in memory and a provider that never waits, this loop might not yield otherwise.
+                yield_now().await;
+                self.next_batch(&mut shutdown).await
             } else {
-                queue.settle(verdicts).await
+                // A durable queue can store the verdicts and the next batch in one write. Nothing is sent until
+                // both are stored, so a crash still duplicates at most one batch per worker.
+                tokio::join!(settling, self.next_batch(&mut shutdown)).1
             };
+        }
+    }
 
-            // Messages whose verdict was not stored are sent again after a restart, marked as repeats.
-            if let Err(error) = settled {
-                telemetry::storage_failed("sent messages may be sent again", self.channel, &error);
-            }
-            // With a queue in memory and a provider that never waits, this loop might not yield otherwise.
-            yield_now().await;
+    async fn settle(&self, verdicts: Vec<Settled>) {
+        let queue = &self.dispatcher.queue;
+
+        // A recording provider reaches nobody. The queue notes that, so that the status can say so.
+        let settled = if self.dispatcher.is_recording(self.channel) {
+            queue.settle_recorded(verdicts).await
+        } else {
+            queue.settle(verdicts).await
+        };
+
+        // Messages whose verdict was not stored are sent again after a restart, marked as repeats.
+        if let Err(error) = settled {
+            telemetry::storage_failed("sent messages may be sent again", self.channel, &error);
         }
     }
 

@@ -22,6 +22,7 @@ use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, u
 
 #[cfg(feature = "tracing")]
 mod log;
+mod slots;
 
 fn only(channel: notification::Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))

@@ -17,6 +17,8 @@ mod places;
 mod queue;
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 mod restart;
+#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+mod slots;
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
 mod takeover;
 #[allow(dead_code, reason = "the tests of the center include it too")]
@@ -30,6 +32,8 @@ fn main() -> ExitCode {
     trials.add("queue", queue::trials());
     #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
     trials.add("restart", restart::trials());
+    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+    trials.add("slots", slots::trials());
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
     trials.add("takeover", takeover::trials());
     #[cfg(all(feature = "kafka", feature = "redis"))]

@@ -146,6 +146,15 @@ impl std::ops::Deref for Opened {
 }
 
 impl Opened {
+    pub(crate) fn into_queue(self) -> Arc<dyn Queue> {
+        match self {
+            #[cfg(feature = "disk")]
+            Self::Disk(disk) => Arc::new(disk),
+            #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+            Self::Server(queue) => Arc::new(queue),
+        }
+    }
+
     pub(crate) fn store(&self) -> Arc<dyn RecipientStore> {
         match self {
             #[cfg(feature = "disk")]
