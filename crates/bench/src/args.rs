@@ -80,6 +80,9 @@ pub struct RunArgs {
     pub output: Output,
 }
 
+/// The highest value of `--concurrency`.
+pub(crate) const MAX_WORKERS: u64 = 1_000_000;
+
 /// The operations a second in virtual time, unless `--rate` is given.
 const VIRTUAL_RATE: f64 = 10_000_000.0;
 
@@ -427,7 +430,6 @@ fn positive_count(text: &str) -> Result<u64, String> {
 }
 
 fn parse_concurrency(text: &str) -> Result<usize, String> {
-    const MAX_WORKERS: u64 = 1_000_000;
     let count = positive_count(text)?;
     match usize::try_from(count) {
         Ok(workers) if count <= MAX_WORKERS => Ok(workers),

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::{ClassKind, ClassReport, Latency, Report, Unit, Work};
+use crate::{ClassKind, ClassReport, Latency, Report, Stage, Unit, Work};
 
 /// The share of failures above which a run has failed.
 pub(crate) const MAX_FAILURE_RATE: f64 = 0.01;
@@ -27,7 +28,9 @@ pub struct Completion {
     count: u64,
     failed: u64,
     dropped: u64,
-    latency: Option<Latency>,
+    pub(crate) latency: Option<Latency>,
+    /// The times that `latency` was computed from, if they are known.
+    pub(crate) histogram: Option<Histogram<u64>>,
     idle: Duration,
     elapsed: Option<Duration>,
     error: Option<String>,
@@ -43,6 +46,7 @@ impl Completion {
             failed: 0,
             dropped: 0,
             latency: None,
+            histogram: None,
             idle: Duration::ZERO,
             elapsed: None,
             error: None,
@@ -53,7 +57,24 @@ impl Completion {
     /// start of the call.
     #[must_use]
     pub fn with_latency(self, latency: Option<Latency>) -> Self {
-        Self { latency, ..self }
+        Self {
+            latency,
+            histogram: None,
+            ..self
+        }
+    }
+
+    /// Like [`with_latency`](Self::with_latency), but takes the times that `stage` has recorded, so that the
+    /// short report can draw their histogram.
+    #[must_use]
+    pub fn with_latency_of(self, stage: &Stage) -> Self {
+        let histogram = stage.merged();
+        let latency = histogram.as_ref().and_then(Latency::of);
+        Self {
+            latency,
+            histogram,
+            ..self
+        }
     }
 
     /// Sets the units that a successful call accepted, but that never took effect. The runner adds those of

@@ -38,7 +38,30 @@ pub enum Survives {
     PowerCut,
 }
 
+impl Survives {
+    /// The event in few enough words for a headline.
+    pub(crate) const fn in_two_words(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Nothing => "none",
+            Self::ProcessExit => "client exit",
+            Self::ServerRestart => "restart",
+            Self::PowerCut => "power cut",
+        }
+    }
+}
+
 impl Durability {
+    /// Describes the durability in a sentence.
+    pub(crate) fn sentence(&self) -> String {
+        match self.survives {
+            Survives::Unknown => self.to_string(),
+            Survives::Nothing if self.detail.is_empty() => "writes are not persisted".to_owned(),
+            Survives::Nothing => format!("writes are not persisted ({})", self.detail),
+            _ => format!("writes survive {self}"),
+        }
+    }
+
     /// Creates a durability. `detail` names the settings that decide it.
     #[must_use]
     pub fn new(survives: Survives, detail: impl Into<String>) -> Self {

@@ -12,8 +12,12 @@ use std::{
 };
 
 use crate::{
-    ClassKind, ClassReport, Completed, Durability, ExitStatus, Fact, Invariant, Label, Latency, Measurement,
-    Report, Run, Threshold, Unit, Work, label, threshold::Judged, unit::OUTCOME_PREFIX,
+    ClassKind, ClassReport, Completed, Durability, ExitStatus, Fact, Highlight, Invariant, Label, Latency,
+    Measurement, Report, Run, Threshold, Unit, Work,
+    highlight::{Kind, Row},
+    label,
+    threshold::Judged,
+    unit::OUTCOME_PREFIX,
 };
 
 mod json;
@@ -39,6 +43,7 @@ pub struct ExtendedReport {
     injected_faults: Option<String>,
     durability: Option<Durability>,
     measures: Vec<Measurement>,
+    highlights: Vec<Highlight>,
     /// The ids of invariants, facts and ceilings, by their names.
     ids: BTreeMap<String, String>,
     /// The texts for people that differ from the names, by the names.
@@ -114,6 +119,19 @@ impl ExtendedReport {
         }
 
         self
+    }
+
+    /// Gives `id` to the entries called exactly `name`. If there is a `text`, people see it instead of the name.
+    pub fn set_id(&mut self, name: &str, id: &str, text: Option<&str>) {
+        self.ids.insert(name.to_owned(), id.to_owned());
+        self.display_texts
+            .extend(text.map(|text| (name.to_owned(), text.to_owned())));
+    }
+
+    /// Adds a result or a warning to the top of the short report and of the HTML page. One or two results are
+    /// best.
+    pub fn add_highlight(&mut self, highlight: Highlight) {
+        self.highlights.push(highlight);
     }
 
     /// Appends a number to the [`measures`](Self::measures).
@@ -234,6 +252,22 @@ impl ExtendedReport {
         self.report
     }
 
+    /// The highlights that are results.
+    pub(crate) fn results(&self) -> impl Iterator<Item = &Row> {
+        self.highlights.iter().filter_map(|highlight| match &highlight.0 {
+            Kind::Result(row) => Some(row),
+            Kind::Warning(_) => None,
+        })
+    }
+
+    /// The highlights that are warnings.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.highlights.iter().filter_map(|highlight| match &highlight.0 {
+            Kind::Result(_) => None,
+            Kind::Warning(text) => Some(text.as_str()),
+        })
+    }
+
     /// Converts a number of whole operations to the unit of the work.
     pub(crate) fn in_units(&self, operations: f64) -> f64 {
         operations * self.work.batch as f64
@@ -337,6 +371,7 @@ impl From<Report> for ExtendedReport {
             injected_faults: None,
             durability: None,
             measures: Vec::new(),
+            highlights: Vec::new(),
             ids: BTreeMap::new(),
             display_texts: BTreeMap::new(),
         }

@@ -41,6 +41,20 @@ pub fn percentage(share: f64) -> String {
     format!("{rounded}%")
 }
 
+/// Formats a share for a report: 0.914 is `91.4 %`, and 0.0082 is `0.82 %`. Only 0 is shown as `0 %`, and only
+/// 1 as `100 %`.
+#[must_use]
+pub fn percent(share: f64) -> String {
+    match 100.0 * share {
+        0.0 => "0 %".to_owned(),
+        100.0 => "100 %".to_owned(),
+        ..0.005 => "<0.01 %".to_owned(),
+        percent @ ..0.995 => format!("{percent:.2} %"),
+        99.95..100.0 => ">99.9 %".to_owned(),
+        percent => format!("{percent:.1} %"),
+    }
+}
+
 /// Tells a terminal to cut off the long lines of `text` instead of wrapping them. A progress display that
 /// wraps is higher than what it erases later.
 #[must_use]

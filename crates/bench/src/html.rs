@@ -151,7 +151,7 @@ fn header(report: &ExtendedReport) -> String {
          <p class=\"lead\">{lead}</p>\n{notes}</header>\n",
         name = heading(report),
         version = escape(&report.version),
-        verdict = shortened(&capitalized(&report.conclusion()), 600),
+        verdict = shortened(&capitalized(&report.with_advice(report.conclusion())), 600),
         code = report.verdict.exit_code,
         lead = figures::summary_sentence(report),
     )
@@ -174,6 +174,12 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
         let detail = shortened(&invariant.detail, 400);
         notes.push(format!("Invariant broken: {name}: {detail}"));
     }
+
+    notes.extend(
+        report
+            .warnings()
+            .map(|warning| shortened(&capitalized(warning), 400)),
+    );
 
     if let Some(batch) = report.batch_description() {
         let of_batches = match report.outcomes_of_work() {

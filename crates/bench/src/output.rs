@@ -2,13 +2,13 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     path::{self, Component, Path, PathBuf},
 };
 
 use clap::Args;
 
-use crate::{BoxError, ExtendedReport, Report, Run, hgrm::write_hgrm, html};
+use crate::{BoxError, ExtendedReport, Report, Run, Screen, hgrm::write_hgrm, html};
 
 mod replace;
 
@@ -118,8 +118,24 @@ impl Output {
         run: &Run,
         edit_page: impl FnOnce(String) -> String,
     ) -> Result<(), BoxError> {
+        self.write_with_text(report, run, &format!("{report}\n"), edit_page)
+    }
+
+    /// Like [`write_with_page`](Self::write_with_page), but prints `text` in place of the report. Pass the
+    /// result of [`ExtendedReport::short_text`], for example.
+    ///
+    /// # Errors
+    ///
+    /// As for [`write_extended`](Self::write_extended).
+    pub fn write_with_text(
+        &self,
+        report: &ExtendedReport,
+        run: &Run,
+        text: &str,
+        edit_page: impl FnOnce(String) -> String,
+    ) -> Result<(), BoxError> {
         // Every output is attempted, so that the result is not lost if one of them fails.
-        let mut results = vec![self.print(&format!("{report}\n")).map_err(Into::into)];
+        let mut results = vec![self.print(text).map_err(Into::into)];
 
         if let Some(path) = &self.json {
             results.push(write_with(path, |out| {
@@ -147,12 +163,26 @@ impl Output {
     ///
     /// As for [`print()`].
     pub fn print(&self, text: &str) -> io::Result<()> {
-        if self.files().any(|(_, path)| is_stdout(path)) {
+        if self.prints_to_stderr() {
             let _ = io::stderr().write_all(text.as_bytes());
             return Ok(());
         }
 
         print(text)
+    }
+
+    /// Describes the stream that [`print`](Self::print) writes to.
+    #[must_use]
+    pub fn screen(&self) -> Screen {
+        Screen::detect(if self.prints_to_stderr() {
+            io::stderr().is_terminal()
+        } else {
+            io::stdout().is_terminal()
+        })
+    }
+
+    fn prints_to_stderr(&self) -> bool {
+        self.files().any(|(_, path)| is_stdout(path))
     }
 }
 

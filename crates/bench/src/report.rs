@@ -10,10 +10,12 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Class, ClassKind, Config, Invariant, Origin, Pacing, Run, Sample, Series, format::separated,
-    process::Machine, recorder::ClassStats,
+    Class, ClassKind, Config, ExitStatus, Invariant, Origin, Pacing, Run, Sample, Series, args::MAX_WORKERS,
+    format::separated, process::Machine, recorder::ClassStats,
 };
 
+mod histogram;
+mod short;
 mod text;
 
 /// The version of the JSON format of a [`Report`]. It increases when a field is removed or changes its
@@ -357,14 +359,47 @@ impl Report {
         }
     }
 
+    /// Appends advice on `--concurrency` to a `verdict`, if an open loop fell behind because it had too few
+    /// workers.
+    pub(crate) fn with_advice(&self, verdict: String) -> String {
+        match self.sufficient_workers() {
+            Some(workers) => format!("{verdict}. All workers were busy, so try --concurrency {workers}"),
+            None => verdict,
+        }
+    }
+
+    fn sufficient_workers(&self) -> Option<u64> {
+        let summary = &self.summary;
+        let fell_behind = self.verdict.exit_code == ExitStatus::Rate.code() || self.missed_rate().is_some();
+
+        // More workers only help if they wait for something other than a CPU.
+        let usable_cpus = self.machine.cpus.min(summary.concurrency) as f64;
+        let is_cpu_bound = summary.cpu_s > 0.5 * usable_cpus * summary.elapsed_s;
+        if !fell_behind || is_cpu_bound || summary.interrupted {
+            return None;
+        }
+
+        // Little's law gives the mean number of calls in flight. A sine peaks at up to twice its mean rate,
+        // and the root adds three standard deviations for Poisson arrivals.
+        let in_flight = summary.offered_per_s? * self.service.as_ref()?.mean_ns / 1e9;
+        let workers = (2.0 * in_flight + 3.0 * in_flight.sqrt()).ceil() as u64;
+        (summary.concurrency as u64 + 1..=MAX_WORKERS)
+            .contains(&workers)
+            .then_some(workers)
+    }
+
+    /// Where the pattern keeps its state, such as `memory` or `redis`, if the flags say so.
+    pub(crate) fn backend(&self) -> Option<&str> {
+        self.flag_values(&["backend", "log", "store"]).first().copied()
+    }
+
     /// The choices that define the run: `token-bucket on redis`. Empty if the flags name none.
     pub(crate) fn variant(&self) -> String {
         const ALGORITHM_FLAGS: &[&str] = &["algorithm", "filter", "protocol", "policy", "mode"];
-        const BACKEND_FLAGS: &[&str] = &["backend", "log", "store"];
 
         let algorithms = self.flag_values(ALGORITHM_FLAGS).join(", ");
-        let backend = match self.flag_values(BACKEND_FLAGS).first() {
-            Some(&"memory") => "in memory".to_owned(),
+        let backend = match self.backend() {
+            Some("memory") => "in memory".to_owned(),
             Some(server) => format!("on {server}"),
             None => String::new(),
         };

@@ -19,6 +19,7 @@ use std::{
 };
 
 use clock::{Clock, PreciseClock, Time};
+use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinSet};
 
@@ -58,7 +59,7 @@ pub struct Run {
     pub(crate) invariants: Vec<Invariant>,
     pub(crate) unit: Unit,
     pub(crate) measures: Vec<Measurement>,
-    /// The time from the end of the last operation until the backlog was drained.
+    /// The time from the end of the measured phase until the backlog was drained.
     pub(crate) drain: Duration,
     pub(crate) completion: Option<Completion>,
     pub(crate) units_per_operation: f64,
@@ -71,6 +72,14 @@ impl Run {
     #[must_use]
     pub fn ops_per_s(&self) -> f64 {
         self.totals.operations as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
+    }
+
+    /// The times behind the latency of the headline. `None` if the workload has only reported percentiles.
+    pub(crate) fn headline_histogram(&self) -> Option<Histogram<u64>> {
+        match &self.completion {
+            Some(completion) if completion.latency.is_some() => completion.histogram.clone(),
+            _ => Some(self.records.response().unwrap_or_else(|| self.records.service())),
+        }
     }
 }
 
@@ -271,25 +280,31 @@ impl Phase {
         let drain = self.clock.now().since(calls_end);
         let sampler = sampler_thread.join();
 
-        // A closed loop that is limited by time has no planned number of operations.
-        let planned = if self.duration.is_none() {
-            Some(self.end_index - first_index)
-        } else if let Some(pacer) = pacer {
-            // The pacer counts the due operations, and may still run when the last worker has finished.
+        // The pacer counts the due operations, and may still run when the last worker has finished.
+        let plan_length = pacer.map(|pacer| {
             pacer
                 .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            Some(self.due_count.load(Ordering::Relaxed))
-        } else {
-            None
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+
+        // A closed loop that is limited by time has no planned number of operations.
+        let planned = match self.duration {
+            None => Some(self.end_index - first_index),
+            Some(_) => plan_length.map(|_| self.due_count.load(Ordering::Relaxed)),
         };
+
+        // An open loop lasts at least as long as its plan. Otherwise, two calls at one per second would take one
+        // second, and the throughput would be twice the offered rate.
+        let calls_time = calls_end.since(start);
+        let elapsed = calls_time.max(plan_length.filter(|_| !interrupted).unwrap_or_default());
+        let drain = drain.saturating_sub(elapsed - calls_time);
 
         let run = Run {
             totals: sampler.totals,
             records: sampler.records,
             timeline: sampler.timeline,
             series: sampler.series,
-            elapsed: calls_end.since(start),
+            elapsed,
             planned,
             interrupted: interrupted || !is_drained,
             digest: self.digest.as_ref().map(|digest| *digest.lock()),

@@ -170,7 +170,7 @@ impl Stage {
     }
 
     /// The times of all shards; `None` if no call was timed.
-    fn merged(&self) -> Option<Histogram<u64>> {
+    pub(crate) fn merged(&self) -> Option<Histogram<u64>> {
         let mut merged: Option<Histogram<u64>> = None;
         for shard in &self.shards {
             let histogram = shard.histogram.lock();

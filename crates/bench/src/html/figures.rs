@@ -6,8 +6,9 @@
 
 use super::text::{MISSING, duration, escape, latency_ns, percent, plural, quantity, share, shortened};
 use crate::{
-    ClassKind, ExtendedReport, Report, Survives,
+    ClassKind, ExtendedReport, Report,
     format::{bytes, grouped, separated},
+    highlight::Row,
 };
 
 /// Describes what was run, how much, and how fast, as HTML.
@@ -64,10 +65,11 @@ struct Figure {
     is_problem: bool,
 }
 
-/// The key figures in two lists: first throughput, p99 and invariants, which also head the report in a
-/// terminal, and then the others.
+/// The key figures in two lists. The first has the pattern's results, the throughput, p99 and the invariants,
+/// which also lead the report in a terminal.
 pub(super) fn section(report: &ExtendedReport) -> String {
-    let mut main = vec![throughput(report)];
+    let mut main: Vec<_> = report.results().map(result).collect();
+    main.push(throughput(report));
     let (p99, other_latencies): (Vec<_>, Vec<_>) = latencies(report)
         .into_iter()
         .partition(|figure| figure.name.starts_with("p99 "));
@@ -103,6 +105,15 @@ fn list(class: &str, figures: &[Figure]) -> String {
         .collect();
 
     format!("<dl class=\"{class}\">\n{figures}</dl>\n")
+}
+
+fn result(row: &Row) -> Figure {
+    Figure {
+        name: shortened(&super::capitalized(&row.name), 40),
+        value: shortened(&row.value, 40),
+        detail: shortened(&row.note, 200),
+        is_problem: false,
+    }
 }
 
 fn throughput(report: &ExtendedReport) -> Figure {
@@ -220,17 +231,10 @@ fn dropped(report: &ExtendedReport) -> Option<Figure> {
 
 fn durability(report: &ExtendedReport) -> Option<Figure> {
     let durability = report.durability()?;
-    // The value must fit on one line.
-    let value = match durability.survives {
-        Survives::ProcessExit => "an exit".to_owned(),
-        Survives::ServerRestart => "a restart".to_owned(),
-        other => other.to_string(),
-    };
-
     Some(Figure {
-        name: "Writes survive".to_owned(),
-        value,
-        detail: shortened(&durability.to_string(), 200),
+        name: "Durability".to_owned(),
+        value: durability.survives.in_two_words().to_owned(),
+        detail: shortened(&durability.sentence(), 200),
         is_problem: false,
     })
 }

@@ -46,6 +46,8 @@ pub(super) fn curves(report: &ExtendedReport) -> Vec<Curve<'_>> {
     if let Some(latency) = &report.service {
         let (name, css) = if is_open_loop {
             ("service, all", "service")
+        } else if report.completed().latency.is_some() {
+            ("call only", "all")
         } else {
             ("all", "all")
         };
@@ -199,7 +201,7 @@ fn plot(curves: &[Curve<'_>], label: String, y_title: &str) -> Plot {
         description: describe(curves),
         height: HEIGHT,
         x_ticks: nines_ticks(axis_nines),
-        x_title: "percentile, each nine ten times rarer".to_owned(),
+        x_title: "percentile (logarithmic scale)".to_owned(),
         y_ticks: axis.ticks(),
         y_title: y_title.to_owned(),
         lines,

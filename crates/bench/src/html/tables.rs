@@ -152,7 +152,9 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
 /// The throughput of the run as a share of a ceiling; a dash if the ceiling is zero or implausibly small.
 fn share_reached(this_run: f64, ceiling: f64) -> String {
     let ratio = this_run / ceiling;
-    if ratio.is_finite() && ratio < 1e6 {
+    if ratio > 1.0 && ratio < 1e6 {
+        format!("{ratio:.1} times as fast")
+    } else if ratio.is_finite() && ratio <= 1.0 {
         format!("{ratio:.2} of it")
     } else {
         MISSING.to_owned()

@@ -1,16 +1,20 @@
-//! The report as text for a terminal: first the verdict and the most important figures, and then the details.
+//! The full report as text: first the verdict and the most important figures, and then the details.
 //!
 //! An *invariant* is a condition that a correct run meets. A *ceiling* is the throughput of one part alone.
 //! The *harness* is the runner itself, whose overhead is shown. Rates are in the unit of the *work*, which is
 //! what the user counts; one operation may be a batch of many.
+//!
+//! The same code writes two forms. Programs may parse the output of `Display`, so it does not change.
+//! `detailed_text` is for people: the functions that take a `Screen` adapt it to one, and word it more plainly.
 
 use std::fmt::{self, Display, Formatter};
 
 use super::{ClassReport, Harness, Latency, Report};
 use crate::{
-    ClassKind, ExitStatus, ExtendedReport, Survives,
+    ClassKind, ExitStatus, ExtendedReport, Screen, Survives,
     completed::is_other_unit,
     format::{bytes, grouped, nanos, quantity, separated},
+    screen::{GREEN, RED, Style, YELLOW},
 };
 
 /// Formats the report for a terminal, and counts operations.
@@ -23,38 +27,105 @@ impl Display for Report {
 /// Formats the report for a terminal, and counts in the unit of its work.
 impl Display for ExtendedReport {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        FullText(self, None).fmt(f)
+    }
+}
+
+impl ExtendedReport {
+    /// Formats everything that `Display` shows, and the [highlights](Self::add_highlight), wrapped to the
+    /// width of `screen`.
+    #[must_use]
+    pub fn detailed_text(&self, screen: &Screen) -> String {
+        let text = FullText(self, Some(screen)).to_string();
+        text.lines()
+            .map(|line| fit_line(line, status(self), screen))
+            .collect()
+    }
+}
+
+/// The word for the verdict, and its color.
+pub(super) fn status(report: &Report) -> (&'static str, Style) {
+    match report.verdict.exit_code {
+        0 if report.missed_rate().is_some() => ("OK", YELLOW),
+        0 => ("OK", GREEN),
+        code if code == ExitStatus::Interrupted.code() => ("INTERRUPTED", YELLOW),
+        _ => ("FAILED", RED),
+    }
+}
+
+/// Wraps a line below its second column, and colors a result at its start.
+fn fit_line(line: &str, status: (&str, Style), screen: &Screen) -> String {
+    let content = line.trim_start();
+    let margin = line.len() - content.len();
+    let (first_column, indent) = match content.split_once("  ") {
+        Some((first, rest)) if margin <= 2 => (first, line.len() - rest.trim_start().len()),
+        _ => ("", 4),
+    };
+
+    let marks = [status, ("held", GREEN), ("BROKEN", RED)];
+    let mut line = match marks.iter().find(|(mark, _)| *mark == first_column) {
+        Some((mark, style)) => line.replacen(mark, &screen.paint(style, mark), 1),
+        None => line.to_owned(),
+    };
+
+    // Facts may contain plots that are made of blocks.
+    if !screen.unicode {
+        for (blocks, ascii) in [
+            (['▁', '▂'], "_"),
+            (['▃', '▄'], "-"),
+            (['▅', '▆'], "="),
+            (['▇', '█'], "#"),
+        ] {
+            line = line.replace(blocks, ascii);
+        }
+    }
+
+    screen.wrap(&line, indent)
+}
+
+struct FullText<'a>(&'a ExtendedReport, Option<&'a Screen>);
+
+impl Display for FullText<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Self(report, screen) = *self;
+
         // In this copy, the names of classes, invariants, facts and ceilings are replaced by their texts for
         // people.
-        let report = &self.for_display();
+        let report = &report.for_display();
 
-        write_headline(f, report)?;
+        write_headline(f, report, screen)?;
         write_outcomes(f, report)?;
-        write_latencies(f, report)?;
+        write_latencies(f, report, screen)?;
         write_invariants(f, report)?;
         write_thresholds(f, report)?;
-        write_facts(f, report)?;
-        write_ceilings(f, report)?;
+        write_facts(f, report, screen)?;
+        write_ceilings(f, report, screen)?;
 
         write_heading(f, "resources and cost of measuring")?;
         write_resources(f, report)?;
         write_harness(f, &report.harness, report.service.as_ref())?;
 
         write_heading(f, "configuration")?;
-        write_configuration(f, report)?;
-        write!(f, "\nverdict: {}", report.verdict.text)
+        write_configuration(f, report, screen)?;
+
+        let verdict = match (screen, report.objection()) {
+            (Some(_), Some(objection)) if report.verdict.exit_code == 0 => format!("ok, but {objection}"),
+            _ => report.verdict.text.clone(),
+        };
+        write!(f, "\nverdict: {verdict}")
     }
 }
 
 /// The verdict and, in most reports, three figures: the throughput, the 99th percentile, and the most
 /// important invariant.
-fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
-    let status = match report.verdict.exit_code {
-        0 => "OK",
-        code if code == ExitStatus::Interrupted.code() => "INTERRUPTED",
-        _ => "FAILED",
+fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
+    let (status, _) = status(report);
+    let conclusion = match screen {
+        Some(_) => report.with_advice(report.conclusion()),
+        None => report.conclusion(),
     };
 
-    writeln!(f, "{status}  {}: {}\n", report.benchmark, report.conclusion())?;
+    writeln!(f, "{status}  {}: {conclusion}\n", report.benchmark)?;
 
     // The other figures of an incorrect run do not count.
     if report.invariants.iter().any(|invariant| !invariant.held) {
@@ -69,10 +140,10 @@ fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result
         return Ok(());
     }
 
-    write_key_figures(f, report)
+    write_key_figures(f, report, screen)
 }
 
-fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
     let completed = report.completed();
     let rate = format!("{}/s", quantity(completed.per_s));
     write!(
@@ -113,6 +184,15 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Res
         writeln!(f, "  p99 latency  {p99:<12} p50 {p50}, slowest {max}{scope}")?;
     }
 
+    if screen.is_some() {
+        for row in report.results() {
+            writeln!(f, "  {:<11}  {:<12} {}", row.name, row.value, row.note)?;
+        }
+        for warning in report.warnings() {
+            writeln!(f, "  warning      {warning}")?;
+        }
+    }
+
     write_losses(f, report)?;
 
     if let Some(durability) = report.durability() {
@@ -120,8 +200,8 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Res
             f,
             "  durability   {}",
             match durability.survives {
-                Survives::Unknown => durability.to_string(),
-                _ => format!("writes survive {durability}"),
+                Survives::Nothing if screen.is_none() => format!("writes survive {durability}"),
+                _ => durability.sentence(),
             }
         )?;
     }
@@ -197,7 +277,7 @@ fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
     Ok(())
 }
 
-fn percentile(latency: &Latency, quantile: f64) -> String {
+pub(super) fn percentile(latency: &Latency, quantile: f64) -> String {
     latency
         .at(quantile)
         .map_or_else(String::new, |ns| nanos(ns as f64))
@@ -240,7 +320,7 @@ fn write_outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64, wi
     Ok(())
 }
 
-fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
     let operation = report
         .batch_description()
         .unwrap_or_else(|| "an operation".to_owned());
@@ -250,7 +330,45 @@ fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
     };
     write_heading(f, &title)?;
 
-    let columns = latency_columns(report);
+    let mut columns = latency_columns(report);
+    let Some(screen) = screen else {
+        return write_latency_table(f, &columns);
+    };
+
+    // If calls only queue their work, the headline quotes another latency than the first columns.
+    if let Some(end_to_end) = &report.completed().latency {
+        for (heading, _) in columns.iter_mut().filter(|(heading, _)| *heading == "all") {
+            *heading = "call only";
+        }
+        if columns.iter().all(|(_, latency)| *latency != end_to_end) {
+            columns.push(("end to end", end_to_end));
+        }
+    }
+
+    // Columns that do not fit continue in another table.
+    let mut start = 0;
+    for end in 1..columns.len() {
+        let width: usize = columns[start..=end]
+            .iter()
+            .map(|(heading, _)| column_width(heading))
+            .sum();
+        if ROW_NAME_WIDTH + width > screen.width() {
+            write_latency_table(f, &columns[start..end])?;
+            writeln!(f)?;
+            start = end;
+        }
+    }
+    write_latency_table(f, &columns[start..])
+}
+
+/// The width of the first column in the table of latencies, including the margin.
+const ROW_NAME_WIDTH: usize = 11;
+
+fn column_width(heading: &str) -> usize {
+    heading.len().max(12) + 2
+}
+
+fn write_latency_table(f: &mut Formatter<'_>, columns: &[(&str, &Latency)]) -> fmt::Result {
     let Some((_, first)) = columns.first() else {
         return writeln!(f, "  none was timed");
     };
@@ -258,17 +376,17 @@ fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resul
     // The table has a row of headings, a row for each percentile, and a row of means. All columns have the
     // same percentiles, so the first one names the rows.
     let headings = columns.iter().map(|(heading, _)| (*heading).to_owned());
-    write_latency_row(f, "", &columns, headings)?;
+    write_latency_row(f, "", columns, headings)?;
 
     for (row, point) in first.percentiles.iter().enumerate() {
         let cells = columns
             .iter()
             .map(|(_, latency)| nanos(latency.percentiles[row].ns as f64));
-        write_latency_row(f, &quantile_name(point.quantile), &columns, cells)?;
+        write_latency_row(f, &quantile_name(point.quantile), columns, cells)?;
     }
 
     let means = columns.iter().map(|(_, latency)| nanos(latency.mean_ns));
-    write_latency_row(f, "mean", &columns, means)
+    write_latency_row(f, "mean", columns, means)
 }
 
 /// Writes `name`, and one of `cells` right-aligned below the heading of each column.
@@ -280,7 +398,7 @@ fn write_latency_row(
 ) -> fmt::Result {
     write!(f, "  {name:<9}")?;
     for ((heading, _), cell) in columns.iter().zip(cells) {
-        let width = heading.len().max(12) + 2;
+        let width = column_width(heading);
         write!(f, "{cell:>width$}")?;
     }
     writeln!(f)
@@ -377,19 +495,27 @@ fn write_thresholds(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resu
 }
 
 /// Writes the facts: figures that are specific to the pattern under test.
-fn write_facts(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+fn write_facts(f: &mut Formatter<'_>, report: &Report, screen: Option<&Screen>) -> fmt::Result {
     if !report.facts.is_empty() {
         write_heading(f, "more figures")?;
     }
 
     for fact in &report.facts {
-        writeln!(f, "  {:<28} {}", fact.name, separated(&fact.value))?;
+        let value = separated(&fact.value);
+        let line = format!("  {:<28} {value}", fact.name);
+
+        // A long value gets its own line, so that plots stay aligned with each other.
+        if screen.is_some_and(|screen| line.chars().count() > screen.width()) {
+            writeln!(f, "  {}\n    {value}", fact.name)?;
+        } else {
+            writeln!(f, "{line}")?;
+        }
     }
 
     Ok(())
 }
 
-fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
     let completed = report.completed();
     if !report.ceilings.is_empty() {
         write_heading(
@@ -404,9 +530,14 @@ fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result
     for ceiling in &report.ceilings {
         let per_s = report.in_completed_units(ceiling.ops_per_s);
         let percent = 100.0 * completed.per_s / per_s;
+        let comparison = match screen {
+            None => format!("{percent:.0} % of it reached"),
+            Some(_) if percent > 100.0 => format!("this run: {:.1}x as fast", percent / 100.0),
+            Some(_) => format!("this run: {}", crate::format::percent(percent / 100.0)),
+        };
         writeln!(
             f,
-            "  {:<40} {:>10}/s  {percent:.0} % of it reached",
+            "  {:<40} {:>10}/s  {comparison}",
             ceiling.name,
             quantity(per_s)
         )?;
@@ -490,13 +621,14 @@ fn write_harness(f: &mut Formatter<'_>, harness: &Harness, service: Option<&Late
 }
 
 /// The flags, wrapped at the usual width, followed by the origin of the report.
-fn write_configuration(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
-    const WIDTH: usize = 100;
+fn write_configuration(f: &mut Formatter<'_>, report: &Report, screen: Option<&Screen>) -> fmt::Result {
+    // A line also has a margin, and a gap before its last pair.
+    let width = screen.map_or(100, |screen| screen.width() - 4);
 
     let mut line = String::new();
     for (name, value) in report.shown_config() {
         let pair = format!("{name}={value}");
-        if !line.is_empty() && line.len() + pair.len() > WIDTH {
+        if !line.is_empty() && line.len() + pair.len() > width {
             writeln!(f, "  {line}")?;
             line.clear();
         }

@@ -33,6 +33,9 @@ const DEADLINE_CHECK_INTERVAL: u64 = 1_024;
 /// Starts a task for each worker, and the pacer: the thread that releases each operation when it is due. Each
 /// task returns its worker when the phase ends. `late` says whether an operation that no worker starts in
 /// time is dropped.
+///
+/// The pacer returns the length of the plan: its duration, or else the time at which one more operation would
+/// have been due.
 pub(super) fn spawn(
     phase: &Arc<Phase>,
     workers: Workers,
@@ -40,7 +43,7 @@ pub(super) fn spawn(
     plan: Plan,
     late: Late,
     tasks: &mut JoinSet<Workers>,
-) -> thread::JoinHandle<()> {
+) -> thread::JoinHandle<Duration> {
     let first_index = phase.next_index.load(Ordering::Relaxed);
     // The warm-up begins at another index, and so gets other arrival times than the measured phase.
     let seed = phase.seed ^ first_index;
@@ -70,10 +73,14 @@ pub(super) fn spawn(
     // The pacer needs its own thread: Tokio's timers have a resolution of a millisecond, and run late while
     // all workers are busy.
     thread::spawn(move || {
-        open_loop.run_pacer(plan, seed, operations);
+        let mut schedule = plan.schedule(seed);
+        open_loop.run_pacer(&mut schedule, plan, operations);
 
         // One more permit for each worker, so that all wake up and see that the phase is over.
         open_loop.permits.add_permits(worker_count);
+
+        let next_due = Duration::from_nanos(schedule.next().unwrap_or_default());
+        open_loop.phase.duration.unwrap_or(next_due)
     })
 }
 
@@ -163,13 +170,12 @@ impl OpenLoop {
     }
 
     /// Adds a permit at the due time of each of up to `operations`, and counts them in `phase.due_count`.
-    fn run_pacer(&self, plan: Plan, seed: u64, operations: u64) {
+    fn run_pacer(&self, schedule: &mut Schedule, plan: Plan, operations: u64) {
         let phase = &*self.phase;
-        let offsets = plan
-            .schedule(seed)
-            .take_while(|offset| *offset < self.duration_nanos);
+        let offsets = schedule.take_while(|offset| *offset < self.duration_nanos);
 
-        for (offset_nanos, due_count) in offsets.zip(1..=operations) {
+        // The count comes first, so that no due time is consumed after the last operation.
+        for (due_count, offset_nanos) in (1..=operations).zip(offsets) {
             let due_at = self.start + Duration::from_nanos(offset_nanos);
             if !wait_until(phase, due_at, plan.rate) {
                 return;

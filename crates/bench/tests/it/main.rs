@@ -10,6 +10,7 @@ mod html;
 mod runner;
 mod samples;
 mod schema;
+mod short;
 mod text;
 mod thresholds;
 mod units;
