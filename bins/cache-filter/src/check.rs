@@ -4,7 +4,7 @@
 //! row. The filter is asked for all rows, and a sample of them is read through the cache.
 
 use bench::{Invariant, format::grouped};
-use binkit::wait_on;
+use binkit::{count_or_no, part_of, wait_on, with_id, with_label};
 use bytes::Bytes;
 use cache::{Result, Store};
 use cachekit::settled;
@@ -54,34 +54,51 @@ impl FinalCheck {
         let mut invariants = Vec::new();
         let mut invariant = |name: &str, held, detail| invariants.push(Invariant::new(name, held, detail));
         if let Some(ScanCounts { scanned, denied }) = self.scan {
-            let detail = format!("{} of {} rows denied", grouped(denied), grouped(scanned));
-            invariant("the filter knows every row of the database", denied == 0, detail);
+            let detail = format!("{} rows are missing from it", part_of(denied, scanned));
+            invariant(
+                with_id("filter_complete", "the filter knows every row of the database"),
+                denied == 0,
+                detail,
+            );
         }
 
         let detail = format!(
-            "{} of {} rows not found, {} of another row; {} of them were inserted by this run",
-            grouped(self.not_found),
-            grouped(self.read),
-            grouped(self.wrong_values),
+            "{} rows were found, with {} wrong values; this run inserted {} of them",
+            part_of(self.read - self.not_found, self.read),
+            count_or_no(self.wrong_values),
             grouped(self.inserted)
         );
 
         invariant(
-            "rows are found after the run",
+            with_id("rows_found", "rows are found after the run"),
             self.not_found == 0 && self.wrong_values == 0,
             detail,
         );
 
         if let Some(error) = &self.rebuild_error {
-            invariant("every rebuild came to its end", false, error.clone());
+            invariant(
+                with_label(
+                    "rebuilds_complete",
+                    "every rebuild came to its end",
+                    "every rebuild finished",
+                ),
+                false,
+                error.clone(),
+            );
         }
 
         // After an interruption, writes may still be in progress, so an error of the check proves nothing.
         let is_inconclusive = interrupted && self.check_error.is_some();
         if !is_inconclusive {
-            let detail = self.check_error.clone().unwrap_or_else(|| "all of it".to_owned());
+            let detail = self
+                .check_error
+                .clone()
+                .unwrap_or_else(|| "every read succeeded".to_owned());
             invariant(
-                "filter, cache and database were read after the run",
+                with_id(
+                    "final_check_complete",
+                    "filter, cache and database were read after the run",
+                ),
                 self.check_error.is_none(),
                 detail,
             );

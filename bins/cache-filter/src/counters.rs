@@ -9,6 +9,7 @@ use std::sync::{
 };
 
 use bench::{Invariant, format::grouped};
+use binkit::{count_or_no, part_of, with_id, with_label};
 use bytes::Bytes;
 use cache::{Result, Stats};
 use filters::{Answer, rate::Observed};
@@ -185,25 +186,29 @@ impl Totals {
 
     pub(crate) fn no_row_denied(&self) -> Invariant {
         Invariant {
-            name: "no existing row was denied".to_owned(),
+            name: with_id("no_false_negative", "no existing row was denied").to_owned(),
             held: self.false_negatives == 0 && self.not_found == 0,
             detail: format!(
-                "{} of {} reads of existing rows were denied, {} found nothing",
-                grouped(self.false_negatives),
+                "{} false negatives in {} reads of real rows; {} such reads found nothing",
+                count_or_no(self.false_negatives),
                 grouped(self.present),
-                grouped(self.not_found)
+                count_or_no(self.not_found)
             ),
         }
     }
 
     pub(crate) fn no_wrong_value(&self) -> Invariant {
         Invariant {
-            name: "every value is that of its row".to_owned(),
+            name: with_label(
+                "values_intact",
+                "every value is that of its row",
+                "every value belongs to its row",
+            )
+            .to_owned(),
             held: self.wrong_values == 0,
             detail: format!(
-                "{} of {} reads",
-                grouped(self.wrong_values),
-                grouped(self.reads())
+                "{} reads returned a wrong value",
+                part_of(self.wrong_values, self.reads())
             ),
         }
     }
@@ -212,7 +217,7 @@ impl Totals {
     pub(crate) fn counts_match(&self, stats: &Stats) -> Invariant {
         let counted_by_cache = stats.filtered + stats.hits + stats.misses;
         Invariant {
-            name: "the counts add up".to_owned(),
+            name: with_id("counts_add_up", "the counts add up").to_owned(),
             held: self.reads() == counted_by_cache && self.denied == stats.filtered,
             detail: format!(
                 "{} reads = {} denied + {} hits + {} misses; {} answers were denials",

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::{Ceiling, Config, ExitStatus, Keys, Report};
-use binkit::{MemoryGrowth, Runtime, alone};
+use binkit::{MemoryGrowth, Runtime, alone, with_id};
 use bytes::Bytes;
 use cache::Store;
 #[cfg(feature = "scylla")]
@@ -115,9 +115,11 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
             batch: args.rows.size.batch,
         };
 
-        parts
-            .ceilings
-            .push(alone(&parts.config, "filter alone: queries", queries)?);
+        parts.ceilings.push(alone(
+            &parts.config,
+            with_id("filter", "filter alone: queries"),
+            queries,
+        )?);
     }
 
     if args.backend.is_memory() {
@@ -159,7 +161,7 @@ async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database
                 .ceiling(config.concurrency, args.rows.size.batch)
                 .await?;
             let ceiling = Ceiling {
-                name: format!("database alone: {}", ceiling.name),
+                name: with_id("database", format!("database alone: {}", ceiling.name)),
                 ..ceiling
             };
 
@@ -221,7 +223,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
 
     ceilings.push(alone(
         &config,
-        "store alone: reads of one entry",
+        with_id("store", "store alone: reads of one entry"),
         runtime.block_on(reads)?,
     )?);
 
@@ -259,12 +261,12 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let workload = || FilterWorkload {
         state: Arc::clone(&run_state),
     };
+    let mut final_state = None;
     let complete_report = |report: &mut Report| {
         args.describe(report);
         report.ceilings.extend(ceilings);
 
-        // The state of the filter after the run.
-        let state = match &run_state.filter {
+        final_state = match &run_state.filter {
             Some(filter) => runtime.block_on(Membership::state(&**filter)).ok(),
             None => None,
         };
@@ -272,7 +274,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
 
         let filter_facts = FilterFacts {
             initial,
-            state,
+            state: final_state,
             name: args.filter.filter,
             positions,
         };
@@ -301,7 +303,10 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         measures
     };
 
-    cachekit::drive(crate::NAME, &args.run, &config, workload(), complete_report)
+    let measured = cachekit::measure(crate::NAME, &args.run, &config, workload(), complete_report)?;
+    args.text.write(&args.run.output, measured, |report| {
+        report::highlights(report, final_state)
+    })
 }
 
 /// Starts to rebuild the filter in the background, with a pause of `interval` before each rebuild.

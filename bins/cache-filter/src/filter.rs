@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::Context;
 use bench::{BoxError, Fact, Rng, Stage, Usage};
+use binkit::with_id;
 use clock::{Clock, PreciseClock};
 use filters::{
     Announced, Answer, BoxFuture, Capability, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan,
@@ -93,9 +94,12 @@ impl TimedFilter {
     /// Returns the lines of the report about the times of the calls.
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
         self.queries
-            .fact("filter: queries")
+            .fact(with_id("filter_query_times", "filter: queries"))
             .into_iter()
-            .chain(self.announces.fact("filter: announcements"))
+            .chain(
+                self.announces
+                    .fact(with_id("filter_announcement_times", "filter: announcements")),
+            )
     }
 }
 

@@ -2,7 +2,7 @@
 //! existing row.
 
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::{Backend, GivenFlags};
+use binkit::{Backend, GivenFlags, TextArgs};
 use cachekit::database::Db;
 use clap::Parser;
 use tracekit::{ExampleArgs, TraceArgs};
@@ -32,7 +32,7 @@ mod workload;
 
 use args::{CacheArgs, FaultArgs, FilterArgs, RowArgs};
 
-/// The name of the command. It also selects the labels of its report.
+/// The name of the command.
 const NAME: &str = "cache-filter";
 
 const EXAMPLES: &str = "\
@@ -85,6 +85,8 @@ pub struct Args {
     example: ExampleArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the command that the flags describe.

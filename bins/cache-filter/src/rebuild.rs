@@ -14,6 +14,7 @@ use bench::{
     Fact,
     format::{bytes, grouped, nanos},
 };
+use binkit::with_id;
 use clock::{Clock, PreciseClock};
 use filters::Rebuilt;
 use parking_lot::Mutex;
@@ -119,7 +120,7 @@ impl Rebuilds {
             grouped(carried),
             format_time(longest)
         );
-        Some(Fact::new("filter: rebuilds", value))
+        Some(Fact::new(with_id("filter_rebuilds", "filter: rebuilds"), value))
     }
 }
 

@@ -4,9 +4,10 @@
 //! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
-    Fact, Latency, Report,
+    ExtendedReport, Fact, Highlight, Latency, Report,
     format::{bytes, grouped, nanos},
 };
+use binkit::{with_id, with_label};
 use bytes::Bytes;
 use cache::Store;
 use filters::{
@@ -80,7 +81,11 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     // Without a filter, each read of an absent row would be a call of the database.
     let saved_calls = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
-        "database calls saved",
+        with_label(
+            "database_calls_avoided",
+            "database calls saved",
+            "database calls avoided",
+        ),
         format!(
             "{} of {} that a cache without a filter makes for absent rows ({}); {} were made",
             grouped(saved_calls),
@@ -91,9 +96,9 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     );
 
     if let Some(state) = &filter_facts.state {
-        report.add_fact("filter: memory", describe_memory(state));
+        report.add_fact(with_id("filter_memory", "filter: memory"), describe_memory(state));
         report.add_fact(
-            "filter: keys",
+            with_id("filter_keys", "filter: keys"),
             describe_keys(state, filter_facts.initial.as_ref()),
         );
     }
@@ -104,7 +109,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
 
     let lookups = stats.hits + stats.misses;
     report.add_fact(
-        "hit rate",
+        with_id("hit_rate", "hit rate"),
         format!(
             "{} of {} reads that were not denied",
             percent(stats.hit_rate()),
@@ -116,7 +121,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let inserted = grouped(total.inserted);
         let being_written = grouped(total.being_written);
         report.add_fact(
-            "rows inserted",
+            with_id("rows_inserted", "rows inserted"),
             format!("{inserted}; {being_written} reads asked for a row whose write was in progress"),
         );
     }
@@ -130,11 +135,41 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let value = format!(
             "{filter} of the filter, {store} of the store; these keys counted as possibly present{first}"
         );
-        report.add_fact("errors", value);
+        report.add_fact(with_id("errors", "errors"), value);
     }
 
     report.facts.extend(run.rebuilds.fact());
     report.facts.extend(snapshot.stages);
+}
+
+/// The results that lead the report. `filter` is the state of the filter after the run, if there is one.
+pub(crate) fn highlights(report: &ExtendedReport, filter: Option<State>) -> Vec<Highlight> {
+    let share = |id| percent(report.measure(id).unwrap_or_default());
+    let Some(filter) = filter else {
+        return vec![Highlight::new(
+            "database calls",
+            share("database_calls"),
+            "of the requests reached the database",
+        )];
+    };
+
+    let bits = filter.size_bytes as f64 * 8.0 / filter.len.max(1) as f64;
+    let size = format!("{} for {} keys", bytes(filter.size_bytes), grouped(filter.len));
+    let mut highlights = vec![
+        Highlight::new(
+            "false positives",
+            share("false_positive_rate"),
+            "of the reads of absent keys got past the filter",
+        ),
+        Highlight::new("bits per key", format!("{bits:.1}"), size),
+    ];
+
+    if filter.is_overloaded() {
+        highlights.push(Highlight::warning(
+            "the filter holds more keys than it was sized for",
+        ));
+    }
+    highlights
 }
 
 /// Adds the false positives and the false negatives of the filter. `rows` is the final number of rows, if
@@ -149,12 +184,12 @@ fn add_error_rates(filter_facts: &FilterFacts, rows: Option<u64>, total: &Totals
         rate.push_str(" at the end");
     }
 
-    report.add_fact("false-positive rate", rate);
+    report.add_fact(with_id("false_positive_rate", "false-positive rate"), rate);
     // A denied row is usually not found either, so the two counts overlap and are not added.
     let false_negatives = total.false_negatives.max(total.not_found);
     let present = total.present;
     report.add_fact(
-        "false negatives",
+        with_id("false_negatives", "false negatives"),
         format!(
             "{} of {} reads of existing rows",
             grouped(false_negatives),
@@ -294,7 +329,7 @@ fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report
         }
     };
 
-    Some(Fact::new("break-even", value))
+    Some(Fact::new(with_id("break_even", "break-even"), value))
 }
 
 /// The mean in nanoseconds without the slowest 1 %, which other processes cause. Each quantile is weighted by

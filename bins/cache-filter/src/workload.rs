@@ -236,7 +236,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
     }
 
     fn class_labels(&self) -> Vec<Label> {
-        binkit::labels::of(crate::NAME)
+        vec![Label::new("absent_not_denied", "in vain").shown_as("absent, not denied")]
     }
 
     fn unit(&self) -> Unit {

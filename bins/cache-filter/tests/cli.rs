@@ -327,7 +327,10 @@ fn every_kind_is_compared_on_the_same_keys() {
 
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--duration 1h --items 10k").under_way().interrupt();
+    let ended = BINARY
+        .start("--duration 1h --items 10k --details")
+        .under_way()
+        .interrupt();
     let text = &ended.stdout;
     assert_eq!(ended.code, Some(130), "{ended:?}");
     assert!(

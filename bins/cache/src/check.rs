@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::{Invariant, format::grouped};
+use binkit::with_id;
 use cache::{Cache, DynStore, Result, Retry, Store};
 use cachekit::{TimedStore, settled};
 use clock::{Clock, PreciseClock};
@@ -62,7 +63,7 @@ impl FinalCheck {
         }
 
         format!(
-            "{} of {} entries, under {} keys, of which {} were written{details}",
+            "{} of {} cached entries are stale ({} keys checked, {} of them written){details}",
             grouped(self.stale),
             grouped(self.entries),
             grouped(self.keys),
@@ -74,10 +75,22 @@ impl FinalCheck {
         // Stale entries are permitted only after writes that were not acknowledged.
         let held = self.stale == self.unacknowledged;
         let name = match self.unacknowledged {
-            0 => "no stale key is left",
-            _ => "no stale key is left by a write that was acknowledged",
+            0 => with_id("no_stale_entry", "no stale key is left"),
+            _ => with_id(
+                "no_stale_entry",
+                "no stale key is left by a write that was acknowledged",
+            ),
         };
-        Invariant::new(name, held, self.summary())
+        let detail = match self.stale {
+            0 => format!(
+                "no stale entry among {} keys ({} cached, {} written)",
+                grouped(self.keys),
+                grouped(self.entries),
+                grouped(self.written)
+            ),
+            _ => self.summary(),
+        };
+        Invariant::new(name, held, detail)
     }
 
     /// Lists the stale keys.
@@ -95,7 +108,14 @@ impl FinalCheck {
             .error
             .clone()
             .unwrap_or_else(|| format!("{} keys", grouped(self.keys)));
-        Invariant::new("store and database were read after the run", held, detail)
+        Invariant::new(
+            with_id(
+                "final_check_complete",
+                "store and database were read after the run",
+            ),
+            held,
+            detail,
+        )
     }
 }
 

@@ -7,7 +7,7 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
-use binkit::{MemoryGrowth, Runtime, alone as measure_alone};
+use binkit::{MemoryGrowth, Runtime, alone as measure_alone, with_id};
 use cache::{MemoryStats, Store};
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 use cachekit::database::Db;
@@ -99,7 +99,7 @@ fn drive_with(
 
         ceilings.push(measure_alone(
             config,
-            "reads of a bare array of versions",
+            with_id("bare_array", "reads of a bare array of versions"),
             Versions::new(keys),
         )?);
 
@@ -134,7 +134,7 @@ fn drive_with(
 
     ceilings.push(measure_alone(
         config,
-        "reads of one entry, by the same store",
+        with_id("store", "reads of one entry, by the same store"),
         reads,
     )?);
 
@@ -268,11 +268,12 @@ fn measure<T: Store<u64, Value> + Clone>(
         measures
     };
 
-    cachekit::drive(
+    let measured = cachekit::measure(
         "cache",
         &args.run,
         config,
         workload(args.cache.no_cache),
         complete_report,
-    )
+    )?;
+    args.text.write(&args.run.output, measured, report::highlights)
 }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bench::{Fact, Keys, Rng, format::grouped};
+use binkit::with_id;
 use cache::Store;
 use launcher::RedisServer;
 use parking_lot::Mutex;
@@ -235,11 +236,26 @@ impl Faults {
 
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
         let counts = [
-            ("fault: keys evicted", &self.counts.evicted),
-            ("fault: servers killed", &self.counts.killed),
-            ("fault: servers frozen", &self.counts.frozen),
-            ("fault: masters killed and replaced", &self.counts.failed_over),
-            ("fault: masters frozen and replaced", &self.counts.cut_off),
+            (
+                with_id("keys_evicted", "fault: keys evicted"),
+                &self.counts.evicted,
+            ),
+            (
+                with_id("servers_killed", "fault: servers killed"),
+                &self.counts.killed,
+            ),
+            (
+                with_id("servers_frozen", "fault: servers frozen"),
+                &self.counts.frozen,
+            ),
+            (
+                with_id("masters_killed", "fault: masters killed and replaced"),
+                &self.counts.failed_over,
+            ),
+            (
+                with_id("masters_frozen", "fault: masters frozen and replaced"),
+                &self.counts.cut_off,
+            ),
         ];
 
         counts.into_iter().filter_map(|(name, count)| {

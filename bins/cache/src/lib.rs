@@ -1,7 +1,7 @@
 //! Drives the cache at 10-million-request scale, and checks for stale entries.
 
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::GivenFlags;
+use binkit::{GivenFlags, TextArgs};
 use cachekit::database::Db;
 use clap::Parser;
 use tracekit::{ExampleArgs, TraceArgs};
@@ -91,6 +91,8 @@ pub struct Args {
     example: ExampleArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the benchmark that the flags describe.

@@ -7,7 +7,7 @@ use backends::{
     tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
 use bench::{Ceiling, Config, Keys, Rng};
-use binkit::{Backend, Part, servers};
+use binkit::{Backend, Part, servers, with_id};
 use cache::{Error, Floor, PostgresSource, Reads, Result, Row, Source, SourceError, Version};
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,11 @@ impl PostgresRows {
             select,
         };
 
-        let Ceiling { name, ops_per_s } = binkit::alone(config, "bare SELECT on the same server", selects)?;
+        let Ceiling { name, ops_per_s } = binkit::alone(
+            config,
+            with_id("database", "bare SELECT on the same server"),
+            selects,
+        )?;
         Ok(Ceiling {
             name,
             ops_per_s: ops_per_s / batch as f64,

@@ -1,6 +1,10 @@
 //! Adds the counters of the cache to the report, as *facts*: lines with a name and a text.
 
-use bench::{Report, format::grouped};
+use bench::{
+    ExtendedReport, Highlight, Report,
+    format::{grouped, percent},
+};
+use binkit::{with_id, with_label};
 use cache::{Stats, Store};
 
 use crate::{Args, best_hit_rate, row::Value, workload::RunState};
@@ -16,7 +20,7 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report
     add_loads(&stats, state.cache.source().loads.calls(), report);
     add_invalidations(&stats, report);
     report.add_fact(
-        "store errors",
+        with_id("store_errors", "store errors"),
         grouped(stats.store_errors) + &state.cache.store().first_error_suffix(),
     );
     report.facts.extend(args.workload.size.keys_per_second(report));
@@ -26,6 +30,34 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report
     report.facts.extend(state.cache.source().facts());
     add_stale_keys(state, report);
     add_missing_guarantees(state, report);
+}
+
+/// The results that lead the report.
+pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let hit_rate = percent(report.measure("hit_rate").unwrap_or_default());
+    let requests = report.work().count;
+    let calls = (report.measure("database_calls").unwrap_or_default() * requests as f64).round() as u64;
+    let note = format!(
+        "{} database calls for {} requests",
+        grouped(calls),
+        grouped(requests)
+    );
+    let mut highlights = vec![Highlight::new("hit rate", hit_rate, note)];
+
+    if let Some(reason) = report.fact("no_guarantee") {
+        let [entries, reads] =
+            ["stale_entries", "stale_reads"].map(|id| grouped(report.measure(id).unwrap_or_default() as u64));
+        highlights.push(Highlight::new(
+            "stale keys",
+            entries,
+            format!("left in the cache, after {reads} stale reads"),
+        ));
+        highlights.push(Highlight::warning(format!(
+            "stale keys are possible: {}",
+            reason.value
+        )));
+    }
+    highlights
 }
 
 fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
@@ -48,7 +80,7 @@ fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
         grouped(reads)
     );
 
-    report.add_fact("hit rate", hit_rate);
+    report.add_fact(with_id("hit_rate", "hit rate"), hit_rate);
 }
 
 /// A *load* reads a row from the database, and a *fill* stores it in the cache.
@@ -56,11 +88,15 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
     let reads = stats.hits + stats.misses;
 
     report.add_fact(
-        "database calls saved",
+        with_label(
+            "database_calls_avoided",
+            "database calls saved",
+            "database calls avoided",
+        ),
         share_of(reads.saturating_sub(database_calls), reads),
     );
     report.add_fact(
-        "loads",
+        with_id("loads", "loads"),
         format!(
             "{}, {} failed",
             share_of(stats.loads, reads),
@@ -68,13 +104,13 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
         ),
     );
     report.add_fact(
-        "coalesced",
+        with_id("coalesced", "coalesced"),
         format!("{} misses waited for another's load", grouped(stats.coalesced)),
     );
 
     report.add_fact(
         // The store refuses a fill that might be stale. The three counts are the reasons.
-        "fills refused",
+        with_id("fills_refused", "fills refused"),
         format!(
             "{} lease revoked, {} older than a write, {} in doubt",
             grouped(stats.refused_revoked),
@@ -84,8 +120,14 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
     );
 
     // A stale hit returns an entry that is due for a refresh. A negative hit reports that a row is absent.
-    report.add_fact("stale hits", share_of(stats.stale_hits, reads));
-    report.add_fact("negative hits", share_of(stats.negative_hits, reads));
+    report.add_fact(
+        with_id("stale_hits", "stale hits"),
+        share_of(stats.stale_hits, reads),
+    );
+    report.add_fact(
+        with_id("negative_hits", "negative hits"),
+        share_of(stats.negative_hits, reads),
+    );
 
     let refreshes = format!(
         "{}, {} skipped",
@@ -93,14 +135,14 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
         grouped(stats.refreshes_skipped)
     );
 
-    report.add_fact("refreshes", refreshes);
+    report.add_fact(with_id("refreshes", "refreshes"), refreshes);
 }
 
 /// An *invalidation* tells the store that a write has made an entry outdated. It is less durable than asked
 /// if it has reached fewer replicas or disks than requested.
 fn add_invalidations(stats: &Stats, report: &mut Report) {
     report.add_fact(
-        "invalidations",
+        with_id("invalidations", "invalidations"),
         format!(
             "{} of {} writes; {} queued, {} dropped, {} less durable than asked",
             grouped(stats.invalidations),
@@ -125,12 +167,18 @@ fn share_of(count: u64, reads: u64) -> String {
 fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
     let lost = state.cache.store().lost();
     if lost > 0 {
-        report.add_fact("fault: invalidations lost", grouped(lost));
+        report.add_fact(
+            with_id("invalidations_lost", "fault: invalidations lost"),
+            grouped(lost),
+        );
     }
 
     let replica_loads = state.cache.source().inner.replica_loads();
     if replica_loads > 0 {
-        report.add_fact("fault: loads from a replica", grouped(replica_loads));
+        report.add_fact(
+            with_id("replica_loads", "fault: loads from a replica"),
+            grouped(replica_loads),
+        );
     }
 
     report.facts.extend(state.faults.facts());
@@ -140,7 +188,10 @@ fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
 fn add_stale_keys<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
     let final_check = state.final_check.lock();
     if state.fails_over && final_check.stale > 0 {
-        report.add_fact("stale keys, each", final_check.list_stale());
+        report.add_fact(
+            with_label("stale_keys", "stale keys, each", "stale keys"),
+            final_check.list_stale(),
+        );
     }
 }
 
@@ -154,9 +205,15 @@ fn add_missing_guarantees<T: Store<u64, Value>>(state: &RunState<T>, report: &mu
     let final_check = state.final_check.lock().clone();
     let stale_reads = state.versions.stale_reads();
     let reasons = missing_guarantees.join("; ");
-    report.add_fact("no guarantee, since", &reasons);
-    report.add_fact("stale keys left", final_check.summary());
-    report.add_fact("reads that went back", grouped(stale_reads));
+    report.add_fact(
+        with_label("no_guarantee", "no guarantee, since", "no guarantee, because"),
+        &reasons,
+    );
+    report.add_fact(with_id("stale_entries", "stale keys left"), final_check.summary());
+    report.add_fact(
+        with_label("stale_reads", "reads that went back", "stale reads"),
+        grouped(stale_reads),
+    );
 
     if final_check.stale > 0 || stale_reads > 0 {
         bench::print_error(&format!(

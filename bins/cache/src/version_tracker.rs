@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bench::Invariant;
+use binkit::{count_or_no, with_id};
 use cachekit::Bits;
 
 use crate::row::Value;
@@ -82,18 +83,25 @@ impl VersionTracker {
     pub(crate) fn no_wrong_values(&self) -> Invariant {
         let wrong_values = self.wrong_values.load(Ordering::Relaxed);
         Invariant {
-            name: "every value is complete and belongs to its row".to_owned(),
+            name: with_id("values_intact", "every value is complete and belongs to its row").to_owned(),
             held: wrong_values == 0,
-            detail: format!("{wrong_values} were damaged, of another row, or of none"),
+            detail: format!(
+                "{} reads returned a corrupt or wrong row",
+                count_or_no(wrong_values)
+            ),
         }
     }
 
     pub(crate) fn no_stale_reads(&self) -> Invariant {
         let stale_reads = self.stale_reads();
         Invariant {
-            name: "no read returned a row older than a completed write".to_owned(),
+            name: with_id(
+                "no_stale_read",
+                "no read returned a row older than a completed write",
+            )
+            .to_owned(),
             held: stale_reads == 0,
-            detail: format!("{stale_reads} reads got an older row"),
+            detail: format!("{} reads returned an older row", count_or_no(stale_reads)),
         }
     }
 

@@ -14,8 +14,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Class, ClassKind, Completion, Invariant, Keys, Label, Measurement, Outcome, Rng, RunFacts,
+    Unit, Workload,
 };
 use binkit::wait_on;
 use cache::{Acks, Cache, DynStore, Reads, Result, Source, Stats, Store, WriteError};
@@ -385,6 +385,14 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
             1 => &CLASSES[..CLASSES_WITHOUT_BATCHES],
             _ => &CLASSES,
         }
+    }
+
+    fn class_labels(&self) -> Vec<Label> {
+        vec![
+            Label::new("invalidation_queued", "written, queued").shown_as("written, invalidation queued"),
+            Label::new("under_acknowledged", "written, under").shown_as("written, too few acks"),
+            Label::new("invalidation_lost", "written, lost").shown_as("written, invalidation lost"),
+        ]
     }
 
     fn unit(&self) -> Unit {

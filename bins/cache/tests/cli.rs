@@ -218,7 +218,10 @@ fn a_replica_that_lags_is_named_as_the_gap() {
 
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--duration 1h --rows 10k").under_way().interrupt();
+    let ended = BINARY
+        .start("--duration 1h --rows 10k --details")
+        .under_way()
+        .interrupt();
     let text = &ended.stdout;
     assert_eq!(ended.code, Some(130), "{ended:?}");
     assert!(

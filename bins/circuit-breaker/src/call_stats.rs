@@ -10,6 +10,7 @@ use std::{
 };
 
 use bench::{BoxError, Invariant, RunFacts, Stage, format::grouped};
+use binkit::{part_of, with_id};
 use circuit_breaker::{CircuitBreaker, Event, Mode, State};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -253,7 +254,10 @@ impl CallStats {
             let state = breaker.state();
             invariants.push(self.check_opened_in_outages());
             invariants.push(Invariant::new(
-                "the circuit was closed after the last recovery",
+                with_id(
+                    "closed_after_recovery",
+                    "the circuit was closed after the last recovery",
+                ),
                 state == State::Closed,
                 format!("it is {state}"),
             ));
@@ -278,9 +282,15 @@ impl CallStats {
             .filter(|event| epochs_with_calls.contains(&event.epoch))
             .count();
 
-        let detail = format!("{violations} of {} times that it was open", openings.len());
+        let detail = format!(
+            "{} open periods let a call through",
+            part_of(violations as u64, openings.len() as u64)
+        );
         Invariant::new(
-            "no call went through while the circuit was open",
+            with_id(
+                "no_call_while_open",
+                "no call went through while the circuit was open",
+            ),
             violations == 0,
             detail,
         )
@@ -291,7 +301,7 @@ impl CallStats {
         let allowed = self.rules.probes;
 
         Invariant::new(
-            "no more probes ran at a time than allowed",
+            with_id("probes_within_limit", "no more probes ran at a time than allowed"),
             max <= allowed,
             format!("at most {max}, of {allowed} allowed"),
         )
@@ -325,7 +335,7 @@ impl CallStats {
             grouped(rejected)
         );
         Invariant::new(
-            "the circuit counted every call once",
+            with_id("counted_once", "the circuit counted every call once"),
             stats.rejected == rejected && ended == expected_ended,
             detail,
         )
@@ -359,9 +369,9 @@ impl CallStats {
         let total = outages.clone().count();
         let opened = outages.filter(has_opening).count();
         Invariant::new(
-            "the circuit opened in each outage",
+            with_id("opened_in_outages", "the circuit opened in each outage"),
             opened == total,
-            format!("{opened} of {total}"),
+            format!("it opened in {opened} of {total} outages"),
         )
     }
 }

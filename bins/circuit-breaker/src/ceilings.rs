@@ -1,7 +1,7 @@
 //! The minimum cost of a call: through a closed circuit, to a function that returns at once.
 
 use bench::{Ceiling, Config, Rng};
-use binkit::Part;
+use binkit::{Part, with_id};
 use circuit_breaker::CircuitBreaker;
 use clock::ManualClock;
 
@@ -25,7 +25,7 @@ impl Part for ClosedCircuit {
 pub(crate) fn measure(config: &Config, rules: &RuleArgs) -> anyhow::Result<Ceiling> {
     binkit::alone(
         config,
-        "calls through a closed circuit",
+        with_id("closed_circuit", "calls through a closed circuit"),
         ClosedCircuit(rules.build(ManualClock::new())?),
     )
 }

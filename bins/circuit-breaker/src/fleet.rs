@@ -20,7 +20,7 @@ use std::{
 
 use backends::Redis;
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::{Backend, GivenFlags, Runtime, count_in, servers};
+use binkit::{Backend, GivenFlags, Runtime, TextArgs, count_in, servers};
 use circuit_breaker::{
     Cause, CircuitBreaker, DynStore, Event, FleetMember, FleetRules, Memory, RedisStore, State,
 };
@@ -113,6 +113,7 @@ pub(crate) fn drive(
     args: &FleetArgs,
     count: u32,
     run: &RunArgs,
+    text: TextArgs,
     given: &GivenFlags,
 ) -> anyhow::Result<ExitStatus> {
     // A fleet shows no progress, which is what `--quiet` asks for.
@@ -170,9 +171,7 @@ pub(crate) fn drive(
     run.output.print(&findings.summary(args, count))?;
     if run.output.is_file() || !run.fail_on.is_empty() {
         run.output.print("\n")?;
-        run.output
-            .write_extended(&report, &result)
-            .map_err(anyhow::Error::from_boxed)?;
+        text.write(&run.output, (report, result, status), |_| Vec::new())?;
     }
     Ok(status)
 }

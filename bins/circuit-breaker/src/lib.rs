@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bench::{ExitStatus, Report, RunArgs, Usage};
-use binkit::GivenFlags;
+use binkit::{GivenFlags, TextArgs};
 use clap::Parser;
 
 mod call_stats;
@@ -22,7 +22,7 @@ use rules::RuleArgs;
 use timeline::Timeline;
 use workload::CallWorkload;
 
-/// The name of the command. It also selects the labels of its report.
+/// The name of the command.
 const NAME: &str = "circuit-breaker";
 
 const EXAMPLES: &str = "\
@@ -57,6 +57,8 @@ pub struct Args {
     fleet: FleetArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the scripted outages once, or the measurement of a fleet if `--fleet` is given.
@@ -67,7 +69,7 @@ pub struct Args {
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.run.check().map_err(Usage)?;
     if let Some(processes) = args.fleet.fleet {
-        return fleet::drive(&args.fleet, processes, &args.run, &args.given);
+        return fleet::drive(&args.fleet, processes, &args.run, args.text, &args.given);
     }
 
     let config = args.run.config(args.run.virtual_clock());
@@ -84,5 +86,6 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         report::add_results(&call_stats, breaker, report);
     };
 
-    binkit::drive(NAME, &args.run, &config, workload, complete_report)
+    let measured = binkit::measure(NAME, &args.run, &config, workload, complete_report)?;
+    args.text.write(&args.run.output, measured, report::highlights)
 }

@@ -5,7 +5,11 @@
 
 use std::time::Duration;
 
-use bench::{Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport, format::grouped};
+use bench::{
+    ExtendedReport, Highlight, Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport,
+    format::{grouped, percent},
+};
+use binkit::{with_id, with_label};
 use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
@@ -74,6 +78,23 @@ pub(crate) fn measures(call_stats: &CallStats) -> Vec<Measurement> {
     measures
 }
 
+/// The results that lead the report.
+pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let share = |id| percent(report.measure(id).unwrap_or_default());
+    vec![
+        Highlight::new(
+            "bad calls prevented",
+            share("bad_calls_prevented"),
+            "of those that would have failed or been slow",
+        ),
+        Highlight::new(
+            "good calls rejected",
+            share("good_calls_rejected"),
+            "of those that would have succeeded",
+        ),
+    ]
+}
+
 /// Adds the facts, the waiting times and the timeline of the script to the report.
 pub(crate) fn add_results(call_stats: &CallStats, breaker: &CircuitBreaker<Timeline>, report: &mut Report) {
     let intervals = call_stats.intervals();
@@ -82,22 +103,32 @@ pub(crate) fn add_results(call_stats: &CallStats, breaker: &CircuitBreaker<Timel
     add_reaction_times(&call_stats.events(), report);
 
     let stats = breaker.stats();
-    report.add_fact("opened", format!("{} times", stats.opened));
+    report.add_fact(with_id("opened", "opened"), format!("{} times", stats.opened));
     if stats.would_have_opened > 0 {
-        report.add_fact("would have opened", format!("{} times", stats.would_have_opened));
+        report.add_fact(
+            with_id("would_have_opened", "would have opened"),
+            format!("{} times", stats.would_have_opened),
+        );
     }
-    report.add_fact("late results without effect", grouped(stats.late));
+    report.add_fact(
+        with_label(
+            "late_results",
+            "late results without effect",
+            "results too late to count",
+        ),
+        grouped(stats.late),
+    );
 
     report.add_fact(
-        "each second, dependency",
+        with_id("dependency_by_second", "each second, dependency"),
         symbol_per_second(|at| health_symbol(phase_at(at).health)),
     );
     report.add_fact(
-        "each second, circuit",
+        with_id("circuit_by_second", "each second, circuit"),
         symbol_per_second(|at| rejection_symbol(&intervals, at)),
     );
     report.add_fact(
-        "signs",
+        with_label("legend", "signs", "legend"),
         ". well  ~ slow  x failing  / flapping  - recovering;  . closed  o some rejected  O most",
     );
 
@@ -119,11 +150,11 @@ fn add_rejections(calls: &Rejections, report: &mut Report) {
     };
 
     report.add_fact(
-        "calls saved",
+        with_label("bad_calls_prevented", "calls saved", "bad calls prevented"),
         describe(calls.bad_rejected, calls.bad, "failed or been late"),
     );
     report.add_fact(
-        "rejected in vain",
+        with_label("good_calls_rejected", "rejected in vain", "good calls rejected"),
         describe(calls.good_rejected, calls.good, "been answered"),
     );
 }
@@ -132,12 +163,21 @@ fn add_reaction_times(events: &[Event], report: &mut Report) {
     // Only these two outages get a time to open. All of them get a time to recover.
     for (outage, _) in outages().filter(|(outage, _)| matches!(outage.health, Health::Slow | Health::Failing))
     {
-        let name = format!("time to open, {}", outage.health.name());
+        let id = match outage.health {
+            Health::Slow => "time_to_open_slow",
+            _ => "time_to_open_failing",
+        };
+        let name = with_id(id, format!("time to open, {}", outage.health.name()));
         report.add_fact(&name, format_time(time_to_open(events, outage)));
     }
 
     for (outage, next) in outages() {
-        let name = format!("time to recover, {}", outage.health.name());
+        let id = match outage.health {
+            Health::Slow => "time_to_recover_slow",
+            Health::Failing => "time_to_recover_failing",
+            _ => "time_to_recover_recovering",
+        };
+        let name = with_id(id, format!("time to recover, {}", outage.health.name()));
         report.add_fact(&name, format_time(time_to_recover(events, outage.to, next.to)));
     }
 }

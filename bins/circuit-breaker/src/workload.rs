@@ -111,7 +111,10 @@ impl Workload for CallWorkload {
     }
 
     fn class_labels(&self) -> Vec<Label> {
-        binkit::labels::of(crate::NAME)
+        vec![
+            Label::new("rejected_bad_call", "saved").shown_as("bad call rejected"),
+            Label::new("rejected_good_call", "in vain").shown_as("good call rejected"),
+        ]
     }
 
     fn unit(&self) -> Unit {

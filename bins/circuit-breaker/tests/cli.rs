@@ -210,7 +210,7 @@ fn the_page_shows_the_timeline() {
 }
 
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--duration 1h").under_way().interrupt();
+    let ended = BINARY.start("--duration 1h --details").under_way().interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
 
     assert!(

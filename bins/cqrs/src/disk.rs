@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use anyhow::Context;
 use backends::{Disk, rusqlite_0_39::rusqlite::Connection};
 use bench::{Ceiling, Config, Rng};
-use binkit::{Part, Runtime};
+use binkit::{Part, Runtime, with_label};
 
 /// Rows of the size of an event. Each write is synchronised separately.
 struct Rows(Disk);
@@ -40,7 +40,15 @@ pub(crate) fn ceiling(runtime: &Runtime, directory: &Path, config: &Config) -> a
     })?;
 
     // An error of the measurement is returned only after the directory is removed.
-    let ceiling = binkit::alone(config, "bare rows in the same folder", Rows(disk.clone()));
+    let ceiling = binkit::alone(
+        config,
+        with_label(
+            "disk",
+            "bare rows in the same folder",
+            "bare rows in the same directory",
+        ),
+        Rows(disk.clone()),
+    );
     runtime.block_on(disk.close());
     fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     ceiling

@@ -5,7 +5,7 @@
 
 use backends::Disk;
 use bench::ExitStatus;
-use binkit::{Backend, Runtime, defaults};
+use binkit::{Backend, Runtime, defaults, with_id};
 use cqrs::{DiskStore, Memory};
 
 use crate::{Args, ceilings::BareBalances, disk, run::RunSettings};
@@ -40,7 +40,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let Some(folder) = &args.shop.folder else {
         let ceiling = binkit::alone(
             &settings.config,
-            "balances in a table, without events",
+            with_id("bare_table", "balances in a table, without events"),
             BareBalances::new(&settings.keys),
         )?;
         return settings.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);

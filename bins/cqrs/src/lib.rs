@@ -2,6 +2,7 @@
 //! an oracle.
 
 use bench::{ExitStatus, RunArgs, Usage};
+use binkit::TextArgs;
 use clap::Parser;
 
 mod account;
@@ -50,6 +51,8 @@ pub struct Args {
     shop: ShopArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the benchmark that the flags describe.

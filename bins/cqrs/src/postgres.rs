@@ -8,7 +8,7 @@ use backends::{
     tokio_postgres_0_7::{Value, tokio_postgres::types::Type},
 };
 use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, servers};
+use binkit::{Part, servers, with_id};
 use cqrs::PostgresStore;
 
 use crate::run::RunSettings;
@@ -79,7 +79,10 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
 
             return binkit::alone(
                 &settings.config,
-                "bare SELECT on the same server, as the user may not create a table",
+                with_id(
+                    "server",
+                    "bare SELECT on the same server, as the user may not create a table",
+                ),
                 rows,
             );
         }
@@ -90,7 +93,11 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
         postgres: postgres.clone(),
         statement: format!("INSERT INTO {table} VALUES ($1, $2)"),
     };
-    let ceiling = binkit::alone(&settings.config, "bare INSERT on the same server", rows);
+    let ceiling = binkit::alone(
+        &settings.config,
+        with_id("server", "bare INSERT on the same server"),
+        rows,
+    );
 
     run(format!("DROP TABLE {table}"))?;
     ceiling

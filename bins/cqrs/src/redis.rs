@@ -8,7 +8,7 @@ use backends::{
     redis_1::{Batch, RedisConnection},
 };
 use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, servers};
+use binkit::{Part, servers, with_id};
 use cqrs::RedisStore;
 
 use crate::run::RunSettings;
@@ -69,7 +69,11 @@ fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Res
         connection: connection.clone(),
         keys,
     };
-    let ceiling = binkit::alone(&settings.config, "bare XADD on the same server", entries);
+    let ceiling = binkit::alone(
+        &settings.config,
+        with_id("server", "bare XADD on the same server"),
+        entries,
+    );
 
     for unlinked in settings.runtime.block_on(connection.send("bare", &unlink)) {
         unlinked?;

@@ -1,9 +1,10 @@
 //! The facts of the report.
 
 use bench::{
-    Report,
-    format::{grouped, quantity},
+    ExtendedReport, Highlight, Report,
+    format::{grouped, nanos, percent, quantity},
 };
+use binkit::{with_id, with_label};
 
 use crate::{
     rebuilds::{Rebuild, Rebuilds},
@@ -18,15 +19,19 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
         grouped(end.streams as u64)
     );
 
-    report.add_fact("events stored", stored);
+    report.add_fact(with_id("events_stored", "events stored"), stored);
     report.add_fact(
-        "read models after the last command",
+        with_label(
+            "read_model_lag",
+            "read models after the last command",
+            "lag of the read models",
+        ),
         format!("behind for {:.1} ms", 1e3 * end.catch_up_time.as_secs_f64()),
     );
 
     let completed = rebuilds.completed.lock();
     if let Some(last_error) = &*rebuilds.last_error.lock() {
-        report.add_fact("rebuild failed", last_error);
+        report.add_fact(with_id("rebuild_error", "rebuild failed"), last_error);
     }
 
     let mut rates: Vec<f64> = completed.iter().map(Rebuild::events_per_second).collect();
@@ -43,8 +48,34 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
             quantity(*slowest)
         );
 
-        report.add_fact("rebuilds while commands went on", value);
+        report.add_fact(
+            with_label(
+                "rebuilds",
+                "rebuilds while commands went on",
+                "rebuilds under load",
+            ),
+            value,
+        );
     }
 
     report.stages.extend(shop.reads.report("read of one's own write"));
+}
+
+/// The results that lead the report.
+pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let measure = |id| report.measure(id).unwrap_or_default();
+    let accepted = percent(measure("outcome_done") / report.completed().count.max(1) as f64);
+    let rejected = format!(
+        "{} commands broke a rule and were rejected",
+        grouped(measure("outcome_refused") as u64)
+    );
+    let lag = nanos(1e9 * measure("read_model_lag"));
+
+    let mut highlights = vec![
+        Highlight::new("accepted", accepted, rejected),
+        Highlight::new("read lag", lag, "until the read models had the last event"),
+    ];
+    let error = report.fact("rebuild_error");
+    highlights.extend(error.map(|error| Highlight::warning(format!("a rebuild failed: {}", error.value))));
+    highlights
 }

@@ -95,7 +95,13 @@ impl RunSettings<'_> {
         };
 
         let workload = ShopWorkload(Arc::clone(&shop));
-        let status = binkit::drive("cqrs", &self.run, &self.config, workload, complete_report);
+        let status = binkit::measure("cqrs", &self.run, &self.config, workload, complete_report).and_then(
+            |measured| {
+                self.args
+                    .text
+                    .write(&self.run.output, measured, report::highlights)
+            },
+        );
 
         if let Some(rebuilding) = rebuilding {
             rebuilding.abort();

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
 use backends::Cql;
 use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, keyspace::OwnKeyspace, servers};
+use binkit::{Part, keyspace::OwnKeyspace, servers, with_id};
 use cqrs::CqlStore;
 
 use crate::run::RunSettings;
@@ -70,5 +70,9 @@ fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
         anyhow::Ok(Rows { session, insert })
     })?;
 
-    binkit::alone(&settings.config, "bare INSERT on the same server", rows)
+    binkit::alone(
+        &settings.config,
+        with_id("server", "bare INSERT on the same server"),
+        rows,
+    )
 }

@@ -13,6 +13,7 @@ use bench::{
     BoxError, Class, ClassKind, Completion, Durability, Invariant, Keys, Measurement, Outcome, Rng, RunFacts,
     Stage, Unit, Workload, format::grouped,
 };
+use binkit::{with_id, with_label};
 use clock::{Clock, PreciseClock};
 use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, Follower, View};
 use parking_lot::Mutex;
@@ -189,14 +190,17 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             .as_deref()
             .unwrap_or("each stream in order, each log without a gap");
         let storage = Invariant::new(
-            "what was acknowledged is stored, and nothing else",
+            with_id(
+                "acknowledged_is_stored",
+                "what was acknowledged is stored, and nothing else",
+            ),
             matches_store && logs.fault.is_none(),
             format!("{acknowledged} events acknowledged, {stored_count} stored; {ordering}"),
         );
 
         let stale = self.stale.load(Ordering::Relaxed);
         let freshness = Invariant::new(
-            "no read missed the write that it waited for",
+            with_id("no_stale_read", "no read missed the write that it waited for"),
             stale == 0,
             format!("{} stale reads", grouped(stale)),
         );
@@ -221,7 +225,11 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         let parked = self.balances.parked().len() + self.sales.parked().len();
         let wrong_accounts = count_differences(&expected.accounts, &found.accounts);
         let accounts = Invariant::new(
-            "the read model of accounts equals the oracle",
+            with_label(
+                "accounts_match",
+                "the read model of accounts equals the oracle",
+                "the read model of accounts matches the commands",
+            ),
             found.accounts == expected.accounts && parked == 0,
             format!(
                 "{} accounts, {wrong_accounts} differ, {parked} streams parked",
@@ -231,7 +239,11 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
 
         let wrong_products = count_differences(&expected.products, &found.products);
         let orders = Invariant::new(
-            "the read model of orders equals the oracle",
+            with_label(
+                "orders_match",
+                "the read model of orders equals the oracle",
+                "the read model of orders matches the commands",
+            ),
             found.products == expected.products && open_orders == expected.open_orders(),
             format!(
                 "{} products, {wrong_products} differ; {} orders in progress",
@@ -418,7 +430,11 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let checked = binkit::wait(self.0.check(run));
         checked.unwrap_or_else(|error| {
-            let name = "the read models come to the end of the log";
+            let name = with_label(
+                "read_models_catch_up",
+                "the read models come to the end of the log",
+                "the read models catch up with the log",
+            );
             vec![Invariant::new(name, false, error.to_string())]
         })
     }

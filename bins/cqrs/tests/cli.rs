@@ -131,7 +131,7 @@ fn an_interrupted_run_gives_the_partial_report() {
     let scratch = Scratch::new().unwrap();
     for more in [String::new(), format!("--folder {}", scratch.path().display())] {
         let ended = BINARY
-            .start(&format!("--duration 1h {more}"))
+            .start(&format!("--duration 1h --details {more}"))
             .under_way()
             .interrupt();
         assert_eq!(ended.code, Some(130), "{ended:?}");

@@ -12,7 +12,7 @@ use bench::{
     Durability, ExitStatus, Report, RunArgs, Usage,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, count_in, servers};
+use binkit::{Backend, TextArgs, count_in, servers};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -100,6 +100,8 @@ pub struct Args {
     pub(crate) name: Option<String>,
     #[command(flatten)]
     pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
 }
 
 impl Args {

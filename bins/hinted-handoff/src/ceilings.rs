@@ -15,7 +15,7 @@ use std::{
 use anyhow::Context;
 use backends::Disk;
 use bench::{Ceiling, Config, Rng};
-use binkit::{Backend, Part, Runtime, servers};
+use binkit::{Backend, Part, Runtime, servers, with_id};
 use filters::Plan;
 use streams::{Stream, handoff::Target as _, inbox::Sequences};
 
@@ -40,7 +40,11 @@ pub(crate) fn target(args: &Args, runtime: &Runtime, config: &Config, plan: Plan
         messages: Messages::new(args.keys, args.payload as usize),
         last_sequences: (0..args.keys).map(|_| AtomicU64::new(0)).collect(),
     };
-    binkit::alone(config, "the target alone, in memory", deliveries)
+    binkit::alone(
+        config,
+        with_id("target", "the target alone, in memory"),
+        deliveries,
+    )
 }
 
 /// Measures the backend that stores the hints. What this stores, in `directory` or under a name that starts
@@ -88,7 +92,7 @@ fn measure_appends(args: &Args, config: &Config, hints: &HintStreams) -> anyhow:
         messages: Messages::new(args.keys, args.payload as usize),
         keys: args.keys as u64,
     };
-    binkit::alone(config, "storing hints alone", appends)
+    binkit::alone(config, with_id("server", "storing hints alone"), appends)
 }
 
 /// One operation delivers the next request of a random key.

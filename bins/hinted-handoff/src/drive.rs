@@ -10,7 +10,7 @@ use std::sync::{Arc, atomic::AtomicBool};
 
 use backends::Disk;
 use bench::{ExitStatus, RunArgs, Stage, Usage};
-use binkit::{Backend, Runtime, servers};
+use binkit::{Backend, Runtime, servers, with_id};
 use filters::Plan;
 use streams::{DiskLedger, Handoff, inbox::Sequences};
 
@@ -74,7 +74,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let durability = runtime.block_on(args.durability(directory.path()))?;
     let workload = RequestWorkload::new(Arc::clone(&state), args.all_hints, durability);
-    let status = binkit::drive("hinted-handoff", &run_args, &config, workload, |report| {
+    let measured = binkit::measure("hinted-handoff", &run_args, &config, workload, |report| {
         args.describe(report);
         report.ceilings.push(target_ceiling);
         report.ceilings.extend(backend_ceiling);
@@ -82,7 +82,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         if args.resume.is_some() {
             let text =
                 format!("{handled_at_start} requests were handled, and {hints_at_start} hints were left");
-            report.add_fact("when the process was killed", text);
+            report.add_fact(with_id("state_at_kill", "when the process was killed"), text);
         }
 
         report::add(args, &plan, &state, report);
@@ -91,6 +91,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
     });
+    let status =
+        measured.and_then(|measured| args.text.write(&args.run.output, measured, report::highlights));
 
     // The targets are dropped before their streams are removed. The clean-up also follows a failed
     // run, so `status` is checked last.

@@ -2,9 +2,10 @@
 //! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
-    Report, StageReport,
+    ExtendedReport, Highlight, Report, StageReport,
     format::{bytes, grouped},
 };
+use binkit::{with_id, with_label};
 use filters::{Plan, rate};
 use streams::Handoff;
 
@@ -17,7 +18,7 @@ pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Repor
     } else {
         format!("{} of {} s", state.outages.begun(), args.outage.as_secs_f64())
     };
-    report.add_fact("outages", outages);
+    report.add_fact(with_id("outages", "outages"), outages);
 
     add_hints(state, report);
     add_filter(plan, state, report);
@@ -32,6 +33,20 @@ pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Repor
     }
 }
 
+/// The results that lead the report.
+pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let count = |id| grouped(report.measure(id).unwrap_or_default() as u64);
+    let outages = report.fact("outages").map_or("", |fact| &fact.value);
+    vec![
+        Highlight::new(
+            "hints",
+            count("hints"),
+            "requests stored while their target was down",
+        ),
+        Highlight::new("lost", count("lost"), format!("requests; outages: {outages}")),
+    ]
+}
+
 fn add_hints(state: &RunState, report: &mut Report) {
     let mut written = 0;
     let mut replayed = 0;
@@ -44,7 +59,7 @@ fn add_hints(state: &RunState, report: &mut Report) {
 
     let [written, replayed, expired] = [written, replayed, expired].map(grouped);
     report.add_fact(
-        "hints",
+        with_id("hints", "hints"),
         format!("{written} written, {replayed} replayed, {expired} expired"),
     );
 }
@@ -66,11 +81,21 @@ fn add_filter(plan: &Plan, state: &RunState, report: &mut Report) {
         grouped(new_requests),
         percent(expected_mean_rate(plan, log.handled_before(), new_requests)),
     );
-    report.add_fact("mistakes of the filter", false_positives);
+    report.add_fact(
+        with_label(
+            "false_positive_rate",
+            "mistakes of the filter",
+            "false positives of the filter",
+        ),
+        false_positives,
+    );
 
     let size = bytes(plan.total_bits().div_ceil(8));
     let final_rate = percent(log.inbox.expected_rate());
-    report.add_fact("filter", format!("{size}, now at {final_rate} by theory"));
+    report.add_fact(
+        with_id("filter", "filter"),
+        format!("{size}, now at {final_rate} by theory"),
+    );
 }
 
 /// Adds how much a replay of hints slows down live requests.
@@ -82,7 +107,14 @@ fn add_live_latency(state: &RunState, report: &mut Report) {
         && let Some(replay_p99) = p99(during_replay.as_ref())
     {
         let ratio = replay_p99 as f64 / normal_p99.max(1) as f64;
-        report.add_fact("live p99 during a replay, to that without", format!("{ratio:.2}"));
+        report.add_fact(
+            with_label(
+                "replay_slowdown",
+                "live p99 during a replay, to that without",
+                "p99 with a replay / without",
+            ),
+            format!("{ratio:.2}"),
+        );
     }
 
     report.stages.extend(without_replay);

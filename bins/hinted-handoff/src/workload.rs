@@ -8,8 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use bench::{
     BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, MeasurementUnit, Outcome,
-    Rng, RunFacts, Stage, Unit, Workload, format::grouped,
+    Rng, RunFacts, Stage, Unit, Workload,
 };
+use binkit::{count_or_no, part_of, with_id, with_label};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use streams::{Error, Handoff, handoff::Sent, inbox::Id};
@@ -189,13 +190,15 @@ impl RunState {
         // After an interruption, a request may have been handled although its sender no longer waited for it.
         let is_exact = lost == 0 && (handled == accepted || was_interrupted);
         Invariant::new(
-            "each accepted request is handled, and none that was not accepted",
+            with_id(
+                "all_handled",
+                "each accepted request is handled, and none that was not accepted",
+            ),
             is_exact,
             format!(
-                "{} of {}, {} lost",
-                grouped(handled),
-                grouped(accepted),
-                grouped(lost)
+                "{} accepted requests were handled; {} requests were lost",
+                part_of(handled, accepted),
+                count_or_no(lost)
             ),
         )
     }
@@ -206,12 +209,16 @@ impl RunState {
         let duplicates = self.handled_log.inbox.stats().repeated;
 
         Invariant::new(
-            "each is handled once, and those of a key in their order",
+            with_label(
+                "once_in_order",
+                "each is handled once, and those of a key in their order",
+                "each request is handled once, in order per key",
+            ),
             out_of_order == 0,
             format!(
-                "{} were not; {} came again and were not handled",
-                grouped(out_of_order),
-                grouped(duplicates)
+                "{} requests were out of order; {} duplicates had to be suppressed",
+                count_or_no(out_of_order),
+                count_or_no(duplicates)
             ),
         )
     }
@@ -361,8 +368,7 @@ impl Workload for RequestWorkload {
         let completion = if self.all_hints {
             Completion::new("hints", self.handled()).with_idle(measured.probing)
         } else {
-            Completion::new("requests", self.handled())
-                .with_latency(self.state.handled_log.transit.times.latency())
+            Completion::new("requests", self.handled()).with_latency_of(&self.state.handled_log.transit.times)
         };
         Some(completion.with_failed(lost))
     }

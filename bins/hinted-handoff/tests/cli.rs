@@ -157,8 +157,9 @@ fn a_server_that_refuses_every_hint_fails_the_run(server: &RedisServer) {
 
     let ended = running.end();
     assert_eq!(ended.code, Some(1), "{ended:?}");
+    let text = ended.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
-        ended.stdout.starts_with("FAILED") && ended.stdout.contains("out of memory"),
+        text.starts_with("FAILED") && text.contains("out of memory"),
         "{ended:?}"
     );
 }

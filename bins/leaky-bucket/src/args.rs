@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, GivenFlags, positive};
+use binkit::{Backend, GivenFlags, TextArgs, positive};
 use clap::{CommandFactory, Parser};
 
 use crate::payload;
@@ -92,6 +92,8 @@ pub struct Args {
     pub(crate) quiet: bool,
     #[command(flatten)]
     pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
 }
 
 impl Args {

@@ -2,7 +2,7 @@
 //! appended to a stream that nobody consumes.
 
 use bench::{Ceiling, Rng};
-use binkit::Part;
+use binkit::{Part, with_id};
 use streams::Stream;
 
 use crate::{Args, payload, publishers::APPEND_BATCH};
@@ -19,7 +19,11 @@ pub(crate) fn measure(args: &Args, stream: impl Stream + 'static) -> anyhow::Res
         payload_bytes: args.payload as usize,
     };
     let config = args.run_args().config(None);
-    let mut ceiling = binkit::alone(&config, "appends alone, on the same server", appends)?;
+    let mut ceiling = binkit::alone(
+        &config,
+        with_id("server", "appends alone, on the same server"),
+        appends,
+    )?;
 
     ceiling.ops_per_s /= calls_per_burst;
     Ok(ceiling)

@@ -11,7 +11,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Completion, Invariant, Stage, format::grouped};
+use bench::{BoxError, Completion, Invariant, Stage};
+use binkit::{count_or_no, part_of, with_id, with_label};
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -247,7 +248,7 @@ impl DepartureStats {
             .saturating_sub(self.last_departure_time());
 
         Completion::new("departures", load(&self.departed))
-            .with_latency(self.waits.latency())
+            .with_latency_of(&self.waits)
             .with_idle(Duration::from_nanos(idle_nanos))
     }
 
@@ -310,14 +311,17 @@ impl DepartureStats {
             self.check_rate(),
             self.check_all_departed(was_cut_short),
             expect_none(
-                "entries of a publisher departed in their order",
+                with_id("in_order", "entries of a publisher departed in their order"),
                 &self.out_of_order,
             ),
         ];
 
         // The entries of a killed consumer depart again.
         if !args.kill_consumer {
-            invariants.push(expect_none("each entry departed once", &self.duplicates));
+            invariants.push(expect_none(
+                with_id("departed_once", "each entry departed once"),
+                &self.duplicates,
+            ));
         }
 
         // Fairness is checked only if publishers had to compete for the rate. If entries arrive more slowly
@@ -337,11 +341,15 @@ impl DepartureStats {
         } = *self.spacing.lock();
 
         Invariant::new(
-            "no window of length T has more than rate x T + 1 departures",
+            with_label(
+                "within_rate",
+                "no window of length T has more than rate x T + 1 departures",
+                "departures never exceeded the rate",
+            ),
             too_close == 0,
             format!(
-                "{} were too close; the smallest gap is {min_gap} ns of {}",
-                grouped(too_close),
+                "{} departures came faster than the limit; the smallest gap was {min_gap} ns, and the limit is {} ns",
+                count_or_no(too_close),
                 self.interval
             ),
         )
@@ -352,13 +360,12 @@ impl DepartureStats {
         let departed = load(&self.departed);
 
         Invariant::new(
-            "each entry departed",
+            with_id("all_departed", "each entry departed"),
             departed == arrived || was_cut_short,
             format!(
-                "{} of {}, {} of them again",
-                grouped(departed),
-                grouped(arrived),
-                load(&self.duplicates)
+                "{} entries departed, with {} duplicates",
+                part_of(departed, arrived),
+                count_or_no(load(&self.duplicates))
             ),
         )
     }
@@ -367,7 +374,11 @@ impl DepartureStats {
         let fairness = self.fairness(burst);
 
         Invariant::new(
-            "a flood starves no publisher: fairness of 0.95 at least",
+            with_label(
+                "fair",
+                "a flood starves no publisher: fairness of 0.95 at least",
+                "a flood starved no other publisher",
+            ),
             fairness >= 0.95,
             format!("Jain's index is {fairness:.4}"),
         )
@@ -421,7 +432,11 @@ impl CountingMeter {
 /// An invariant that holds if no violation was counted.
 fn expect_none(name: &str, violations: &AtomicU64) -> Invariant {
     let violations = load(violations);
-    Invariant::new(name, violations == 0, format!("{} did not", grouped(violations)))
+    Invariant::new(
+        name,
+        violations == 0,
+        format!("{} violations", count_or_no(violations)),
+    )
 }
 
 fn store(target: &AtomicU64, value: u64) {

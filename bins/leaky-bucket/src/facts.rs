@@ -4,9 +4,10 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
-    Latency, Report, StageReport,
+    Highlight, Latency, Report, StageReport,
     format::{grouped, nanos, quantity},
 };
+use binkit::{with_id, with_label};
 
 use crate::{Args, departure_stats::DepartureStats};
 
@@ -21,7 +22,10 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
     if args.flood() > 0 {
         // Jain's index is 1 if all publishers get equal shares.
         let fairness = stats.fairness(args.burst);
-        report.add_fact("fairness to publishers (Jain)", format!("{fairness:.4}"));
+        report.add_fact(
+            with_id("fairness", "fairness to publishers (Jain)"),
+            format!("{fairness:.4}"),
+        );
     }
 
     add_recovery(stats, report);
@@ -29,23 +33,42 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
     report.stages.extend(stats.waits.report("until departure"));
 }
 
+/// The results that lead the report.
+pub(crate) fn highlights(args: &Args, stats: &DepartureStats) -> Vec<Highlight> {
+    let limit = format!("smoothed to a limit of {}/s", quantity(args.rate() as f64));
+    vec![
+        Highlight::new(
+            "peak in",
+            per_second(stats.arrivals.peak()),
+            "the bursts of the publishers, over 10 ms",
+        ),
+        Highlight::new("peak out", per_second(stats.departures.peak()), limit),
+    ]
+}
+
 /// Adds the peaks and the plots of the arrivals and the departures.
 fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
     let arrived = grouped(stats.arrived.load(Ordering::Acquire));
     let arrival_peak = per_second(stats.arrivals.peak());
     report.add_fact(
-        "in: entries",
+        with_id("arrivals", "in: entries"),
         format!("{arrived}, at most {arrival_peak} in 10 ms"),
     );
 
     let end = stats.last_departure_time();
-    report.add_fact("in: over time", stats.arrivals.plot(end, COLUMNS));
-    report.add_fact("out: over time", stats.departures.plot(end, COLUMNS));
+    report.add_fact(
+        with_id("arrivals_over_time", "in: over time"),
+        stats.arrivals.plot(end, COLUMNS),
+    );
+    report.add_fact(
+        with_id("departures_over_time", "out: over time"),
+        stats.departures.plot(end, COLUMNS),
+    );
 
     let departure_peak = per_second(stats.departures.peak());
     let rate = quantity(args.rate() as f64);
     report.add_fact(
-        "out: at the most",
+        with_label("peak_departure_rate", "out: at the most", "out: peak rate"),
         format!("{departure_peak} in 10 ms, of {rate}/s"),
     );
 }
@@ -53,11 +76,15 @@ fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
 /// Adds how much of the rate was used, and how many events kept to it.
 fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
     report.add_fact(
-        "rate used while several publishers waited",
+        with_id("rate_used", "rate used while several publishers waited"),
         percent(stats.rate_used()),
     );
     report.add_fact(
-        "... without the time that its threads waited for a processor",
+        with_label(
+            "rate_used_with_cpu",
+            "... without the time that its threads waited for a processor",
+            "... without waits for a CPU",
+        ),
         percent(stats.rate_used_without_cpu_waits()),
     );
 
@@ -70,7 +97,14 @@ fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
         percent_of(stats.conforming_arrivals(), arrived),
         percent_of(stats.conforming_departures(), departed)
     );
-    report.add_fact("a meter of the same rate finds conforming", conforming);
+    report.add_fact(
+        with_label(
+            "conforming",
+            "a meter of the same rate finds conforming",
+            "within the rate",
+        ),
+        conforming,
+    );
 }
 
 /// Adds how soon the rate was back after a consumer was killed, if one was.
@@ -89,9 +123,16 @@ fn add_recovery(stats: &DepartureStats, report: &mut Report) {
         None => "not before the end".to_owned(),
     };
 
-    report.add_fact("rate back when a consumer was killed", recovery);
     report.add_fact(
-        "departed again",
+        with_label(
+            "time_to_recover",
+            "rate back when a consumer was killed",
+            "rate restored after a consumer was killed",
+        ),
+        recovery,
+    );
+    report.add_fact(
+        with_label("duplicates", "departed again", "departed twice"),
         grouped(stats.duplicates.load(Ordering::Acquire)),
     );
 }
@@ -109,7 +150,7 @@ fn add_spacing(stats: &DepartureStats, report: &mut Report) {
         quantile_text(&gaps, 0.99)
     );
 
-    report.add_fact("spacing of departures", spacing);
+    report.add_fact(with_id("spacing", "spacing of departures"), spacing);
     report.stages.push(StageReport {
         name: "spacing of departures".to_owned(),
         latency: gaps,

@@ -75,7 +75,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
 
     let run_args = args.run_args();
     let config = run_args.config(None);
-    let status = binkit::drive("leaky-bucket", &run_args, &config, publishers, |report| {
+    let measured = binkit::measure("leaky-bucket", &run_args, &config, publishers, |report| {
         args.describe(report);
         report.ceilings.extend(ceiling);
         facts::add(args, &stats, report);
@@ -85,6 +85,10 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
         {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
+    });
+    let status = measured.and_then(|measured| {
+        args.text
+            .write(&args.output, measured, |_| facts::highlights(args, &stats))
     });
 
     if let Some(killer) = killer {

@@ -10,7 +10,7 @@ use bench::{
     BoxError, Ceiling, Class, ClassKind, Completion, ExitStatus, Invariant, Measurement, MeasurementUnit,
     Outcome, Rng, RunArgs, RunFacts, Stage, Unit, Workload, format::quantity,
 };
-use binkit::Runtime;
+use binkit::{Runtime, with_id};
 use tokio::{runtime::Handle, sync::Mutex};
 
 use crate::Args;
@@ -88,7 +88,7 @@ pub(crate) fn compare(
         let rounds = &results.blocking_lock().rounds;
         let seconds: f64 = rounds.iter().map(|round| round.bare_loop).sum();
         report.ceilings.extend((seconds > 0.0).then(|| Ceiling {
-            name: format!("bare loop: {bare_loop_name}"),
+            name: with_id("bare_loop", format!("bare loop: {bare_loop_name}")),
             ops_per_s: rounds.len() as f64 / seconds,
         }));
     })?;
@@ -101,9 +101,8 @@ pub(crate) fn compare(
     args.output.print(&table(args, bare_loop_name, &results.rounds))?;
     if args.output.is_file() {
         args.output.print("\n")?;
-        args.output
-            .write_extended(&report, &run)
-            .map_err(anyhow::Error::from_boxed)?;
+        args.text
+            .write(&args.output, (report, run, status), |_| Vec::new())?;
     }
     Ok(status)
 }
@@ -204,7 +203,7 @@ impl Workload for Comparison {
         }
 
         let completion = Completion::new("entries", rounds.len() as u64 * self.args.publishers);
-        Some(completion.with_elapsed(elapsed).with_latency(times.latency()))
+        Some(completion.with_elapsed(elapsed).with_latency_of(&times))
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {

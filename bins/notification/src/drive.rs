@@ -8,10 +8,10 @@ use std::{
 };
 
 use bench::{
-    Durability, ExitStatus, Report, RunArgs, Survives, Usage,
+    Durability, ExitStatus, Highlight, Report, RunArgs, Survives, Usage,
     format::{grouped, quantity},
 };
-use binkit::{Runtime, count_in, servers};
+use binkit::{Runtime, TextArgs, count_in, count_or_no, servers, with_id, with_label};
 use clap::Args;
 use clock::{Clock, PreciseClock};
 use notification::{Disk, Faults, Memory, Queue, Settings};
@@ -57,6 +57,8 @@ pub(crate) struct BenchArgs {
     url: Option<String>,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Sends notifications, and checks what became of them.
@@ -97,7 +99,12 @@ pub(crate) fn drive(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
         durability: runtime.block_on(args.durability(server)),
         has_faults: args.faults.is_some(),
     };
-    let status = binkit::drive("notification", &run, &config, workload, complete_report);
+    let status =
+        binkit::measure("notification", &run, &config, workload, complete_report).and_then(|measured| {
+            args.text.write(&run.output, measured, |_| {
+                state.end.get().map(highlights).unwrap_or_default()
+            })
+        });
 
     // The queue is removed even if the run has failed.
     if let Some(remote) = &state.remote {
@@ -287,25 +294,60 @@ fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
     let marked_repeats = ledger.marked_repeats.load(Ordering::Relaxed);
 
     report.add_fact(
-        "sent",
+        with_id("sent", "sent"),
         format!("{}, {}/s", grouped(end.sent()), quantity(sent_per_s)),
     );
-    report.add_fact("not wanted", grouped(end.dropped()));
-    report.add_fact("failed attempts", grouped(end.counts.failed.iter().sum()));
-    report.add_fact("repeated, and marked", grouped(marked_repeats));
-    report.add_fact("dead letters", grouped(end.dead_letters()));
+    report.add_fact(
+        with_label("opted_out", "not wanted", "dropped by preferences"),
+        grouped(end.dropped()),
+    );
+    report.add_fact(
+        with_id("failed_attempts", "failed attempts"),
+        grouped(end.counts.failed.iter().sum()),
+    );
+    report.add_fact(
+        with_label("duplicates", "repeated, and marked", "marked duplicates"),
+        grouped(marked_repeats),
+    );
+    report.add_fact(
+        with_id("dead_letters", "dead letters"),
+        grouped(end.dead_letters()),
+    );
 
     // The wait of a reminder is the time by which it is late.
     let wait_name = if state.load.reminders {
-        "late"
+        with_label("reminder_delay", "late", "delay of reminders")
     } else {
-        "wait of all"
+        with_label("wait", "wait of all", "wait until sent, all priorities")
     };
     for (name, wait) in [
-        ("wait of CRITICAL", &ledger.critical_wait),
+        (
+            with_label(
+                "critical_wait",
+                "wait of CRITICAL",
+                "wait until sent, critical only",
+            ),
+            &ledger.critical_wait,
+        ),
         (wait_name, &ledger.sampled_wait),
     ] {
         report.facts.extend(wait.fact(name));
         report.stages.extend(wait.report(name));
     }
+}
+
+/// The results that lead the report.
+fn highlights(end: &FinalState) -> Vec<Highlight> {
+    let unwanted = format!(
+        "messages; recipients opted out of {} more",
+        grouped(end.dropped())
+    );
+    let attempts = format!(
+        "messages given up on; {} attempts failed",
+        count_or_no(end.counts.failed.iter().sum())
+    );
+    vec![
+        Highlight::new("sent", grouped(end.sent()), unwanted),
+        Highlight::new("dead letters", grouped(end.dead_letters()), attempts),
+    ]
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
 use bench::{Ceiling, Durability, Fact, Usage};
-use binkit::{Runtime, servers};
+use binkit::{Runtime, servers, with_label};
 use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
 /// The server on which a load test has its queue, and the name of that queue.
@@ -67,7 +67,11 @@ impl RemoteQueue {
             return runtime.block_on(self.measure_producer(run.concurrency, batch));
         }
 
-        binkit::bare_requests(&self.config, run, batch, runtime).ok()?
+        let mut ceiling = binkit::bare_requests(&self.config, run, batch, runtime).ok()??;
+        if self.config.scheme() == Scheme::Postgres {
+            ceiling.name = with_label("server", ceiling.name, "bare SELECT, one for each batch");
+        }
+        Some(ceiling)
     }
 
     /// Measures a bare producer that sends a record for each notification, and then removes its topic.

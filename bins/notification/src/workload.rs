@@ -19,6 +19,7 @@ use bench::{
     BoxError, Class, ClassKind, Completion, Durability, Invariant, Outcome, Rng, RunFacts, Workload,
     format::grouped,
 };
+use binkit::{count_or_no, with_id};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
     Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
@@ -464,7 +465,7 @@ impl Workload for NotifyWorkload {
         Some(
             completion
                 .with_failed(failed)
-                .with_latency(state.ledger.until_sent.latency()),
+                .with_latency_of(&state.ledger.until_sent),
         )
     }
 
@@ -486,18 +487,18 @@ impl Workload for NotifyWorkload {
 
         let mut invariants = vec![
             Invariant {
-                name: "no message was sent after an opt-out".to_owned(),
+                name: with_id("opt_outs_respected", "no message was sent after an opt-out").to_owned(),
                 held: after_opt_out == 0,
                 detail: format!(
-                    "{} messages after {} opt-outs",
-                    grouped(after_opt_out),
+                    "{} messages were sent despite an opt-out ({} opt-outs during the run)",
+                    count_or_no(after_opt_out),
                     grouped(state.opt_outs.load(Ordering::Relaxed))
                 ),
             },
             Invariant {
-                name: "each repeated message was marked as such".to_owned(),
+                name: with_id("duplicates_marked", "each repeated message was marked as such").to_owned(),
                 held: unmarked_repeats == 0,
-                detail: format!("{} were not", grouped(unmarked_repeats)),
+                detail: format!("{} duplicates were unmarked", count_or_no(unmarked_repeats)),
             },
         ];
 
@@ -528,7 +529,11 @@ fn counts_add_up(end: &FinalState, arrived: u64) -> Invariant {
     let ended = sent + dropped + dead;
 
     Invariant {
-        name: "accepted x channels = sent + not wanted + dead letters".to_owned(),
+        name: with_id(
+            "counts_add_up",
+            "accepted x channels = sent + not wanted + dead letters",
+        )
+        .to_owned(),
         // A message may have arrived with an unknown outcome, and have been dropped or given up later.
         held: expected == ended && (sent..=ended).contains(&arrived),
         detail: format!(

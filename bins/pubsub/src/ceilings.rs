@@ -4,7 +4,7 @@
 use bench::{
     Amount, BoxError, Ceiling, Class, ClassKind, Config, Invariant, Outcome, Rng, RunFacts, Workload,
 };
-use binkit::CEILING_TIME;
+use binkit::{CEILING_TIME, with_id};
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
 
@@ -32,7 +32,7 @@ pub(crate) fn measure(
     let run = bench::run(broadcast, &config)?;
     let name = format!("tokio::sync::broadcast to {receivers}, which may lose any");
     Ok(Ceiling {
-        name,
+        name: with_id("broadcast", name),
         ops_per_s: run.ops_per_s() / batch as f64,
     })
 }

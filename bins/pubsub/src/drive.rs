@@ -172,11 +172,10 @@ impl RunSettings<'_> {
             MeasurementUnit::Ratio,
         ));
 
-        args.run
-            .output
-            .write_extended(&report, &run)
-            .map_err(anyhow::Error::from_boxed)?;
-        Ok(status)
+        args.text
+            .write(&args.run.output, (report, run, status), |report| {
+                report::highlights(report, subscribers)
+            })
     }
 }
 

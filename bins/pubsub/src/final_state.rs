@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bench::{Invariant, format::grouped};
+use binkit::{count_or_no, part_of, with_id, with_label};
 
 use crate::{delivery_check::Tally, ledger::Bounds};
 
@@ -54,13 +55,15 @@ impl FinalState {
     }
 
     pub(crate) fn invariants(&self) -> Vec<Invariant> {
-        let total = |count: fn(&Tally) -> u64| grouped(self.sum(count));
+        let total = |count: fn(&Tally) -> u64| count_or_no(self.sum(count));
 
         let mut balance = format!(
-            "{} + {} of {}",
-            total(|tally| tally.delivered),
-            total(|tally| tally.lost),
-            total(|tally| tally.expected.max)
+            "{} deliveries are accounted for; {} losses were reported",
+            part_of(
+                self.sum(|tally| tally.delivered + tally.lost),
+                self.sum(|tally| tally.expected.max)
+            ),
+            total(|tally| tally.lost)
         );
         let gaps = self.sum(|tally| tally.gaps);
         if gaps > 0 {
@@ -69,26 +72,45 @@ impl FinalState {
 
         let of_missing = [
             self.invariant(
-                "every matching message was delivered or reported as lost",
+                with_id(
+                    "delivered_or_reported",
+                    "every matching message was delivered or reported as lost",
+                ),
                 Tally::is_complete,
                 balance,
             ),
             self.invariant(
-                "each loss was reported at its place among the messages",
+                with_label(
+                    "losses_in_position",
+                    "each loss was reported at its place among the messages",
+                    "each loss was reported where it happened",
+                ),
                 Tally::are_losses_reported,
-                format!("{} were not", total(Tally::unreported)),
+                format!("{} losses went unreported", total(Tally::unreported)),
             ),
         ];
         let of_received = [
             self.invariant(
-                "each message arrived once, in the order of its publisher and topic",
+                with_id(
+                    "once_in_order",
+                    "each message arrived once, in the order of its publisher and topic",
+                ),
                 Tally::is_once,
-                format!("{} did not", total(|tally| tally.duplicates)),
+                format!(
+                    "{} messages came twice or out of order",
+                    total(|tally| tally.duplicates)
+                ),
             ),
             self.invariant(
-                "each message was whole, and the pattern matched",
+                with_id(
+                    "messages_intact",
+                    "each message was whole, and the pattern matched",
+                ),
                 |tally| tally.wrong == 0,
-                format!("{} were not", total(|tally| tally.wrong)),
+                format!(
+                    "{} messages were corrupt or misrouted",
+                    total(|tally| tally.wrong)
+                ),
             ),
         ];
 

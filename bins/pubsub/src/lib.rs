@@ -1,7 +1,7 @@
 //! A load test of the bus, which checks that each message was delivered or reported as lost.
 
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::Backend;
+use binkit::{Backend, TextArgs};
 use clap::Parser;
 
 mod args;
@@ -63,6 +63,8 @@ pub struct Args {
     faults: FaultArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the load test that the flags describe.

@@ -1,9 +1,10 @@
 //! The facts of the report: how many messages were published, delivered and lost, and how long delivery took.
 
 use bench::{
-    Report,
+    ExtendedReport, Highlight, Report,
     format::{grouped, quantity},
 };
+use binkit::{with_id, with_label};
 
 use crate::{final_state::FinalState, state::RunState};
 
@@ -22,6 +23,19 @@ pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
     report.stages.extend(subscribers.end_to_end.report("end to end"));
 }
 
+/// The results that lead the report.
+pub(crate) fn highlights(report: &ExtendedReport, subscribers: usize) -> Vec<Highlight> {
+    let completed = report.completed();
+    let published = format!("messages, for {} subscribers", grouped(subscribers as u64));
+    let lost = completed.dropped + completed.failed;
+    let expected = format!("of {} expected deliveries", grouped(completed.count + lost));
+
+    vec![
+        Highlight::new("published", grouped(report.work().count), published),
+        Highlight::new("lost", grouped(lost), expected),
+    ]
+}
+
 fn add_totals(final_state: &FinalState, report: &mut Report) {
     let measured = &final_state.measured;
     let delivered = measured.sum(|tally| tally.delivered);
@@ -31,25 +45,35 @@ fn add_totals(final_state: &FinalState, report: &mut Report) {
     let publishing_seconds = report.summary.elapsed_s;
     let drain_seconds = final_state.drain_time.as_secs_f64();
     report.add_fact(
-        "published",
+        with_id("published", "published"),
         count_and_rate(measured.confirmed, publishing_seconds),
     );
     report.add_fact(
-        "delivered",
+        with_id("delivered", "delivered"),
         count_and_rate(delivered, publishing_seconds + drain_seconds),
     );
 
     let lost_percent = 100.0 * lost as f64 / (delivered + lost).max(1) as f64;
     report.add_fact(
-        "reported as lost",
+        with_id("lost", "reported as lost"),
         format!("{} ({lost_percent:.2} %)", grouped(lost)),
     );
-    report.add_fact("gaps of unknown size", grouped(measured.sum(|tally| tally.gaps)));
+    report.add_fact(
+        with_id("gaps", "gaps of unknown size"),
+        grouped(measured.sum(|tally| tally.gaps)),
+    );
 
     let matches = measured.sum(|tally| tally.expected.max) as f64 / measured.confirmed.max(1) as f64;
-    report.add_fact("matches per message", format!("{matches:.2}"));
     report.add_fact(
-        "time to read the rest",
+        with_id("matches_per_message", "matches per message"),
+        format!("{matches:.2}"),
+    );
+    report.add_fact(
+        with_label(
+            "drain_time",
+            "time to read the rest",
+            "reading after the last publish",
+        ),
         format!("for {:.1} ms", 1e3 * drain_seconds),
     );
 }
@@ -71,7 +95,7 @@ fn add_subscriptions(final_state: &FinalState, report: &mut Report) {
             grouped(tally.delivered),
             grouped(tally.lost)
         );
-        report.add_fact(&format!("{index}: {pattern}"), value);
+        report.add_fact(with_id("subscription", &format!("{index}: {pattern}")), value);
     }
 }
 

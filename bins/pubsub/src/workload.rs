@@ -134,13 +134,14 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
 
         // Only an open loop has due times.
         let reading = &state.reading;
-        let latency = reading
-            .end_to_end
-            .latency()
-            .or_else(|| reading.delivery.latency());
+        let times = if reading.end_to_end.calls() > 0 {
+            &reading.end_to_end
+        } else {
+            &reading.delivery
+        };
 
         let completion = Completion::new("deliveries", measured.sum(|tally| tally.delivered))
-            .with_latency(latency)
+            .with_latency_of(times)
             .with_dropped(measured.sum(|tally| tally.lost) + in_gaps)
             .with_failed(failed)
             .with_error(error.map(str::to_owned))

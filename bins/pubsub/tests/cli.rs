@@ -113,7 +113,12 @@ fn a_message_that_goes_missing_in_silence_is_an_invariant_that_broke() {
             text.contains("BROKEN  every matching message was delivered or reported as lost"),
             "{text}"
         );
-        assert!(text.contains("999 delivered, 0 lost, 0 gaps, of 1,000"), "{text}");
+
+        let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(
+            unwrapped.contains("999 delivered, 0 lost, 0 gaps, of 1,000"),
+            "{text}"
+        );
     }
 }
 
@@ -144,7 +149,7 @@ fn an_open_loop_tells_three_times() {
 fn an_interrupted_run_gives_the_partial_report() {
     for more in ["", "--overflow block --stall-subscriber 1h"] {
         let ended = BINARY
-            .start(&format!("--duration 1h {more}"))
+            .start(&format!("--duration 1h --details {more}"))
             .under_way()
             .interrupt();
         let text = &ended.stdout;

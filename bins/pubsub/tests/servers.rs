@@ -132,7 +132,7 @@ fn with_password(program: &str) -> Result<(), Failed> {
     let file = folder.path().join("url");
     fs::write(&file, format!("redis://:s3cret@{}\n", server.addr()))?;
 
-    let ended = BINARY.run(&format!("--backend @{} --requests 100", file.display()));
+    let ended = BINARY.run(&format!("--backend @{} --requests 100 --details", file.display()));
     let said = format!("{}{}", ended.stderr, ended.stdout);
     assert_eq!(ended.code, Some(0), "{said}");
     assert!(
@@ -168,7 +168,7 @@ fn run(backend: &str, case: &Case, url: &str) -> Result<(), Failed> {
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let flags = format!(
-        "--backend redis --url {} --publishers 16 --duration 4s --fail-on error_rate<=1",
+        "--backend redis --url {} --publishers 16 --duration 4s --fail-on error_rate<=1 --details",
         server.url()
     );
     let running = BINARY.start(&flags).under_way();
@@ -190,7 +190,9 @@ fn killed(program: &str) -> Result<(), Failed> {
     );
     // The calls that failed in the outage are no silent losses.
     assert!(
-        ended.stdout.contains("where it happened: 0 were not"),
+        ended
+            .stdout
+            .contains("held    each loss was reported where it happened"),
         "{}",
         ended.stdout
     );

@@ -8,6 +8,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bench::{Fact, Measurement};
+use binkit::with_id;
 use clock::Time;
 use parking_lot::Mutex;
 use rate_limiter::Limit;
@@ -75,7 +76,7 @@ impl WorstBurst {
             period / 10
         );
 
-        Fact::new("worst burst", value)
+        Fact::new(with_id("worst_burst", "worst burst"), value)
     }
 
     /// The result as numbers, by which runs are compared.

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage};
-use binkit::{Backend, GivenFlags};
+use bench::{
+    Config, ExitStatus, ExtendedReport, Highlight, KeyDistribution, Keys, Run, RunArgs, Usage,
+    format::{grouped, percent},
+};
+use binkit::{Backend, GivenFlags, TextArgs, with_label};
 use clap::Parser;
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
@@ -87,6 +90,8 @@ pub struct Args {
     example: ExampleArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the benchmark that the flags describe.
@@ -130,12 +135,8 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     match args.algorithm.as_slice() {
         [algorithm] => {
-            let (report, run, status) = measure(args, &keys, *algorithm)?;
-            args.run
-                .output
-                .write_extended(&report, &run)
-                .map_err(anyhow::Error::from_boxed)?;
-            Ok(status)
+            let measured = measure(args, &keys, *algorithm)?;
+            args.text.write(&args.run.output, measured, highlights)
         }
         _ if args.run.output.is_file() || args.server.tally.is_some() => {
             bail!(Usage(
@@ -194,7 +195,11 @@ fn measure_in_memory(
     // The report compares the limiter with the least work that any decision needs.
     let ceiling = binkit::alone(
         config,
-        "clock and compare-and-swap in a bare array",
+        with_label(
+            "bare_array",
+            "clock and compare-and-swap in a bare array",
+            "a bare array of atomic counters",
+        ),
         BareCounters::new(keys),
     )?;
 
@@ -217,7 +222,33 @@ fn measure_in_memory(
         report.facts.push(worst_burst.fact());
 
         let stats = limiter.store().stats();
-        report.add_fact("keys remembered", stats.keys);
-        report.add_fact("keys crowded out", stats.crowded_out);
+        report.add_fact(
+            with_label("keys_stored", "keys remembered", "keys stored"),
+            stats.keys,
+        );
+        report.add_fact(
+            with_label(
+                "keys_without_capacity",
+                "keys crowded out",
+                "keys beyond the capacity",
+            ),
+            stats.crowded_out,
+        );
     })
+}
+
+/// The results that lead the report.
+fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let decisions = report.completed().count;
+    let allowed = (report.measure("admitted").unwrap_or_default() * decisions as f64).round() as u64;
+    let quota = report.config.get("quota").map_or("", String::as_str);
+
+    let outcome = |name, count: u64, remark: &str| {
+        let share = percent(count as f64 / decisions.max(1) as f64);
+        Highlight::new(name, share, format!("{} {remark}", grouped(count)))
+    };
+    vec![
+        outcome("allowed", allowed, &format!("within {quota} per key")),
+        outcome("denied", decisions - allowed, "over the quota"),
+    ]
 }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
+use binkit::with_id;
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use rate_limiter::{
@@ -101,10 +102,13 @@ impl RunState {
     /// Adds the facts about decisions and permits to the report.
     pub(crate) fn add_facts(&self, report: &mut Report) {
         let Counts { allowed, denied } = self.tally.measured();
-        report.add_fact("decisions", allowed + denied);
+        report.add_fact(with_id("decisions", "decisions"), allowed + denied);
 
         let percent = 100.0 * allowed as f64 / (allowed + denied).max(1) as f64;
-        report.add_fact("admitted", format!("{allowed} ({percent:.1} %)"));
+        report.add_fact(
+            with_id("admitted", "admitted"),
+            format!("{allowed} ({percent:.1} %)"),
+        );
         report.facts.push(self.worst_burst.fact());
 
         match &self.strategy {
@@ -112,7 +116,7 @@ impl RunState {
                 let stats = leased.stats();
                 let warmup = *self.warmup_leases.lock();
                 report.add_fact(
-                    "requests for permits",
+                    with_id("lease_requests", "requests for permits"),
                     format!(
                         "{}, {} failed",
                         stats.trips - warmup.trips,
@@ -121,7 +125,7 @@ impl RunState {
                 );
 
                 report.add_fact(
-                    "permits leased",
+                    with_id("permits_leased", "permits leased"),
                     format!(
                         "{}, {} given back, {} lost",
                         stats.leased - warmup.leased,
@@ -133,7 +137,10 @@ impl RunState {
             Strategy::Acknowledged(_, replicas) => {
                 let under_acknowledged = self.under_acknowledged.load(Ordering::Relaxed);
                 report.add_fact(
-                    &format!("grants that fewer than {replicas} replicas acknowledged"),
+                    with_id(
+                        "under_acknowledged",
+                        &format!("grants that fewer than {replicas} replicas acknowledged"),
+                    ),
                     under_acknowledged,
                 );
             }
@@ -144,7 +151,7 @@ impl RunState {
             let seconds = report.summary.elapsed_s;
             let decisions = (allowed + denied) as f64;
             let value = format!("{:.0}, {} at a time", decisions / seconds, self.batch);
-            report.add_fact("decisions a second", value);
+            report.add_fact(with_id("decisions_per_s", "decisions a second"), value);
         }
     }
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bench::{Invariant, Measurement, RunFacts};
+use binkit::{count_or_no, part_of, with_id, with_label};
 use parking_lot::Mutex;
 use rate_limiter::Limit;
 
@@ -216,25 +217,37 @@ impl Tally {
         if let Some(min_grants) = expected.min_grants {
             let granted = self.grants_of_busiest_key();
             invariants.push(Invariant::new(
-                "the busiest key was granted what flowed in",
+                with_label(
+                    "refill_granted",
+                    "the busiest key was granted what flowed in",
+                    "the busiest key was granted its refill",
+                ),
                 granted >= min_grants,
-                format!("{granted} granted, of at least {min_grants}"),
+                format!("it got {granted} grants, and was due at least {min_grants}"),
             ));
         }
 
         invariants.push(Invariant::new(
-            "no key was crowded out of the store",
+            with_label(
+                "no_key_evicted",
+                "no key was crowded out of the store",
+                "the store had capacity for every key",
+            ),
             expected.crowded_out == 0,
             format!(
                 "{} requests of new keys found the store full",
-                expected.crowded_out
+                count_or_no(expected.crowded_out)
             ),
         ));
 
         let decided: u64 = counts.iter().map(|counts| counts.allowed + counts.denied).sum();
         let counted = decided + self.failed.load(Relaxed);
         invariants.push(Invariant::new(
-            "every operation was counted once",
+            with_label(
+                "counted_once",
+                "every operation was counted once",
+                "every decision was counted once",
+            ),
             counted == run.operations,
             format!("{counted} counted, {} run", run.operations),
         ));
@@ -253,13 +266,17 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invarian
 
     let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
     let detail = format!(
-        "{keys_above} of {} keys above {max_grants} ({} for {:.3} s); the highest was {highest}",
-        counts.len(),
+        "{} keys exceeded the quota ({} allows {max_grants} in {:.3} s); the busiest key got {highest}",
+        part_of(keys_above as u64, counts.len() as u64),
         quotas.join(", "),
         elapsed.as_secs_f64()
     );
 
-    Invariant::new("no key was admitted more than its quota", keys_above == 0, detail)
+    Invariant::new(
+        with_id("within_quota", "no key was admitted more than its quota"),
+        keys_above == 0,
+        detail,
+    )
 }
 
 /// A key starts with a full quota, so it must not be denied before it was granted the smallest burst of the
@@ -270,10 +287,13 @@ fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
         .iter()
         .filter(|counts| counts.denied > 0 && counts.allowed < burst)
         .count();
-    let detail = format!("{denied_early} of {} keys denied below {burst}", counts.len());
+    let detail = format!(
+        "{} keys were denied before {burst} grants",
+        part_of(denied_early as u64, counts.len() as u64)
+    );
 
     Invariant::new(
-        "no key was denied before its burst was used",
+        with_id("no_early_denial", "no key was denied before its burst was used"),
         denied_early == 0,
         detail,
     )

@@ -329,7 +329,7 @@ fn a_report_that_cannot_be_written_is_a_failure_that_names_the_file() {
         output.stderr
     );
 
-    assert!(output.stdout.contains("verdict: ok"), "the run is lost");
+    assert!(output.stdout.starts_with("OK  "), "the run is lost");
 }
 
 fn a_reader_that_leaves_early_is_not_an_error() {
@@ -344,7 +344,7 @@ fn a_reader_that_leaves_early_is_not_an_error() {
 }
 
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("--duration 1h").under_way().interrupt();
+    let ended = BINARY.start("--duration 1h --details").under_way().interrupt();
     let text = &ended.stdout;
     assert_eq!(ended.code, Some(130), "{ended:?}");
     assert!(text.contains("verdict: interrupted"), "{text}");
@@ -519,5 +519,10 @@ fn a_server_that_forgets_breaks_an_invariant(program: &str) {
 
     let ended = run.interrupt();
     assert_eq!(ended.code, Some(6), "{ended:?}");
-    assert!(ended.stdout.contains("1 of 1 keys above"), "{ended:?}");
+    assert!(
+        ended
+            .stdout
+            .contains("BROKEN  no key was admitted more than its quota"),
+        "{ended:?}"
+    );
 }

@@ -6,7 +6,7 @@ use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, parse_share, seconds},
 };
-use binkit::{Backend, GivenFlags, count_in};
+use binkit::{Backend, GivenFlags, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 
 use crate::{bench_service::BenchArgs, serve::ServeArgs};
@@ -77,6 +77,8 @@ pub struct Args {
     /// How to run.
     #[command(flatten)]
     pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
 }
 
 #[derive(Debug, Subcommand)]

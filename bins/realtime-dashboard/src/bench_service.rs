@@ -16,7 +16,7 @@ use bench::{
     RunFacts, Usage, Workload,
     format::{grouped, parse_count, quantity},
 };
-use binkit::{Runtime, servers};
+use binkit::{Runtime, TextArgs, servers, with_id};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -54,6 +54,8 @@ pub(crate) struct BenchArgs {
     distribution: KeyDistribution,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 impl BenchArgs {
@@ -92,7 +94,7 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
         in_flight: (0..config.concurrency).map(|_| Mutex::default()).collect(),
     };
 
-    let status = binkit::drive("realtime-dashboard", &args.run, &config, workload, |report| {
+    let measured = binkit::measure("realtime-dashboard", &args.run, &config, workload, |report| {
         report.add_flag("command", "load");
         report.add_flag("participants", args.participants);
         report.add_flag("batch", args.batch);
@@ -104,8 +106,9 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
             quantity(points / report.summary.elapsed_s.max(f64::MIN_POSITIVE))
         );
 
-        report.add_fact("points", value);
+        report.add_fact(with_id("points", "points"), value);
     });
+    let status = measured.and_then(|measured| args.text.write(&args.run.output, measured, |_| Vec::new()));
 
     // The result of the run counts even if its board cannot be removed.
     let _ = runtime.block_on(Client::new(target).send(&format!("DELETE {board}"), "", b""));
@@ -210,10 +213,14 @@ impl ServiceWorkload {
         }
 
         Ok(Invariant {
-            name: "each acknowledged point is on the board once".to_owned(),
+            name: with_id(
+                "points_counted_once",
+                "each acknowledged point is on the board once",
+            )
+            .to_owned(),
             held: mismatch.is_none(),
             detail: format!(
-                "{} compared{}",
+                "{} points were compared with the board{}",
                 grouped(total_acknowledged.unsigned_abs()),
                 mismatch.unwrap_or_default()
             ),
@@ -347,7 +354,7 @@ impl Workload for ServiceWorkload {
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
         let compared = binkit::wait(self.compare());
         vec![compared.unwrap_or_else(|error| Invariant {
-            name: "the service has the board at the end".to_owned(),
+            name: with_id("board_available", "the service has the board at the end").to_owned(),
             held: false,
             detail: error.to_string(),
         })]

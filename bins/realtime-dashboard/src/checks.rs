@@ -8,6 +8,7 @@ use std::{mem, time::Duration};
 
 use backends::Result;
 use bench::{Invariant, format::grouped};
+use binkit::{with_id, with_label};
 use leaderboard::{Board, Score, Standing};
 use tokio::time::{sleep, timeout};
 
@@ -33,7 +34,11 @@ pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
 
     invariants.push(check_ranks(run).await.unwrap_or_else(|error| {
         Invariant::new(
-            "in the end, everything that was won is on the board",
+            with_label(
+                "all_applied",
+                "in the end, everything that was won is on the board",
+                "every update reaches the board",
+            ),
             false,
             error.to_string(),
         )
@@ -106,9 +111,9 @@ async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invarian
     }
 
     (open_pages > 0).then(|| Invariant {
-        name: "each page shows the last board in the end".to_owned(),
+        name: with_id("pages_up_to_date", "each page shows the last board in the end").to_owned(),
         held: up_to_date == open_pages,
-        detail: format!("{up_to_date} of {open_pages}"),
+        detail: format!("{up_to_date} of {open_pages} pages are up to date"),
     })
 }
 
@@ -142,10 +147,14 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
     }
 
     Ok(Invariant {
-        name: "the final ranks and points equal a recount".to_owned(),
+        name: with_id(
+            "final_board_matches",
+            "the final ranks and points equal a recount",
+        )
+        .to_owned(),
         held: mismatch.is_none(),
         detail: format!(
-            "{compared} of {} compared{}",
+            "{compared} of {} participants were compared{}",
             grouped(participants.into()),
             mismatch.unwrap_or_default()
         ),

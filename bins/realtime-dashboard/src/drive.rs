@@ -13,9 +13,10 @@ use std::{
 
 use backends::Redis;
 use bench::{
-    Ceiling, Config, Durability, ExitStatus, Fact, Report, Rng, RunArgs, Survives, Usage, format::grouped,
+    Ceiling, Config, Durability, ExitStatus, Fact, Highlight, Report, Rng, RunArgs, Survives, Usage,
+    format::grouped,
 };
-use binkit::{Backend, Part, Runtime, alone, servers};
+use binkit::{Backend, Part, Runtime, alone, servers, with_id, with_label};
 use leaderboard::{Board, Leaderboard, Limits, RedisBoard, Score, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
@@ -88,7 +89,11 @@ struct LoadTest<'a> {
 impl LoadTest<'_> {
     fn run_in_memory(&self) -> anyhow::Result<ExitStatus> {
         let points = BarePoints((0..self.args.participants).map(|_| AtomicU32::new(0)).collect());
-        let ceiling = alone(&self.config, "points alone, without ranks and leaders", points)?;
+        let ceiling = alone(
+            &self.config,
+            with_id("bare_array", "points alone, without ranks and leaders"),
+            points,
+        )?;
         // The ceiling was measured in single scores, but an operation of the run is a batch.
         let ceiling = binkit::in_batches(ceiling, self.args.batch());
 
@@ -222,7 +227,10 @@ impl LoadTest<'_> {
             warmup_updates: AtomicU64::new(0),
             flush_error: Mutex::default(),
         };
-        binkit::drive("realtime-dashboard", &self.run, &self.config, workload, complete)
+        let measured = binkit::measure("realtime-dashboard", &self.run, &self.config, workload, complete)?;
+        args.text.write(&self.run.output, measured, |_| {
+            highlights(&state.observations.lock().leaders)
+        })
     }
 
     /// Serves the page if it is needed, and opens the pages that were requested. Returns the connection of
@@ -282,15 +290,36 @@ fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
         grouped(observations.changed)
     );
 
-    report.add_fact("updates on the board", grouped(state.gate.updates()));
-    report.add_fact("boards shown", shown);
+    report.add_fact(
+        with_id("updates", "updates on the board"),
+        grouped(state.gate.updates()),
+    );
+    report.add_fact(with_id("boards_shown", "boards shown"), shown);
     if observations.skipped > 0 {
-        report.add_fact("looks while reports were open", grouped(observations.skipped));
+        report.add_fact(
+            with_label(
+                "samples_skipped",
+                "looks while reports were open",
+                "samples skipped during updates",
+            ),
+            grouped(observations.skipped),
+        );
     }
 
     report
         .stages
         .extend(state.page_times.to_page.report("to open page"));
+}
+
+/// The first two places of the final board, which lead the report.
+fn highlights(leaders: &[Score]) -> Vec<Highlight> {
+    let places = ["1st place", "2nd place"].into_iter().zip(leaders);
+    places
+        .map(|(place, score)| {
+            let note = format!("points for {}", names::name(score.participant));
+            Highlight::new(place, grouped(score.points.into()), note)
+        })
+        .collect()
 }
 
 /// The ceiling for a board in memory: it only stores points, which every board has to do.

@@ -2,6 +2,7 @@
 //! each was equal to a recount of all points.
 
 use bench::{Invariant, format::grouped};
+use binkit::with_id;
 use leaderboard::Score;
 
 #[derive(Clone, Debug, Default)]
@@ -46,12 +47,16 @@ impl Observations {
         let failure = self.first_failure.as_ref().map(|reason| format!("; {reason}"));
 
         Invariant {
-            name: "each board that was shown equals a recount at that moment".to_owned(),
+            name: with_id(
+                "boards_match",
+                "each board that was shown equals a recount at that moment",
+            )
+            .to_owned(),
             held: failure.is_none() && self.shown > 0,
             detail: format!(
-                "{} were shown{}",
+                "{} boards shown{}",
                 grouped(self.shown),
-                failure.unwrap_or_default()
+                failure.as_deref().unwrap_or(", each equal to a full recount")
             ),
         }
     }

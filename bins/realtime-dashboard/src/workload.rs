@@ -169,7 +169,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         let measured = applied.saturating_sub(warmup);
 
         let completion = Completion::new("updates", measured).with_failed(acknowledged - applied);
-        Some(completion.with_latency(transit.to_board.latency()))
+        Some(completion.with_latency_of(&transit.to_board))
     }
 
     fn durability(&self) -> Option<Durability> {

@@ -85,7 +85,7 @@ fn the_rate_counts_batches_and_reads() {
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY
-        .start("--participants 10k --serve 127.0.0.1:0")
+        .start("--participants 10k --serve 127.0.0.1:0 --details")
         .under_way()
         .interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
@@ -144,8 +144,9 @@ fn acknowledged_points_survive_kills_and_count_once() {
     let mut server = serve(None, is_ready).unwrap();
     let mut random = SplitMix64(35);
     let address = server.addr();
-    let flags =
-        format!("bench --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h");
+    let flags = format!(
+        "bench --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h --details"
+    );
     let running = BINARY.start(&flags).under_way();
 
     for _ in 0..kills {

@@ -6,6 +6,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bench::Invariant;
+use binkit::{part_of, with_label};
 use clock::{Clock, Time, WallClock};
 use parking_lot::Mutex;
 use saga::{Result, SagaId, SagaLog};
@@ -34,15 +35,19 @@ impl Audit {
 
     /// Looks up each saga of the sample.
     pub(crate) async fn check(&self, log: &impl SagaLog) -> Invariant {
-        const NAME: &str = "the log has the sagas that have just ended";
+        let name = with_label(
+            "ended_sagas_stored",
+            "the log has the sagas that have just ended",
+            "the log has the sagas that just finished",
+        );
 
         match self.count_missing(log).await {
             Ok((missing, of)) => Invariant::new(
-                NAME,
+                name,
                 missing == 0,
-                format!("{missing} of a sample of {of} are missing"),
+                format!("{} sampled sagas are missing", part_of(missing as u64, of as u64)),
             ),
-            Err(error) => Invariant::new(NAME, false, error.to_string()),
+            Err(error) => Invariant::new(name, false, error.to_string()),
         }
     }
 

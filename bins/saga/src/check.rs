@@ -4,6 +4,7 @@
 //! or as *parked* (a step or a compensation keeps failing, and an operator must decide).
 
 use bench::Invariant;
+use binkit::{count_or_no, with_id, with_label};
 use saga::{ListFilter, Result, SagaLog};
 
 use crate::{
@@ -41,19 +42,27 @@ pub(crate) fn invariants<L>(
     let FinalState { totals, unfinished } = final_state;
 
     let initial_money = (state.shop.customers * INITIAL_BALANCE).cast_signed();
+    let balance = match totals.balances + totals.revenue - initial_money {
+        0 => "no money was lost or created".to_owned(),
+        difference => format!("the total is off by {}", money(difference)),
+    };
+
     let mut invariants = vec![
         Invariant::new(
-            "money adds up to the cent",
+            with_id("money_adds_up", "money adds up to the cent"),
             totals.balances + totals.revenue == initial_money,
             format!(
-                "{} with customers, {} with the shop, of {}",
+                "{balance} (customers have {} and the shop {}, of {} at the start)",
                 money(totals.balances),
                 money(totals.revenue),
                 money(initial_money)
             ),
         ),
         Invariant::new(
-            "what was paid is what was taken from the stock",
+            with_id(
+                "payments_match_stock",
+                "what was paid is what was taken from the stock",
+            ),
             totals.revenue == totals.sold_value && !totals.is_overdrawn,
             format!(
                 "{} for {} pieces that cost {}",
@@ -63,9 +72,9 @@ pub(crate) fn invariants<L>(
             ),
         ),
         Invariant::new(
-            "every saga is completed, undone or parked",
+            with_id("all_finished", "every saga is completed, undone or parked"),
             *unfinished == 0,
-            format!("{unfinished} are unfinished"),
+            format!("{} sagas are unfinished", count_or_no(*unfinished as u64)),
         ),
     ];
 
@@ -79,7 +88,11 @@ pub(crate) fn invariants<L>(
 
         // A saga is parked here because its refund fails, so its piece is never released.
         invariants.push(Invariant::new(
-            "each completed saga has one piece, and no undone one has any",
+            with_label(
+                "stock_matches_outcomes",
+                "each completed saga has one piece, and no undone one has any",
+                "each completed saga sold one item, and no compensated one did",
+            ),
             sold == (completed + parked).cast_signed(),
             format!("{sold} pieces for {completed} completed and {parked} parked sagas"),
         ));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::Backend;
+use binkit::{Backend, TextArgs};
 use clap::Parser;
 
 mod args;
@@ -71,6 +71,8 @@ pub struct Args {
     faults: FaultArgs,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// Runs the load test, or the command of an operator, that the flags describe.

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use bench::{Durability, ExitStatus, Fact, Report, Survives, Usage, format::grouped};
-use binkit::{Backend, Runtime, servers};
+use bench::{
+    Durability, ExitStatus, ExtendedReport, Fact, Highlight, Report, Survives, Usage,
+    format::{grouped, percent},
+};
+use binkit::{Backend, Runtime, servers, with_id, with_label};
 use parking_lot::Mutex;
 use saga::{History, Recovered, SagaLog};
 
@@ -28,7 +31,11 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     let config = args.run.config(None);
     let ceiling = binkit::alone(
         &config,
-        "the four writes of a saga, without a saga",
+        with_label(
+            "log",
+            "the four writes of a saga, without a saga",
+            "the four log writes of a saga alone",
+        ),
         Writes { log: ceiling_log },
     )?;
 
@@ -65,7 +72,7 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         add_recovery_facts(report, &state, left_over, operator_flags);
     };
 
-    let (report, run, status) = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
+    let measured = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
 
     let output = &args.run.output;
     let section = if output.report.is_some() {
@@ -76,11 +83,44 @@ pub(crate) fn measure<L: SagaLog + Clone>(
 
     // The report is written even if the timeline cannot be read.
     let add_section = |page: String| with_section(&page, section.as_deref().unwrap_or_default());
-    output
-        .write_with_page(&report, &run, add_section)
-        .map_err(anyhow::Error::from_boxed)?;
+    let status = args
+        .text
+        .write_with_page(output, measured, highlights, add_section)?;
 
     section.map(|_| status)
+}
+
+/// The results that lead the report.
+fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+    let sagas = report.completed().count;
+    let compensated = (report.measure("compensated").unwrap_or_default() * sagas as f64).round() as u64;
+    let parked = report.measure("parked").unwrap_or_default() as u64;
+
+    let outcome = |name, count: u64, remark: &str| {
+        let share = percent(count as f64 / sagas.max(1) as f64);
+        Highlight::new(name, share, format!("{} {remark}", grouped(count)))
+    };
+    let mut highlights = vec![
+        outcome(
+            "completed",
+            sagas.saturating_sub(compensated + parked),
+            "orders ran all their steps",
+        ),
+        outcome("compensated", compensated, "orders failed and were undone"),
+    ];
+
+    if parked > 0 {
+        let command = report
+            .fact("parked_command")
+            .map(|fact| format!(": {}", fact.value));
+        let warning = format!(
+            "{} parked sagas wait for an operator{}",
+            grouped(parked),
+            command.unwrap_or_default()
+        );
+        highlights.push(Highlight::warning(warning));
+    }
+    highlights
 }
 
 /// What an acknowledged write to the log survives.
@@ -108,15 +148,30 @@ fn add_recovery_facts<L: SagaLog + Clone>(
 
     if finished_count(left_over) > 0 {
         report.add_fact(
-            "finished first, for an earlier run",
+            with_label(
+                "finished_from_earlier_run",
+                "finished first, for an earlier run",
+                "sagas of an earlier run finished",
+            ),
             grouped(finished_count(left_over)),
         );
     }
 
     if state.faults.crash_every.is_some() {
-        report.add_fact("coordinators that died", grouped(state.coordinator.crashes()));
         report.add_fact(
-            "sagas that the next one finished",
+            with_label(
+                "coordinator_crashes",
+                "coordinators that died",
+                "coordinator crashes",
+            ),
+            grouped(state.coordinator.crashes()),
+        );
+        report.add_fact(
+            with_label(
+                "sagas_recovered",
+                "sagas that the next one finished",
+                "sagas finished after a crash",
+            ),
             grouped(finished_count(recovered)),
         );
     }
@@ -126,7 +181,7 @@ fn add_recovery_facts<L: SagaLog + Clone>(
         && let Some(operator_flags) = operator_flags
     {
         report.add_fact(
-            "parked sagas wait for an operator",
+            with_id("parked_command", "parked sagas wait for an operator"),
             format!("saga list {operator_flags} --parked"),
         );
     }

@@ -9,6 +9,7 @@ use bench::{
     BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
     Workload,
 };
+use binkit::with_label;
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use saga::{Cause, Result, SagaId, SagaLog, SagaOutcome};
@@ -145,7 +146,12 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
         let mut invariants = match binkit::wait(check::finish_run(state)) {
             Ok(final_state) => check::invariants(state, &final_state, run.interrupted),
             Err(error) => vec![Invariant {
-                name: "what is unfinished can be finished".to_owned(),
+                name: with_label(
+                    "recovery_complete",
+                    "what is unfinished can be finished",
+                    "unfinished sagas can be recovered",
+                )
+                .to_owned(),
                 held: false,
                 detail: error.to_string(),
             }],

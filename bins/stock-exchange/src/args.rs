@@ -14,7 +14,7 @@ use bench::{
     Durability, ExitStatus, Report, RunArgs, Survives,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, count_in};
+use binkit::{Backend, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 use exchange::Setup;
 
@@ -74,6 +74,8 @@ pub struct Args {
     /// How to run.
     #[command(flatten)]
     pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
 }
 
 /// The commands besides the load run that the flags describe.

@@ -5,7 +5,7 @@
 //! measured in the same way, with an order of every trader in each message, and its ceiling counts orders.
 
 use bench::{Ceiling, Rng, resp};
-use binkit::CEILING_TIME;
+use binkit::{CEILING_TIME, with_id};
 use clock::{Clock, PreciseClock};
 use exchange::{Action, Command, Exchange, Kind, Order, Setup, Side};
 
@@ -33,7 +33,7 @@ pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
     }
 
     Ok(Ceiling {
-        name: "the engine alone, in one thread".to_owned(),
+        name: with_id("engine", "the engine alone, in one thread").to_owned(),
         ops_per_s: orders as f64 / clock.now().since(start).as_secs_f64(),
     })
 }
@@ -119,7 +119,10 @@ fn orders_per_message(traders: u32) -> usize {
 /// Converts a ceiling in messages to one in orders.
 fn in_orders(messages: &Ceiling, orders_per_message: usize) -> Ceiling {
     Ceiling {
-        name: format!("{}, of {orders_per_message} orders", messages.name),
+        name: with_id(
+            "server",
+            format!("{}, of {orders_per_message} orders", messages.name),
+        ),
         ops_per_s: messages.ops_per_s * orders_per_message as f64,
     }
 }

@@ -16,8 +16,8 @@ use std::{
 };
 
 use backends::Redis;
-use bench::{Ceiling, ExitStatus, Fact, Report, Usage, format::grouped};
-use binkit::{Backend, Runtime, servers};
+use bench::{Ceiling, ExitStatus, Fact, Highlight, Report, Usage, format::grouped};
+use binkit::{Backend, Runtime, servers, with_id, with_label};
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -174,13 +174,19 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         report.facts.extend(backend_facts());
     };
 
-    binkit::drive(
-        "stock-exchange",
-        &run,
-        &config,
-        TradeWorkload(Arc::clone(&state)),
-        complete_report,
-    )
+    let workload = TradeWorkload(Arc::clone(&state));
+    let measured = binkit::measure("stock-exchange", &run, &config, workload, complete_report)?;
+    args.text.write(&run.output, measured, |_| {
+        let market = format!(
+            "between {} traders, in {symbols} symbols",
+            grouped(args.traders.into())
+        );
+        vec![Highlight::new(
+            "trades",
+            grouped(state.counts.lock().trades),
+            market,
+        )]
+    })
 }
 
 /// Starts the two subscribers of the prices: the fast one, and then the slow one.
@@ -219,23 +225,26 @@ fn serve_page(
 fn add_facts(state: &RunState, report: &mut Report) {
     let counts = *state.counts.lock();
     report.add_fact(
-        "orders in a round trip",
+        with_id("orders_per_round_trip", "orders in a round trip"),
         format!("{:.1}", state.orders_per_round_trip()),
     );
-    report.add_fact("trades", grouped(counts.trades));
+    report.add_fact(with_id("trades", "trades"), grouped(counts.trades));
     report.add_fact(
-        "repeated orders",
+        with_id("duplicates", "repeated orders"),
         format!("{}, each executed once", grouped(counts.repeated)),
     );
 
     if counts.starts > 1 {
-        report.add_fact("lives of the engine", counts.starts);
+        report.add_fact(
+            with_label("engine_starts", "lives of the engine", "starts of the engine"),
+            counts.starts,
+        );
     }
 
     for (pace, counts) in state.read_counts.lock().iter() {
         let name = match pace {
-            Pace::Fast => "prices read by a fast subscriber",
-            Pace::Slow => "prices read by a slow subscriber",
+            Pace::Fast => with_id("fast_subscriber", "prices read by a fast subscriber"),
+            Pace::Slow => with_id("slow_subscriber", "prices read by a slow subscriber"),
         };
         let value = format!(
             "{}; {} were replaced by newer ones",

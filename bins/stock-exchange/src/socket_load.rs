@@ -15,7 +15,7 @@ use bench::{
     BoxError, Class, ClassKind, ExitStatus, Invariant, Outcome, Rng, RunArgs, RunFacts, Usage, Workload,
     format::grouped,
 };
-use binkit::Runtime;
+use binkit::{Runtime, TextArgs, with_id};
 use parking_lot::Mutex;
 use service::Role;
 use url::Url;
@@ -36,6 +36,8 @@ pub(crate) struct Args {
     /// How to run.
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 /// The number of traders without `--tokens`.
@@ -73,13 +75,14 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         report.add_flag("traders", traders.len());
     };
 
-    binkit::drive(
+    let measured = binkit::measure(
         "stock-exchange-service",
         &run,
         &run.config(None),
         workload,
         complete_report,
-    )
+    )?;
+    args.text.write(&run.output, measured, |_| Vec::new())
 }
 
 /// Requests the symbols of the service, and opens a connection for each trader.
@@ -354,16 +357,16 @@ impl Workload for OrderWorkload {
 
         vec![
             Invariant::new(
-                "each order was carried out once",
+                with_id("executed_once", "each order was carried out once"),
                 none_lost && none_doubled,
                 format!(
-                    "{} answered, {} carried out",
+                    "{} orders answered, {} executed",
                     grouped(answered),
                     grouped(executed)
                 ),
             ),
             Invariant::new(
-                "a repeated order counts once",
+                with_id("duplicates_ignored", "a repeated order counts once"),
                 repeated.as_ref().is_ok_and(|unchanged| *unchanged == traders),
                 repeated.map_or_else(
                     |error| error.to_string(),

@@ -16,6 +16,7 @@ use bench::{
     BoxError, Class, ClassKind, Durability, Invariant, Measurement, MeasurementUnit, Outcome, Rng, RunFacts,
     Workload, format::grouped,
 };
+use binkit::{count_or_no, with_id, with_label};
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
 };
@@ -164,23 +165,32 @@ impl RunState {
         let audit = exchange.audit();
         Ok(vec![
             Invariant::new(
-                "each order was executed once and has one answer",
+                with_label(
+                    "executed_once",
+                    "each order was executed once and has one answer",
+                    "each order was executed once and has one response",
+                ),
                 mismatched == 0 && (answered..=answered + in_flight).contains(&executed),
                 format!(
-                    "{} answered, {} executed, {mismatched} mixed up",
+                    "{} orders answered, {} executed; {} responses were mixed up",
                     grouped(answered),
-                    grouped(executed)
+                    grouped(executed),
+                    count_or_no(mismatched)
                 ),
             ),
             Invariant::new(
-                "the sums of cash and shares are unchanged",
+                with_id("sums_unchanged", "the sums of cash and shares are unchanged"),
                 audit.is_ok(),
                 audit
                     .err()
                     .unwrap_or_else(|| "to the last tick and share".to_owned()),
             ),
             Invariant::new(
-                "the journal gives the same bytes again",
+                with_label(
+                    "replay_matches",
+                    "the journal gives the same bytes again",
+                    "a replay of the journal gives the same events",
+                ),
                 replayed_events.value() == journal.events.value() && replayed.state() == exchange.state(),
                 format!(
                     "{} bytes, {} trades",
@@ -189,9 +199,12 @@ impl RunState {
                 ),
             ),
             Invariant::new(
-                "every price subscriber has the last prices, however slow it is",
+                with_id(
+                    "prices_up_to_date",
+                    "every price subscriber has the last prices, however slow it is",
+                ),
                 up_to_date == subscriber_count,
-                format!("{up_to_date} of {subscriber_count}"),
+                format!("{up_to_date} of {subscriber_count} subscribers are up to date"),
             ),
         ])
     }
@@ -340,7 +353,11 @@ impl Workload for TradeWorkload {
     fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
         let ended = binkit::wait(self.0.finish_and_check(run.interrupted));
         ended.unwrap_or_else(|error| {
-            let name = "the exchange came to its end";
+            let name = with_label(
+                "exchange_finished",
+                "the exchange came to its end",
+                "the exchange shut down cleanly",
+            );
             vec![Invariant::new(name, false, format!("{error:#}"))]
         })
     }

@@ -127,7 +127,7 @@ fn a_journal_has_one_process() {
 #[test]
 fn an_interrupted_run_gives_the_partial_report() {
     let ended = BINARY
-        .start("--traders 20 --serve 127.0.0.1:0")
+        .start("--traders 20 --serve 127.0.0.1:0 --details")
         .under_way()
         .interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");

@@ -36,7 +36,7 @@ fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
 fn killed(program: &str) -> Result<(), Failed> {
     let mut server = RedisServer::builder(program).start()?;
     let flags = format!(
-        "--backend redis --url {} --traders 100 --duration 3s --fail-on error_rate<=1",
+        "--backend redis --url {} --traders 100 --duration 3s --fail-on error_rate<=1 --details",
         server.url()
     );
     let running = BINARY.start(&flags).under_way();

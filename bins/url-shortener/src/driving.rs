@@ -11,11 +11,11 @@ use std::{
 use anyhow::Context;
 use backends::Scheme;
 use bench::{
-    Ceiling, ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{bytes, nanos, parse_count, quantity},
+    Ceiling, ExitStatus, Highlight, KeyDistribution, Report, RunArgs,
+    format::{bytes, grouped, nanos, parse_count, quantity},
     resident_bytes,
 };
-use binkit::{Runtime, alone, servers};
+use binkit::{Runtime, TextArgs, alone, servers, with_id, with_label};
 use clap::ValueEnum;
 use clock::{Clock, PreciseClock};
 use url_shortener::{Key, Memory, Numbering, Shortener};
@@ -70,6 +70,8 @@ pub(crate) struct Args {
     clicks: bool,
     #[command(flatten)]
     run: RunArgs,
+    #[command(flatten)]
+    text: TextArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -92,6 +94,10 @@ const LEDGER_BYTES_PER_LINK: u64 = 8;
 const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// How long searches take, unless `--requests` or `--duration` is given.
 const DEFAULT_SEARCH_DURATION: Duration = Duration::from_secs(10);
+
+/// With `--work all`, two reports share one screen. The first one gets too few rows for a histogram.
+const ROWS_OF_CREATE: usize = 8;
+const SCREEN_ROWS: usize = 24;
 
 impl Args {
     /// Returns an error for flags that do not fit together.
@@ -306,14 +312,18 @@ fn create(
     // The ceiling is a plain table, measured alone. It finds a link by its URL, but not a URL by its code.
     let ceiling = alone(
         &config,
-        "a table of URLs behind locks, without the way back",
+        with_label(
+            "bare_table",
+            "a table of URLs behind locks, without the way back",
+            "a bare table of URLs behind locks",
+        ),
         Table::new(),
     )?;
 
     let workload = create_workload(args, store, ledger);
     let memory_before = Arc::clone(&workload.memory_before);
 
-    binkit::drive("url-shortener", &args.run, &config, workload, |report| {
+    let measured = binkit::measure("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "create");
         report.add_flag("store", store.name());
         report.add_flag("owners", args.owners);
@@ -328,7 +338,20 @@ fn create(
         {
             add_memory_fact(report, memory_after.saturating_sub(memory_before), ledger);
         }
-    })
+    })?;
+
+    let rows = if args.work == Phases::All {
+        ROWS_OF_CREATE
+    } else {
+        SCREEN_ROWS
+    };
+    args.text
+        .within(rows)
+        .write(&args.run.output, measured, |report| {
+            let memory = report.fact("link_memory").map(|fact| format!(", {}", fact.value));
+            let note = format!("short URLs{}", memory.unwrap_or_default());
+            vec![Highlight::new("created", grouped(report.completed().count), note)]
+        })
 }
 
 /// Reports the memory of a link. `growth` is how many bytes the process has grown while it created the links.
@@ -338,7 +361,10 @@ fn add_memory_fact(report: &mut Report, growth: u64, ledger: &Ledger) {
     let per_link = (growth / links).saturating_sub(LEDGER_BYTES_PER_LINK);
 
     let value = format!("{per_link} bytes each, {} in all", bytes(per_link * links));
-    report.add_fact(&format!("memory of links to {URL_LEN} bytes"), value);
+    report.add_fact(
+        with_id("link_memory", &format!("memory of links to {URL_LEN} bytes")),
+        value,
+    );
 }
 
 /// Measures how fast the links in `ledger` are followed.
@@ -353,7 +379,14 @@ fn resolve(
     let links = ledger.end();
     let keys = binkit::keys(links as u64, args.distribution)?;
     // The ceiling counts single links, and is converted to operations of `batch` links.
-    let ceiling = binkit::in_batches(alone(&config, "an array of URLs", Array::new(links))?, batch);
+    let ceiling = binkit::in_batches(
+        alone(
+            &config,
+            with_id("bare_array", "an array of URLs"),
+            Array::new(links),
+        )?,
+        batch,
+    );
 
     // A separate shortener in memory only counts the clicks; links are followed in `store`.
     let clicks = args
@@ -370,7 +403,7 @@ fn resolve(
         clicks,
     };
 
-    binkit::drive("url-shortener", &args.run, &config, workload, |report| {
+    let measured = binkit::measure("url-shortener", &args.run, &config, workload, |report| {
         report.add_flag("work", "resolve");
         report.add_flag("store", store_name);
         report.add_flag("links", links);
@@ -390,7 +423,23 @@ fn resolve(
         if let Some(server) = server {
             server.add_to(report, batch);
         }
-    })
+    })?;
+
+    let mut rows = SCREEN_ROWS;
+    if args.work == Phases::All {
+        args.run.output.print("\n")?;
+        rows -= ROWS_OF_CREATE;
+    }
+    args.text
+        .within(rows)
+        .write(&args.run.output, measured, |report| {
+            let note = format!("visits to {} short URLs", grouped(links as u64));
+            vec![Highlight::new(
+                "redirected",
+                grouped(report.completed().count),
+                note,
+            )]
+        })
 }
 
 /// Reports how many links were followed a second, in a run whose operations follow `batch` links each.
@@ -399,13 +448,19 @@ fn add_rates_of_links(report: &mut Report, batch: usize, concurrency: usize) {
 
     let links = (report.summary.operations * batch as u64) as f64;
     let elapsed_s = report.summary.elapsed_s.max(f64::MIN_POSITIVE);
-    report.add_fact("links followed", format_rate(links / elapsed_s));
+    report.add_fact(
+        with_id("links_per_s", "links followed"),
+        format_rate(links / elapsed_s),
+    );
 
     // The throughput if creating inputs and checking results took no time.
     if let Some(service_time) = &report.service {
         let parallel_workers = concurrency.min(report.machine.cpus) as f64;
         let per_s = parallel_workers * batch as f64 * 1e9 / service_time.mean_ns.max(1.0);
-        report.add_fact("links followed, by service time", format_rate(per_s));
+        report.add_fact(
+            with_id("links_per_service_s", "links followed, by service time"),
+            format_rate(per_s),
+        );
     }
 }
 
@@ -443,14 +498,26 @@ fn search(
         anyhow::Ok(clock.now().since(start))
     })?;
 
-    binkit::drive("url-shortener", &run, &run.config(None), workload, |report| {
+    let measured = binkit::measure("url-shortener", &run, &run.config(None), workload, |report| {
         report.add_flag("work", "search");
         report.add_flag("store", store_name);
         report.add_flag("links", links);
         report.add_switch("no-cache", args.no_cache);
-        report.add_fact("first search", nanos(first_search_time.as_nanos() as f64));
+        report.add_fact(
+            with_id("first_search", "first search"),
+            nanos(first_search_time.as_nanos() as f64),
+        );
         if let Some(server) = server {
             server.add_to(report, 1);
         }
+    })?;
+
+    args.text.write(&run.output, measured, |report| {
+        let note = format!("searches among {} short URLs", grouped(links));
+        vec![Highlight::new(
+            "answered",
+            grouped(report.completed().count),
+            note,
+        )]
     })
 }

@@ -10,6 +10,7 @@ use std::sync::{
 };
 
 use bench::Invariant;
+use binkit::{count_or_no, part_of, with_id};
 use url_shortener::Code;
 
 /// The length of a URL in bytes.
@@ -138,14 +139,14 @@ impl Ledger {
 
         vec![
             Invariant {
-                name: "no code was given out twice".to_owned(),
+                name: with_id("codes_unique", "no code was given out twice").to_owned(),
                 held: duplicates == 0,
-                detail: format!("{count} codes, {duplicates} collisions"),
+                detail: format!("{} codes are unique", part_of(codes.len() as u64, count as u64)),
             },
             Invariant::new(
-                "every code has seven letters and digits",
+                with_id("codes_well_formed", "every code has seven letters and digits"),
                 malformed == 0,
-                format!("{malformed} have not"),
+                format!("{} codes are malformed", count_or_no(malformed)),
             ),
         ]
     }

@@ -3,6 +3,7 @@
 use std::slice;
 
 use bench::{Invariant, format::grouped};
+use binkit::{part_of, with_id};
 use clock::Time;
 
 use crate::{
@@ -35,7 +36,7 @@ struct Tally {
 impl Links {
     /// Looks up each link. `wrong_visits` is the number of redirects that went wrong during the run.
     pub(crate) fn check(&self, wrong_visits: u64, was_interrupted: bool) -> Invariant {
-        const NAME: &str = "every code leads to its URL";
+        let name = with_id("codes_resolve", "every code leads to its URL");
 
         let step = if was_interrupted {
             (self.ledger.end() / SAMPLE_AFTER_INTERRUPTION).max(1)
@@ -45,15 +46,18 @@ impl Links {
 
         let Tally { checked, wrong } = match binkit::wait(self.look_up_all(step)) {
             Ok(tally) => tally,
-            Err(error) => return Invariant::new(NAME, false, format!("the links cannot be read: {error}")),
+            Err(error) => return Invariant::new(name, false, format!("the links cannot be read: {error}")),
         };
 
         let visits = match wrong_visits {
             0 => String::new(),
             count => format!("; {} visits went wrong", grouped(count)),
         };
-        let detail = format!("{} of {} do not{visits}", grouped(wrong), grouped(checked));
-        Invariant::new(NAME, wrong == 0 && wrong_visits == 0, detail)
+        let detail = format!(
+            "{} codes led to their URL{visits}",
+            part_of(checked - wrong, checked)
+        );
+        Invariant::new(name, wrong == 0 && wrong_visits == 0, detail)
     }
 
     /// Looks up one link in `step`.

@@ -12,6 +12,7 @@ use bench::{
     BoxError, Class, ClassKind, Durability, Invariant, Keys, Outcome, Rng, RunFacts, Workload,
     format::grouped,
 };
+use binkit::with_id;
 use url_shortener::{ClickTotals, Code, Shortener};
 
 use crate::{
@@ -159,7 +160,11 @@ impl ResolveWorkload {
         let all_were_offered = run.interrupted || totals.offered == run.operations * self.batch as u64;
 
         Some(Invariant {
-            name: "every click was counted, or reported as dropped".to_owned(),
+            name: with_id(
+                "clicks_counted",
+                "every click was counted, or reported as dropped",
+            )
+            .to_owned(),
             held: totals_add_up && all_were_offered,
             detail: format!(
                 "{} offered, {} counted, {} dropped",

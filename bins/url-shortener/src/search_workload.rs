@@ -7,6 +7,7 @@ use std::sync::{
 };
 
 use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, RunFacts, Workload};
+use binkit::{count_or_no, with_id};
 use tokio::task::JoinSet;
 use url_shortener::{Code, Created};
 
@@ -163,9 +164,9 @@ impl Workload for SearchWorkload {
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
         let missed = self.missed.load(Relaxed);
         vec![Invariant::new(
-            "every search finds its link",
+            with_id("searches_find", "every search finds its link"),
             missed == 0,
-            format!("{missed} do not"),
+            format!("{} searches missed their link", count_or_no(missed)),
         )]
     }
 

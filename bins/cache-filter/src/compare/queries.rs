@@ -53,19 +53,15 @@ pub(super) fn judge(
         },
     )?;
 
+    let problem = (status != ExitStatus::Ok).then(|| format!("{kind}: {}", report.verdict.text));
     if hgrm.is_some() {
         let output = Output {
             hgrm,
             ..Output::default()
         };
-        output
-            .write_extended(&report, &run)
-            .map_err(anyhow::Error::from_boxed)?;
+        args.text.write(&output, (report, run, status), |_| Vec::new())?;
     }
-    Ok((
-        status,
-        (status != ExitStatus::Ok).then(|| format!("{kind}: {}", report.verdict.text)),
-    ))
+    Ok((status, problem))
 }
 
 impl Workload for Queries {

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use binkit::{count_or_no, with_id, with_label};
 use parking_lot::Mutex;
 
 use super::{
@@ -122,14 +123,18 @@ impl Workload for Outages {
 
         vec![
             Invariant::new(
-                "no more probes ran at a time than allowed",
+                with_id("probes_within_limit", "no more probes ran at a time than allowed"),
                 probes <= 1,
-                format!("{probes} of 1"),
+                format!("the fleet ran {probes} of 1 allowed probes at a time"),
             ),
             Invariant::new(
-                "no process was stopped by too few",
+                with_label(
+                    "none_stopped_by_too_few",
+                    "no process was stopped by too few",
+                    "no circuit opened before enough processes agreed",
+                ),
                 stopped == 0,
-                format!("{stopped} were"),
+                format!("{} processes stopped early", count_or_no(stopped as u64)),
             ),
         ]
     }

@@ -242,7 +242,10 @@ fn a_run_shows_the_ceiling_of_its_server(url: &str) {
 }
 
 fn an_interrupted_run_gives_the_partial_report() {
-    let ended = BINARY.start("bench --duration 1h").under_way().interrupt();
+    let ended = BINARY
+        .start("bench --duration 1h --details")
+        .under_way()
+        .interrupt();
     assert_eq!(ended.code, Some(130), "{ended:?}");
 
     assert!(

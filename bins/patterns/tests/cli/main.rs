@@ -16,6 +16,7 @@ use streams::{Backend, Consumer, Delivery, Error, Options, Record, Stream};
 use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
+mod reports;
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("commands", commands.into());
     trials.add("compare", compare::trials());
+    trials.add("reports", reports::trials());
     trials.main()
 }
 

@@ -13,7 +13,7 @@ use clock::{Clock, PreciseClock};
 use pubsub::KafkaBus;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
-use crate::{ceiling::measuring_time, servers};
+use crate::{ceiling::measuring_time, servers, with_id};
 
 /// A long timeout, since brokers may share the machine with compilers and with each other.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -122,7 +122,7 @@ impl Brokers {
         // A round is one operation of each worker.
         let operations = rounds as f64 * traffic.workers as f64;
         Ok(Ceiling {
-            name: format!("bare rdkafka producer, {in_flight} in flight"),
+            name: with_id("server", format!("bare rdkafka producer, {in_flight} in flight")),
             ops_per_s: operations / seconds,
         })
     }

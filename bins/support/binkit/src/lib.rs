@@ -7,7 +7,9 @@
 //! | [`bare_requests`] | measures the ceiling of a Redis, PostgreSQL or CQL server |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
-//! | [`drive`], [`measure`], [`keys`] | call the load runner, with the errors of a binary |
+//! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
+//! | [`TextArgs`] | prints the report, in its short or its detailed form |
+//! | [`with_id`], [`with_label`] | give an entry of the report its stable id |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | `Leftovers` | removes the keys that a run has left on Redis |
@@ -26,11 +28,12 @@ pub mod defaults;
 mod durability;
 pub mod folder;
 mod given_flags;
+mod ids;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
-pub mod labels;
+
 #[cfg(feature = "redis")]
 mod leftovers;
 mod memory_growth;
@@ -40,14 +43,17 @@ mod redis;
 mod run;
 mod runtime;
 pub mod servers;
+mod text;
 
 pub use backend::Backend;
 pub use bare_requests::bare_requests;
 pub use ceiling::{CEILING_TIME, Part, alone, in_batches};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
+pub use ids::{with_id, with_label};
 #[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
 pub use memory_growth::MemoryGrowth;
-pub use run::{drive, keys, measure};
+pub use run::{Measured, keys, measure};
 pub use runtime::{Runtime, spawn, wait, wait_on};
+pub use text::{TextArgs, count_or_no, part_of};

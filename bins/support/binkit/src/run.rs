@@ -4,29 +4,13 @@ use bench::{
     Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Report, Run, RunArgs, Usage, Workload,
 };
 
-use crate::{labels, servers};
+use crate::{ids, servers};
 
 /// All binaries have the version of the workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Runs `workload` as the benchmark `name`, and prints and writes its report. See [`RunArgs::drive`].
-///
-/// # Errors
-///
-/// Returns an error if the run cannot be started, or if the report cannot be written.
-pub fn drive(
-    name: &str,
-    args: &RunArgs,
-    config: &Config,
-    workload: impl Workload,
-    complete: impl FnOnce(&mut Report),
-) -> anyhow::Result<ExitStatus> {
-    let (report, run, status) = measure(name, args, config, workload, complete)?;
-    args.output
-        .write_extended(&report, &run)
-        .map_err(anyhow::Error::from_boxed)?;
-    Ok(status)
-}
+/// A finished run: its report, its raw results, and the exit status that it calls for.
+pub type Measured = (ExtendedReport, Run, ExitStatus);
 
 /// Runs `workload` as the benchmark `name`, and returns its report, whose entries have their ids.
 /// `complete` is called after the run, to add the flags and facts of the binary to the report.
@@ -40,11 +24,13 @@ pub fn measure(
     config: &Config,
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
-) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)> {
+) -> anyhow::Result<Measured> {
+    let class_labels = workload.class_labels();
     let measured = args.measure_extended(name, VERSION, config, workload, complete);
     let (report, run, status) = measured.map_err(anyhow::Error::from_boxed)?;
 
-    let mut report = report.with_labels(&labels::of(name));
+    let mut report = report.with_labels(&class_labels);
+    ids::apply(&mut report);
     if let Some(memory) = servers::total_memory(&report.facts) {
         report.add_measure(memory);
     }

@@ -12,6 +12,8 @@ use std::{
 use backends::{BoxFuture, Config, Redis};
 use bench::{Ceiling, Fact, Measurement, Usage, resp};
 
+use crate::with_id;
+
 pub use crate::durability::durability;
 
 /// Parses `url`, the value of the command line flag `flag`, which errors name. For PostgreSQL, the `PG*`
@@ -45,10 +47,16 @@ async fn query_memory(config: &Config) -> Vec<Fact> {
             .into_iter()
             .map(|(node, memory)| match memory {
                 Ok(memory) => memory_fact(&node, memory.used, memory.resident),
-                Err(error) => Fact::new(&format!("memory of {node}"), format!("not counted: {error}")),
+                Err(error) => Fact::new(
+                    with_id("node_memory", &format!("memory of {node}")),
+                    format!("not counted: {error}"),
+                ),
             })
             .collect(),
-        Err(error) => vec![Fact::new("memory of the servers", error)],
+        Err(error) => vec![Fact::new(
+            with_id("node_memory_error", "memory of the servers"),
+            error,
+        )],
     }
 }
 
@@ -66,7 +74,7 @@ fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
     let used = used_bytes as f64 / 1e6;
     let resident = resident_bytes as f64 / 1e6;
     Fact::new(
-        &format!("memory of {node}"),
+        with_id("node_memory", &format!("memory of {node}")),
         format!("{used:.1}{USED_UNIT}, {resident:.1} MB resident"),
     )
 }
@@ -109,6 +117,10 @@ pub fn redis_ceiling(config: &Config, workers: usize, batch: usize) -> Option<Ce
 #[must_use]
 pub fn ceiling_or_note(measured: io::Result<Ceiling>) -> Option<Ceiling> {
     measured
+        .map(|ceiling| Ceiling {
+            name: with_id("server", ceiling.name),
+            ..ceiling
+        })
         .inspect_err(|error| {
             bench::print_error(&format!("note: the server's ceiling is not measured: {error}"));
         })

@@ -7,6 +7,7 @@ use bench::{
     Report, Rng, RunFacts, Workload,
     format::{nanos, quantity},
 };
+use binkit::with_id;
 
 /// The baseline takes a tenth of the time of the run, within these bounds.
 const MIN_LENGTH: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ pub fn baseline(
         p99(report)?
     );
 
-    let name = format!("without the {part}");
+    let name = with_id("baseline", format!("without the {part}"));
     report.facts.push(Fact::new(&name, value));
     let name = format!("requests a second {name}");
     Some(Measurement::new(

@@ -21,7 +21,7 @@ pub use self::{
     measured::{MeasuredPhase, ReadMemoryStats, measures},
     reads::EntryReads,
     replay::ReplayCache,
-    run::drive,
+    run::measure,
     source::{TimedSource, settled},
     store::TimedStore,
 };

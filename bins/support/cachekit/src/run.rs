@@ -1,19 +1,19 @@
 //! Calls the load runner for a binary that learns some measures only after the run.
 
-use bench::{Config, ExitStatus, Measurement, Report, RunArgs, Workload};
+use bench::{Config, Measurement, Report, RunArgs, Workload};
 
-/// Does what [`binkit::drive`] does, and adds the measures that `complete` returns to the report.
+/// Does what [`binkit::measure`] does, and adds the measures that `complete` returns to the report.
 ///
 /// # Errors
 ///
-/// Returns an error if the run cannot be started, or if the report cannot be written.
-pub fn drive(
+/// Returns an error if the run cannot be started.
+pub fn measure(
     name: &str,
     args: &RunArgs,
     config: &Config,
     workload: impl Workload,
     complete: impl FnOnce(&mut Report) -> Vec<Measurement>,
-) -> anyhow::Result<ExitStatus> {
+) -> anyhow::Result<binkit::Measured> {
     let mut measures = Vec::new();
     let (mut report, run, status) = binkit::measure(name, args, config, workload, |report| {
         measures = complete(report);
@@ -22,8 +22,5 @@ pub fn drive(
     for measure in measures {
         report.add_measure(measure);
     }
-    args.output
-        .write_extended(&report, &run)
-        .map_err(anyhow::Error::from_boxed)?;
-    Ok(status)
+    Ok((report, run, status))
 }

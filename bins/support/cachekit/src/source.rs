@@ -6,6 +6,7 @@ use std::{
 };
 
 use bench::{BoxError, Fact, Stage};
+use binkit::with_id;
 use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
@@ -56,9 +57,12 @@ impl<S> TimedSource<S> {
     /// The time that the calls took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
         self.loads
-            .fact("database: loads")
+            .fact(with_id("database_load_times", "database: loads"))
             .into_iter()
-            .chain(self.writes.fact("database: writes"))
+            .chain(
+                self.writes
+                    .fact(with_id("database_write_times", "database: writes")),
+            )
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bench::{BoxError, Fact, Rng, Stage};
+use binkit::with_id;
 use cache::{
     Ack, Acks, Capability, Entry, Error, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken,
     Result, Store,
@@ -109,9 +110,15 @@ impl<T> TimedStore<T> {
     /// Lines for the report with the time that each kind of call took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
         let stages = [
-            ("store: reads", &self.reads),
-            ("store: leases and fills", &self.fills),
-            ("store: invalidations", &self.invalidations),
+            (with_id("store_read_times", "store: reads"), &self.reads),
+            (
+                with_id("store_fill_times", "store: leases and fills"),
+                &self.fills,
+            ),
+            (
+                with_id("store_invalidation_times", "store: invalidations"),
+                &self.invalidations,
+            ),
         ];
         stages.into_iter().filter_map(|(name, stage)| stage.fact(name))
     }

@@ -105,7 +105,7 @@ fn links_are_made_and_followed_and_each_is_checked() {
         );
     }
 
-    let both = BINARY.run("bench --duration 100ms --quiet");
+    let both = BINARY.run("bench --duration 100ms --quiet --details");
     assert_eq!(
         (
             both.code,

@@ -23,7 +23,7 @@ use clock::{Clock, PreciseClock};
 use tokio::task::JoinSet;
 
 use super::Db;
-use binkit::{Backend, keyspace, servers};
+use binkit::{Backend, keyspace, servers, with_id};
 
 /// The number of concurrent writes during the initial load.
 pub const IN_FLIGHT: usize = 128;
@@ -152,7 +152,7 @@ impl CqlTable {
         self.measure_selects(&cql, in_flight, WARMUP).await?;
 
         let rate = self.measure_selects(&cql, in_flight, MEASURING_TIME).await?;
-        let name = format!("bare selects, {in_flight} in flight");
+        let name = with_id("database", format!("bare selects, {in_flight} in flight"));
         Ok(Ceiling {
             name,
             // One operation of the benchmark reads `batch` keys.
