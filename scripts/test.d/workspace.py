@@ -33,9 +33,9 @@ def read_packages() -> dict[str, Package]:
     return {package["name"]: parse_package(package) for package in json.loads(cargo.stdout)["packages"] if package["name"] != HACK}
 
 
-def parse_package(package: dict[str, Any]) -> Package:
+def parse_package(package: dict[str, Any], root: Path = ROOT) -> Package:
     return Package(
-        directory=Path(package["manifest_path"]).resolve().parent.relative_to(ROOT),
+        directory=Path(package["manifest_path"]).resolve().parent.relative_to(root),
         has_library=any("lib" in target["kind"] for target in package["targets"]),
         features=package["features"],
         dependencies={dependency["name"] for dependency in package["dependencies"] if dependency["kind"] != "dev"},
