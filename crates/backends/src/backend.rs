@@ -93,6 +93,9 @@ struct InMemory {
     values: HashMap<(TypeId, String), Versioned<Box<dyn Any + Send>>>,
     /// The generation of the newest value. It distinguishes a closed value from its replacement.
     last_generation: u64,
+    /// What a directory has kept in memory so far, so that each kind of data causes one warning.
+    #[cfg(feature = "disk")]
+    warned_about: Vec<String>,
     /// Whether the backend was closed.
     is_closed: bool,
 }
@@ -175,29 +178,58 @@ impl Backend {
         found.ok_or_else(|| self.unsupported(what, kinds))
     }
 
-    /// [Chooses](Self::choose) a storage for data that may be lost with the process, such as rate limits. If
-    /// none can hold it and the backend has a directory, the data stays in memory.
+    /// [Chooses](Self::choose) a storage for data that may be lost with the process, such as rate limits.
+    ///
+    /// If no storage supports the data and the backend has a directory, the data is kept in memory, and a
+    /// warning is logged once. Add `memory:` to the list of storages to confirm that choice.
     ///
     /// # Errors
     ///
     /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold it, and there is no directory.
     /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     pub fn choose_volatile(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
-        static MEMORY: Storage = Storage::Memory;
         self.check_open("open")?;
-        let has_directory = self.storages.iter().any(|storage| storage.name() == "disk");
 
         match self.choose(what, kinds) {
-            Err(_) if has_directory => Ok(&MEMORY),
+            #[cfg(feature = "disk")]
+            Err(_) if self.storages.iter().any(|storage| storage.name() == "disk") => {
+                static MEMORY: Storage = Storage::Memory;
+                self.warn_of_memory(what);
+                Ok(&MEMORY)
+            }
             result => result,
         }
+    }
+
+    #[cfg(feature = "disk")]
+    fn warn_of_memory(&self, what: &str) {
+        let mut in_memory = self.lock_memory();
+        if in_memory.warned_about.iter().any(|warned| warned == what) {
+            return;
+        }
+        in_memory.warned_about.push(what.to_owned());
+        drop(in_memory);
+
+        crate::warning::warn(
+            &"disk",
+            &format!(
+                "a directory cannot hold {what}, so they are kept in memory, where they are not shared between \
+                 processes and are lost on restart; add a server to the list of storages, or `memory:` to accept this"
+            ),
+        );
     }
 
     /// The error of [`choose`](Self::choose).
     #[cold]
     fn unsupported(&self, what: &str, kinds: &[&str]) -> Error {
         let present: Vec<_> = self.storages.iter().map(Storage::name).collect();
-        let suitable: Vec<_> = kinds.iter().map(|kind| example_address(kind)).collect();
+        let suitable: Vec<_> = kinds
+            .iter()
+            .map(|&kind| match kind {
+                "memory" => "memory: (not shared between processes, and lost on restart)",
+                _ => example_address(kind),
+            })
+            .collect();
 
         let text = format!(
             "{} cannot hold {what}: add {}",
@@ -597,6 +629,13 @@ mod tests {
                 .contains("memory cannot hold rows: add scylla://.. or a directory"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn the_advice_to_add_memory_names_its_cost() {
+        let error = Backend::from_iter([]).choose_volatile("limits", &["memory", "redis"]);
+        let text = error.unwrap_err().to_string();
+        assert!(text.contains("memory: (not shared between processes"), "{text}");
     }
 
     #[cfg(not(feature = "kafka"))]

@@ -13,15 +13,16 @@ pub fn set_fallback(print: fn(&str)) {
 }
 
 #[cfg(any(
+    feature = "disk",
     feature = "redis",
     feature = "kafka",
     feature = "scylla",
     feature = "postgres"
 ))]
-pub(crate) fn warn(config: &crate::Config, text: &str) {
+pub(crate) fn warn(subject: &impl std::fmt::Display, text: &str) {
     if tracing::event_enabled!(target: "backends", tracing::Level::WARN) {
-        tracing::warn!(target: "backends", "{config}: {text}");
+        tracing::warn!(target: "backends", "{subject}: {text}");
     } else if let Some(print) = FALLBACK.get() {
-        print(&format!("{config}: {text}"));
+        print(&format!("{subject}: {text}"));
     }
 }

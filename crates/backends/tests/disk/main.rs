@@ -4,10 +4,10 @@ use std::{
     env,
     io::{BufRead, BufReader},
     process::{Command, Stdio},
-    sync::mpsc,
+    sync::{Mutex, mpsc},
 };
 
-use backends::{Disk, ErrorKind, Retry, rusqlite_0_39::rusqlite::Connection};
+use backends::{Backend, Disk, ErrorKind, Retry, Storage, rusqlite_0_39::rusqlite::Connection};
 use testkit::Scratch;
 use tokio::sync::oneshot;
 
@@ -286,4 +286,26 @@ async fn two_handles_on_one_folder_see_each_others_writes() {
         insert(if n % 2 == 0 { &one } else { &two }, n).await.unwrap();
     }
     assert_eq!(numbers(&one).await, numbers(&two).await);
+}
+
+#[tokio::test]
+async fn a_directory_warns_once_about_each_pattern_that_it_keeps_in_memory() {
+    static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    backends::warning::set_fallback(|warning| WARNINGS.lock().unwrap().push(warning.to_owned()));
+
+    let scratch = Scratch::new().unwrap();
+    let disk = Disk::open(scratch.path()).await.unwrap();
+    let confirmed = Backend::from_iter([Storage::Disk(disk.clone()), Storage::Memory]);
+    confirmed.choose_volatile("circuits", &["memory"]).unwrap();
+
+    let backend = Backend::from(disk);
+    for what in ["limits", "messages", "limits"] {
+        let storage = backend.choose_volatile(what, &["memory", "redis"]).unwrap();
+        assert_eq!(storage.name(), "memory");
+    }
+
+    let warnings = WARNINGS.lock().unwrap();
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].contains("limits") && warnings[0].contains("not shared between processes"));
+    assert!(warnings[1].contains("messages"));
 }
