@@ -130,7 +130,7 @@ def main() -> int:
     servers = prepare_jobs(jobs, workspace, Setup())
     scheduler = Scheduler(servers, PROGRAMS_AT_ONCE)
     try:
-        scheduler.run(jobs, None)
+        scheduler.run(jobs, [])
     finally:
         servers.stop_all_but(set())
 
