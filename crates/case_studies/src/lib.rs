@@ -3,7 +3,7 @@
 //! [notification]: crate::notification
 //! [service]: ::service
 //! [url_shortener]: crate::url_shortener
-//! [running]: #
+//! [services]: #
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -1,7 +1,7 @@
 //! [`cached.rs`]: ../src/url_shortener/cached.rs.html
 //! [`http.rs`]: ../src/url_shortener/http.rs.html
 //! [`relay.rs`]: ../src/url_shortener/relay.rs.html
-//! [`docs/running.md`]: #
+//! [`docs/services.md`]: #
 //!
 #![doc = include_str!("../README.md")]
 //!
