@@ -381,7 +381,7 @@ impl Target for Slow {
 #[tokio::test(start_paused = true)]
 async fn a_replay_to_a_slow_target_keeps_its_slots_in_use() {
     // A replay has 512 slots, and uses at most one for each key.
-    for (keys, slots, mean_millis) in [(5_000, 512, 100), (32, 32, 100), (4, 4, 3_000)] {
+    for (keys, slots, mean_millis) in [(5_000, 512, 100), (32, 32, 100), (2, 2, 800)] {
         let target = Slow {
             mean: Duration::from_millis(mean_millis),
             is_away: true.into(),

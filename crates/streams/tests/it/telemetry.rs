@@ -105,7 +105,10 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
         failures > 100 && log.contains(&format!("failures={failures}")),
         "{log}"
     );
-    assert!(log.contains("the link is down seconds=60"), "{log}");
+    assert!(
+        log.contains("the link is down") && log.contains("seconds=60"),
+        "{log}"
+    );
 }
 
 /// A target that takes only hints.

@@ -274,7 +274,7 @@ async fn a_group_with_a_member_on_another_topic_never_starts_at_the_oldest_recor
     prepared.create_group_at_end("billing").await?;
     orders.append_one(Record::new("paid")).await?;
     let member = Consumer::join(&orders, "billing", Options::new()).await?;
-    take_one(&member).await?;
+    let _held = take_one(&member).await?;
 
     // In an empty topic, the oldest record is the end.
     refunds.create_group_at_end("billing").await?;
