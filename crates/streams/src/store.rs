@@ -146,7 +146,8 @@ backends::contract! {
         ///
         /// If it cannot, or soon will not: [`Overloaded`](backends::ErrorKind::Overloaded) names a group
         /// without consumers for which too many records are kept, or says that the backend is full. Also the
-        /// errors of [`Consumer::health`](crate::Consumer::health).
+        /// errors of [`Consumer::health`](crate::Consumer::health), except that failing handlers are ignored, and
+        /// records that no handler takes are reported only after five minutes.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
         /// Closes the stream: later calls return [`Closed`](backends::ErrorKind::Closed), also those of its
