@@ -64,7 +64,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
             ceilings.push(alone(
                 &config,
-                "database alone: loads",
+                with_id("database", "database alone: loads"),
                 ceilings::Loads { table, keys, batch },
             )?);
         }

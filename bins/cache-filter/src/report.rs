@@ -154,7 +154,11 @@ pub(crate) fn highlights(report: &ExtendedReport, filter: Option<State>) -> Vec<
     };
 
     let bits = filter.size_bytes as f64 * 8.0 / filter.len.max(1) as f64;
-    let size = format!("{} for {} keys", bytes(filter.size_bytes), grouped(filter.len));
+    let size = format!(
+        "{} for about {} keys",
+        bytes(filter.size_bytes),
+        grouped(filter.len)
+    );
     let mut highlights = vec![
         Highlight::new(
             "false positives",

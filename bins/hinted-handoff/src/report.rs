@@ -36,14 +36,17 @@ pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Repor
 /// The results that lead the report.
 pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
     let count = |id| grouped(report.measure(id).unwrap_or_default() as u64);
-    let outages = report.fact("outages").map_or("", |fact| &fact.value);
     vec![
         Highlight::new(
             "hints",
             count("hints"),
             "requests stored while their target was down",
         ),
-        Highlight::new("lost", count("lost"), format!("requests; outages: {outages}")),
+        Highlight::new(
+            "lost",
+            count("lost"),
+            "accepted requests never reached their target",
+        ),
     ]
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Only the histogram and the last hint give way when space is short. Failures and warnings are always shown.
 
+use std::collections::BTreeSet;
+
 use super::{histogram, text::status};
 use crate::{
     ClassKind, ExitStatus, ExtendedReport, Run, Screen, Survives,
@@ -179,7 +181,10 @@ fn throughput_note(report: &ExtendedReport, server_per_s: Option<f64>) -> String
 }
 
 fn table(rows: &[Row], screen: &Screen) -> String {
-    let name_width = rows.iter().map(|row| row.name.len()).fold(CELL_WIDTH, usize::max);
+    let name_width = rows
+        .iter()
+        .map(|row| row.name.len() + 1)
+        .fold(CELL_WIDTH, usize::max);
 
     let mut text = String::new();
     for Row { name, value, note } in rows {
@@ -213,8 +218,11 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
     for threshold in report.thresholds.iter().filter(|threshold| !threshold.kept) {
         add(RED, "CROSSED", &threshold.text);
     }
+
+    // Failures that the user has injected or allowed are no reason for alarm.
+    let style = if report.failure().is_some() { RED } else { YELLOW };
     for failure in failures(report) {
-        add(RED, "failed", &failure);
+        add(style, "failed", &failure);
     }
 
     let completed = report.completed();
@@ -251,7 +259,7 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
     text
 }
 
-/// Describes the failed work, and then each class of errors with its first messages.
+/// Describes the failed work, followed by the first error messages.
 fn failures(report: &ExtendedReport) -> Vec<String> {
     let completed = report.completed();
     let mut failures = Vec::from_iter(completed.error.clone());
@@ -270,11 +278,13 @@ fn failures(report: &ExtendedReport) -> Vec<String> {
         ));
     }
 
-    for class in &report.classes {
-        if class.kind == ClassKind::Error && class.count > 0 {
-            let calls = format!("{} calls ended as \"{}\"", grouped(class.count), class.name);
-            failures.push([&[calls], &class.messages[..]].concat().join("\n"));
-        }
+    for class in report
+        .classes
+        .iter()
+        .filter(|class| class.kind == ClassKind::Error)
+    {
+        // Calls often fail with the same message.
+        failures.extend(BTreeSet::from_iter(&class.messages).into_iter().cloned());
     }
 
     failures
