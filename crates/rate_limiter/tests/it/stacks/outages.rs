@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rate_limiter::{Decision, ErrorKind, Limit, Plan, SharedLimiter};
 
-use super::{Server, Stack, stacks};
+use super::{Lease, Server, Stack, stacks};
 use crate::tower::remaining;
 
 /// Longer than a lease, and than the pause between two probes.
@@ -109,7 +109,9 @@ async fn a_denial_after_an_outage_waits_only_for_the_part_that_is_short() {
         let balance = limiter.remaining("ann").await.unwrap();
         assert_eq!(balance.by_part, [0, 400], "{shape:?}");
 
-        stack.clock.advance(Duration::from_secs(2));
+        // A lease behind the fallback has kept one of the refunded tokens until it expired.
+        let seconds = if shape.lease == Some(Lease::Inside) { 3 } else { 2 };
+        stack.clock.advance(Duration::from_secs(seconds));
         assert_eq!(stack.denial(&limiter, None).await, None, "{shape:?}");
     }
 }
