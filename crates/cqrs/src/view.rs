@@ -118,7 +118,7 @@ impl<P: Projection> View<P> {
     /// The interval starts at 50 ms after each event, and doubles up to this limit. So a higher limit saves
     /// requests, and delays the first event after a quiet period. Events that are appended through the same
     /// store handle are never delayed, and neither is a caller of [`read_after`](Self::read_after) or
-    /// [`Follower::wait`].
+    /// [`Follower::wait`]. With 5 s, an idle reader costs Redis fewer than 30 commands a second.
     #[must_use]
     pub fn idle_poll_interval(self, interval: Duration) -> Self {
         self.follower.set_idle_poll_interval(interval);

@@ -62,7 +62,7 @@ impl Inner {
 
             // An idle reader costs nothing.
             if lag == 0 {
-                select(pin!(self.news(&ends)), pin!(self.signals.gauges.notified())).await;
+                select(pin!(self.news(&ends, true)), pin!(self.signals.gauges.notified())).await;
             }
         }
     }

@@ -53,6 +53,8 @@ impl Polling {
 impl Follower {
     pub(crate) fn set_idle_poll_interval(&self, interval: Duration) {
         self.shared.polling.lock().max_interval = interval.clamp(POLL_INTERVAL, CHECK_INTERVAL);
+        // The gauges may be waiting for news at the old interval.
+        self.notify();
     }
 }
 
@@ -66,19 +68,19 @@ impl Inner {
         );
         let other_work = select(self.sink.work_ready(), Box::pin(self.sleep_until_caller_waits()));
 
-        match select(pin!(self.news(&seen)), select(other_work, timers)).await {
+        let news = self.news(&seen, !self.signals.callers.is_awaited());
+        match select(pin!(news), select(other_work, timers)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),
         }
     }
 
-    /// Waits for events after `seen`. The reader is not idle while a caller waits for it.
-    pub(super) async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        let is_awaited = self.signals.callers.is_awaited();
-        let polling = if is_awaited {
-            Polling::new()
-        } else {
+    /// Waits for events after `seen`, and polls less often the longer the reader `may_be_idle`.
+    pub(super) async fn news(&self, seen: &Checkpoint, may_be_idle: bool) -> Result<()> {
+        let polling = if may_be_idle {
             *self.polling.lock()
+        } else {
+            Polling::new()
         };
         POLLING.scope(polling, self.feed.news(seen)).await
     }
