@@ -203,7 +203,13 @@ impl OwnedEvent {
     }
 
     pub(crate) fn stream(&self) -> &str {
-        self.get().stream()
+        as_utf8(self.stream_bytes())
+    }
+
+    /// The name of the stream, without the cost of checking its UTF-8.
+    pub(crate) fn stream_bytes(&self) -> &[u8] {
+        let start = self.chunk.data_start(self.index);
+        &self.chunk.data[start..start + usize::from(self.chunk.record(self.index).stream_len)]
     }
 }
 

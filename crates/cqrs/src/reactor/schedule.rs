@@ -263,23 +263,24 @@ impl Schedule {
         self.change = Change::Result;
         let mut entry = self.lanes.find_entry(event.hash, |lane| lane.is_at(event)).ok()?;
         let lane = entry.get_mut();
-        let next = lane.later.pop();
+        let mut has_next = false;
 
         // A stream that catches up gives its slot back after each event, so that new events do not starve.
-        if let Some(next) = &next {
-            lane.current = next.clone();
+        if let Some(next) = lane.later.pop() {
+            lane.current = next;
             lane.started_at = (may_continue && !lane.is_catching_up()).then_some(now);
             if lane.started_at.is_some() {
-                return Some(next.clone());
+                return Some(lane.current.clone());
             }
+            has_next = true;
         }
 
         let task = lane.task.take();
         self.used_slots -= usize::from(lane.has_slot);
         lane.has_slot = false;
 
-        if let Some(next) = next {
-            self.ready.push_back(next);
+        if has_next {
+            self.ready.push_back(lane.current.clone());
         } else if let Some(next) = entry.remove().0.resume_at {
             self.stored.progress.record_behind(event.stream(), next);
         }
@@ -364,7 +365,7 @@ impl Lane {
     }
 
     fn is_for(&self, event: &OwnedEvent) -> bool {
-        self.current.stream() == event.stream()
+        self.current.stream_bytes() == event.stream_bytes()
     }
 
     fn is_at(&self, event: &OwnedEvent) -> bool {
