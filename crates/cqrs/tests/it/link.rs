@@ -30,6 +30,8 @@ pub(crate) struct Link {
     pub(crate) lacks_standby: Arc<AtomicBool>,
     /// Whether the response to a write takes 100 ms.
     pub(crate) is_slow: Arc<AtomicBool>,
+    /// Whether the response to a read of a log takes 100 ms.
+    pub(crate) has_slow_reads: Arc<AtomicBool>,
     /// Whether it reports that its calls never wait.
     pub(crate) is_immediate: bool,
     /// The number of reads of streams, and of the events that were read from logs.
@@ -85,6 +87,9 @@ impl Feed for Link {
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         let batch = self.store().read_shard(shard, after, limit).await?;
         self.events_read.fetch_add(batch.len(), Ordering::Relaxed);
+        if self.has_slow_reads.load(Ordering::Relaxed) {
+            sleep(SECOND / 10).await;
+        }
         Ok(batch)
     }
 

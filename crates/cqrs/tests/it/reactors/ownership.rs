@@ -9,6 +9,7 @@ use cqrs::{
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::sleep};
 
+use super::slots::append;
 use crate::{
     bank::SOON,
     link::{Link, MINUTE, SECOND},
@@ -59,7 +60,7 @@ struct Calls(Arc<Mutex<Vec<String>>>);
 impl Reaction for Calls {
     async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
         self.0.lock().push(event.key().to_owned());
-        match event.key() {
+        match event.key().trim_end_matches(char::is_numeric) {
             "gone" => return Err(Error::permanent("no such customer")),
             "down" => return Err(Error::transient("connection refused")),
             "long" => sleep(4 * SECOND).await,
@@ -192,4 +193,98 @@ async fn no_further_events_are_read_while_the_progress_cannot_be_stored() {
     link.lacks_standby.store(false, Ordering::Relaxed);
     sleep(MINUTE).await;
     assert_eq!(calls.take().await, ["bob"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_instance_does_not_take_over_from_one_that_still_has_work() {
+    for key in ["long", "down"] {
+        let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
+        let _old = calls.start_claiming(&link, &registers).await;
+        link.deposit(key).await;
+        assert!(!calls.take().await.is_empty());
+
+        // The progress is due to be saved in this time, but the claim can no longer change.
+        let _lease_writes = registers.lease.begin();
+        sleep(2 * SECOND).await;
+        let new = calls.start_claiming(&link, &registers.store).await;
+        assert!(!new.is_owner(), "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_that_stands_by_does_not_release_the_lease_of_the_owner() {
+    let (link, calls) = (Link::default(), Calls::default());
+    let owner = calls.start(&link, &link).await;
+    calls.start(&link, &link).await.close().await.unwrap();
+
+    assert!(owner.is_owner() && !calls.start(&link, &link).await.is_owner());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_is_replaced_during_a_backlog_follows_its_successor() {
+    let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
+    let old = calls.start(&link, &registers).await;
+    let lease_writes = registers.lease.begin();
+    sleep(3 * SECOND).await;
+
+    // These are more events than the old owner has room for, and it may not start any.
+    let last = append(&link, "ann", 6_000, 1).await;
+    assert!(calls.take().await.is_empty());
+    let _new = calls.start(&link, &registers.store).await;
+    sleep(5 * SECOND).await;
+
+    lease_writes.close();
+    old.wait(last, SOON).await.unwrap();
+    assert_eq!(calls.take().await.len(), 6_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_reloads_a_progress_that_someone_else_has_written() {
+    let (link, calls) = (Link::default(), Calls::default());
+    let reactor = calls.start(&link, &link).await;
+    reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
+
+    let stored = link.load("reactor/mails").await.unwrap().unwrap();
+    link.save("reactor/mails", stored.revision, stored.value.to_vec())
+        .await
+        .unwrap();
+    reactor.wait(link.deposit("bob").await, SOON).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_stream_catches_up_on_events_that_have_replaced_lost_ones() {
+    let (link, progress, calls) = (Link::default(), Memory::new(), Calls::default());
+    link.deposit_stamped("long").await;
+    link.deposit_stamped("long").await;
+    let old = calls.start(&link, &progress).await;
+    assert_eq!(calls.take().await, ["long"]);
+    old.close().await.unwrap();
+
+    *link.store.lock() = Memory::new();
+    link.deposit_stamped("long").await;
+    link.deposit_stamped("long").await;
+    let new = calls.start(&link, &progress).await;
+    assert!(calls.take().await.is_empty());
+    assert_eq!(new.health().await.unwrap_err().kind(), ErrorKind::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_starts_to_catch_up_during_a_read_for_another_misses_nothing() {
+    let (link, calls) = (Link::default(), Calls::default());
+    *link.store.lock() = Memory::with_shards(1);
+    for key in ["gone1", "gone1", "gone2", "gone2"] {
+        link.deposit(key).await;
+    }
+    let reactor = calls.start(&link, &link).await;
+    assert_eq!(calls.take().await.len(), 2);
+
+    // The read for the second stream starts after the events of the first.
+    link.has_slow_reads.store(true, Ordering::Relaxed);
+    for (stream, parked) in reactor.parked().into_iter().rev() {
+        assert!(reactor.skip(&stream, parked.position()).await.unwrap());
+        sleep(SECOND / 100).await;
+    }
+
+    sleep(SECOND).await;
+    assert_eq!(calls.take().await, ["gone2", "gone1"]);
 }

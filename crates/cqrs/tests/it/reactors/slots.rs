@@ -85,7 +85,7 @@ impl Service {
 }
 
 /// Starts a stream with `count` events.
-async fn append(link: &Link, key: &str, count: usize, millis: u64) -> Position {
+pub(super) async fn append(link: &Link, key: &str, count: usize, millis: u64) -> Position {
     let mut events = NewEvents::new();
     events
         .add(&vec![Happened::Deposited(millis); count], None)
@@ -151,7 +151,7 @@ async fn the_next_instance_keeps_to_the_concurrency_after_a_deployment() {
 
     // The streams that the first instance leaves unfinished are more than the second has slots.
     let old = service.start(&link, 16).await;
-    sleep(SECOND + MILLISECOND).await;
+    sleep(700 * MILLISECOND).await;
     old.close().await.unwrap();
     assert_eq!((old.waiting().len(), old.status().trouble), (16, None));
 
