@@ -167,7 +167,7 @@ impl Options {
 
     /// Sets the longest time between two polls of an idle consumer; 64 ms on Redis and 50 ms on PostgreSQL by
     /// default. Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands
-    /// a second instead of more than 300. Other backends ignore it.
+    /// a second instead of about 300. Other backends ignore it.
     ///
     /// The interval doubles with each empty poll up to this limit, and drops again with the next record. After a
     /// quiet period, a record may wait this long if another program has appended it on Redis, or another handle on
