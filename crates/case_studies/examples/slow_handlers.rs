@@ -219,14 +219,20 @@ async fn sagas(backend: &Backend, name: &str) -> Result<Figures> {
     let crashed = builder.lease(10 * DEADLINE).build()?;
     submit_backlog(SLOTS, async |job: usize| {
         let engine = crashed.clone();
-        tokio::spawn(async move { engine.execute(job.to_string(), job).await });
-        interrupted.wait_for(|starts| starts.contains_key(&job)).await
+        let saga = tokio::spawn(async move { engine.execute(job.to_string(), job).await });
+        tokio::select! {
+            started = interrupted.wait_for(|starts| starts.contains_key(&job)) => started,
+            result = saga => Err(format!("a saga did not start: {result:?}").into()),
+        }
     })
     .await?;
 
     let service = Service::default();
     let builder = Engine::builder(Saga::new([Step::new("call", finish)]), service.clone(), log);
-    builder.recovery_concurrency(SLOTS).build()?.take_over().await?;
+    let recovered = builder.recovery_concurrency(SLOTS).build()?.take_over().await?;
+    if recovered.completed < (SLOTS * BACKLOG_PER_SLOT) as u64 {
+        return Err(format!("not all sagas were completed: {recovered:?}").into());
+    }
     service.measure_backlog(SLOTS).await
 }
 
