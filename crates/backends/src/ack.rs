@@ -4,8 +4,8 @@ use std::{fmt, str::FromStr};
 
 use crate::{Error, ErrorKind, Result};
 
-/// How many copies of a write are required, in addition to the one in the memory of the server: determines
-/// which writes a failover or a restart may lose.
+/// How many copies of a write must exist, besides the one in the server's memory, before the write is
+/// acknowledged. This determines which writes a failover or a restart can lose.
 ///
 /// ```
 /// use backends::Ack;
@@ -19,21 +19,22 @@ pub enum Ack {
     /// No further copies. A failover, or a restart from disk, may lose the latest writes.
     #[default]
     None,
-    /// In the memory of this many replicas (`WAIT`). A failover to another replica may lose the write.
+    /// Waits until this many replicas have the write in memory (`WAIT`). A failover to another replica may lose
+    /// it.
     Replicas(u32),
-    /// On disks (`WAITAOF`). Needs Redis or Valkey 7.2 or later with append-only files, on servers that were
-    /// checked to wait for their disks before they reply.
+    /// Waits until the write is on disk (`WAITAOF`). This needs Redis or Valkey 7.2 or later with append-only
+    /// files, and servers that are verified to sync to disk before they reply.
     Fsync {
-        /// On the disk of the server itself.
+        /// Whether the write must be on the server's own disk.
         local: bool,
-        /// On the disks of this many replicas.
+        /// How many replicas must have the write on disk.
         replicas: u32,
     },
 }
 
 impl Ack {
-    /// Whether the requirement is met if `replicas` replicas have the write; `fsynced` says whether it is on
-    /// the disk of the server itself.
+    /// Returns `true` if a write that has reached `replicas` replicas meets this level. `fsynced` says whether
+    /// the write is on the server's own disk.
     #[must_use]
     pub const fn is_satisfied(self, replicas: u32, fsynced: bool) -> bool {
         match self {

@@ -1,8 +1,8 @@
 //! [`Backend`]: the storages of a service, opened from one string such as `scylla://db/shop memory:`.
 //!
-//! A [`Storage`] is the memory of the process, a directory, or a connection to a server. A pattern is a crate
-//! that keeps its data in one: sagas, caches, rate limits. Its function `open` calls [`Backend::choose`] to
-//! find the storage.
+//! A [`Storage`] is process memory, a directory, or a connection to a server. A pattern, such as a saga, a
+//! cache or a rate limiter, keeps its data in one storage. The pattern's `open` function picks it with
+//! [`Backend::choose`].
 
 use std::{
     any::{Any, TypeId},
@@ -29,25 +29,26 @@ use address::Address;
 
 const BACKEND: &str = "backends";
 
-/// Where a service keeps its data, as one string in a flag or a configuration file.
+/// The storage where your service keeps its data, opened from one string such as a flag or a config value.
 ///
-/// | text | storage | feature |
+/// | string | storage | feature |
 /// |---|---|---|
 /// | `memory:` | the memory of this process | |
 /// | `./data`, `/var/lib/shop` | a local directory, which is created if it is missing | `disk` |
 /// | `redis://host`, `redis-cluster://host`, .. | Redis or Valkey | `redis` |
 /// | `kafka://host` | Apache Kafka | `kafka` |
 /// | `scylla://host/keyspace` | ScyllaDB or Cassandra | `scylla` |
-/// | `postgres://host/database`, or `host=.. dbname=..` as the whole text | PostgreSQL | `postgres` |
+/// | `postgres://host/database`, or `host=.. dbname=..` as the whole string | PostgreSQL | `postgres` |
 ///
-/// [`Config`](crate::Config) lists all URLs and their options. Patterns open on a `Backend` by a name, such
-/// as `saga::open(&backend, "orders")`. The [`Name`] separates services that share a server.
+/// See [`Config`](crate::Config) for all URLs and their options. You open each pattern on a `Backend` under a
+/// name, for example `saga::open(&backend, "orders")`. The [`Name`] keeps apart the data of services that share
+/// a server.
 ///
-/// Several storages can be named, separated by white space: `scylla://db/shop kafka://broker memory:`. Each
-/// pattern uses the first one that can hold its data.
+/// You can list several storages, separated by whitespace: `scylla://db/shop kafka://broker memory:`. Each
+/// pattern uses the first one that it supports.
 ///
-/// Clones share the connections, and the data in memory, which exists as long as one of them. Two calls of
-/// `open` with the same name get the same data on every storage.
+/// Clones share the connections and the in-memory data, which lives until the last clone is dropped. On every
+/// storage, opening a pattern twice under the same name gives you the same data.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -63,7 +64,7 @@ pub struct Backend {
     in_memory: Arc<Mutex<InMemory>>,
 }
 
-/// A storage of a [`Backend`].
+/// One of the places where a [`Backend`] keeps data: memory, a directory or a server.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[allow(clippy::large_enum_variant, reason = "a backend has few, behind one `Arc`")]
@@ -106,25 +107,25 @@ struct Versioned<T> {
 }
 
 impl Backend {
-    /// Connects to each storage in `text`, within the timeouts of its URL.
+    /// Connects to each storage that `text` lists, using the timeouts in its URL.
     ///
-    /// For other settings, or a server that may be down when the service starts, make the connection yourself
-    /// and convert it: `Backend::from(redis)`. A directory whose path has a space is written as a URL,
-    /// `file:///srv/my%20data`.
+    /// If you need other settings, or the server may be down when your service starts, create the connection
+    /// yourself and convert it with `Backend::from(redis)`. If a directory's path contains a space, write it as
+    /// a URL: `file:///srv/my%20data`.
     ///
-    /// # Several runtimes
+    /// # Multiple runtimes
     ///
     /// Connections and the background tasks of patterns run on the Tokio runtime that first needed them. When
-    /// that runtime ends, calls on other runtimes can fail, some with
-    /// [`Retry::Ambiguous`](crate::Retry::Ambiguous). This happens in actix-web, for example, where each
-    /// worker has its own runtime and stops as soon as it is idle. To avoid it, open the backend on a runtime
-    /// that outlives the workers, and run your calls there with `Handle::spawn`.
+    /// that runtime shuts down, calls on other runtimes can fail, some with
+    /// [`Retry::Ambiguous`](crate::Retry::Ambiguous). This happens in actix-web, for example, where each worker
+    /// has its own runtime and stops as soon as it is idle. To avoid it, open the backend on a runtime that
+    /// outlives the workers, and run your calls there with `Handle::spawn`.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for a text that names no storage, or two of a kind;
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a storage whose feature is not enabled; otherwise
-    /// the errors of the directory and of the connections. Credentials are never displayed.
+    /// Returns [`Config`](crate::ErrorKind::Config) if `text` lists no storage or two of the same kind, and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a storage's feature is not enabled. Also fails if
+    /// opening the directory or connecting to a server fails. Errors never contain credentials.
     ///
     /// # Cancel safety
     ///
@@ -133,8 +134,8 @@ impl Backend {
         Self::open_with_env(text, |_| None).await
     }
 
-    /// Connects as [`open`](Self::open) does, and adds the `PG*` variables that
-    /// [`Config::parse_with_env`](crate::Config::parse_with_env) reads. `env` looks up a variable:
+    /// Like [`open`](Self::open), but also reads the `PG*` environment variables, as
+    /// [`Config::parse_with_env`](crate::Config::parse_with_env) does. `env` looks up a variable, for example
     /// `|name| std::env::var(name).ok()`.
     ///
     /// # Errors
@@ -155,20 +156,22 @@ impl Backend {
         Ok(storages.into_iter().collect())
     }
 
-    /// The storages, in the order in which patterns try them.
+    /// Returns the storages, in the order in which patterns try them.
     #[must_use]
     pub fn storages(&self) -> &[Storage] {
         &self.storages
     }
 
-    /// Returns the first storage that can hold `what`, a plural such as `"sagas"`. `kinds` are the
-    /// [names](Storage::name) of all storages that can, whether their features are enabled or not. A pattern
-    /// calls this in its function `open`.
+    /// Returns the first storage that a pattern supports. Call this from your own pattern's `open` function.
+    ///
+    /// `kinds` lists the [names](Storage::name) of all supported storages, whether or not their features are
+    /// enabled. `what` describes the data in error messages, as a plural such as `"sagas"`.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold it; the text names those that
-    /// can. [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the backend has no supported storage, with a
+    /// message that lists the supported ones. Returns [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Self::close).
     pub fn choose(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         self.check_open("open")?;
         let found = self
@@ -178,15 +181,16 @@ impl Backend {
         found.ok_or_else(|| self.unsupported(what, kinds))
     }
 
-    /// [Chooses](Self::choose) a storage for data that may be lost with the process, such as rate limits.
+    /// Like [`choose`](Self::choose), for data that you can afford to lose when the process exits, such as rate
+    /// limits.
     ///
     /// If no storage supports the data and the backend has a directory, the data is kept in memory, and a
     /// warning is logged once. Add `memory:` to the list of storages to confirm that choice.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold it, and there is no directory.
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the backend has neither a supported storage
+    /// nor a directory, and [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     pub fn choose_volatile(&self, what: &str, kinds: &[&str]) -> Result<&Storage> {
         self.check_open("open")?;
 
@@ -251,7 +255,7 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// The error of the first one that cannot; [`Closed`](crate::ErrorKind::Closed) after
+    /// Returns the error of the first unhealthy storage, or [`Closed`](crate::ErrorKind::Closed) after
     /// [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         self.check_open("health")?;
@@ -262,11 +266,11 @@ impl Backend {
     }
 
     /// Closes every storage, for all clones. Pending writes to a directory and to Kafka are completed first.
-    /// Afterwards, `health` and the function `open` of every pattern return
-    /// [`Closed`](crate::ErrorKind::Closed). Closing twice is not an error.
+    /// Afterwards, `health` and every pattern's `open` function return [`Closed`](crate::ErrorKind::Closed).
+    /// Closing twice is not an error.
     ///
-    /// Close the patterns first. One that is still open keeps its own handle on a server, and its data in
-    /// memory, until it is closed or dropped. In a directory, its calls return
+    /// Close your patterns first. A pattern that is still open keeps its own server connection and its
+    /// in-memory data until it is closed or dropped. If it uses a directory, its calls return
     /// [`Closed`](crate::ErrorKind::Closed).
     ///
     /// ```
@@ -281,22 +285,22 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if Kafka has not stored a record in time. The other storages
-    /// are closed nevertheless.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if Kafka does not store a pending record in time. The
+    /// other storages are still closed.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may leave storages open. Another call closes them.
+    /// If you drop the future, some storages may stay open. Call `close` again to close them.
     pub async fn close(&self) -> Result<()> {
         let values = {
             let mut in_memory = self.lock_memory();
             in_memory.is_closed = true;
             mem::take(&mut in_memory.values)
         };
-        // Their destructors run without the lock.
+        // Run the destructors without holding the lock.
         drop(values);
 
-        // Every storage is closed, also after an error. The first error is returned.
+        // Close every storage even if one fails, and return the first error.
         let mut result = Ok(());
         for storage in &*self.storages {
             result = result.and(storage.close().await);
@@ -317,8 +321,8 @@ impl Backend {
         Ok(())
     }
 
-    /// Returns the value of this type and name, or makes and keeps it. Patterns keep their data in memory
-    /// here, so that two calls of `open` get the same. A value whose `health` is
+    /// Returns the value with this type and name, creating it with `make` if needed. Patterns keep their
+    /// in-memory data here, so that opening a name twice gives the same data. A value whose `health` returns
     /// [`Closed`](crate::ErrorKind::Closed) is replaced.
     ///
     /// # Errors
@@ -354,8 +358,8 @@ impl Backend {
         let new_value = make()?;
         let mut in_memory = self.lock_memory();
 
-        // Another call may have stored a value while the lock was released. It is used, unless it is still
-        // the closed one that was found above.
+        // Another call may have stored a value while the lock was released. Use that value, unless it is still
+        // the closed one that we found above.
         if let Some(current) = in_memory.find::<T>(name)
             && closed_generation != Some(current.generation)
         {
@@ -406,8 +410,8 @@ impl Storage {
         "postgres",
     ];
 
-    /// The name of its kind, which is also the name of its feature: `memory`, `disk`, `redis`, `kafka`,
-    /// `scylla`, `postgres`.
+    /// Returns the kind of storage: `memory`, `disk`, `redis`, `kafka`, `scylla` or `postgres`. Except for
+    /// `memory`, this is also the name of its Cargo feature.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -425,8 +429,8 @@ impl Storage {
         }
     }
 
-    /// The error of `krate`, a pattern that can use this storage, but was compiled without the feature for
-    /// it.
+    /// Creates the error for a pattern that supports this storage but was compiled without its feature. `krate`
+    /// is the name of the pattern's crate.
     #[cold]
     #[must_use]
     pub fn not_compiled(&self, krate: &str) -> Error {
@@ -535,7 +539,7 @@ impl fmt::Debug for Backend {
     }
 }
 
-/// For connections with settings of their own.
+/// Builds a backend from connections that you configured yourself.
 impl FromIterator<Storage> for Backend {
     fn from_iter<I: IntoIterator<Item = Storage>>(storages: I) -> Self {
         Self {

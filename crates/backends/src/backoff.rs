@@ -5,10 +5,10 @@ use std::{
     time::Duration,
 };
 
-/// Pauses between attempts, which double up to a maximum.
+/// Exponential backoff with jitter: the delay between attempts doubles up to a maximum.
 ///
-/// Each pause is random, between half of its length and all of it, so that clients that failed together do
-/// not return together. A constant serves as the template:
+/// Each delay is a random 50 to 100% of its nominal length, so that clients that failed together do not retry
+/// together. To reset the backoff, copy it from a constant:
 ///
 /// ```
 /// use std::time::Duration;
@@ -29,21 +29,20 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses that begin with `first` and double up to `max`.
+    /// Creates a backoff whose delay starts at `first` and doubles up to `max`.
     #[must_use]
     pub const fn new(first: Duration, max: Duration) -> Self {
         Self { next: first, max }
     }
 
-    /// The pause before the next attempt.
+    /// Returns the delay before the next attempt, and advances the backoff.
     #[must_use]
     pub fn pause(&mut self) -> Duration {
         // Each `RandomState` has different keys.
         self.pause_with_random(RandomState::new().hash_one(0))
     }
 
-    /// The pause before the next attempt, with the jitter taken from `random`. For tests that have to be
-    /// repeatable.
+    /// Like [`pause`](Self::pause), but takes the jitter from `random`. Use this in deterministic tests.
     #[must_use]
     pub fn pause_with_random(&mut self, random: u64) -> Duration {
         let full = self.next.min(self.max);
@@ -55,7 +54,7 @@ impl Backoff {
         half + half.mul_f64(jitter)
     }
 
-    /// The backoff as it is after this many pauses.
+    /// Returns the backoff advanced by `pauses` delays.
     #[must_use]
     pub const fn after(self, pauses: u32) -> Self {
         Self {

@@ -2,9 +2,9 @@
 
 /// Declares the properties of a backend, with a `const` constructor and a builder method for each property.
 ///
-/// Properties without a default are arguments of `new`. The builder method of a `bool` sets it, that of an
-/// `Option` takes its content, and any other takes the value. There is none for a property with `= const`.
-/// The struct is `#[non_exhaustive]`, so that a later release can add properties.
+/// Properties without a default become arguments of `new`. The builder method for a `bool` sets it to `true`,
+/// the method for an `Option` takes the inner value, and any other method takes the value. A property declared
+/// with `= const` has no builder method. The struct is `#[non_exhaustive]`, so you can add properties later.
 ///
 /// ```
 /// backends::capability! {
@@ -107,7 +107,7 @@ macro_rules! capability {
         }
 
         impl $name {
-            /// A backend that guarantees only the contract.
+            /// Describes a backend that guarantees only what the trait requires.
             #[must_use]
             pub const fn new($($arg)*) -> Self {
                 Self { $($initializer)* }

@@ -1,7 +1,7 @@
 //! [`Config`]: the address of a server, the login and the timeouts.
 //!
-//! `config/url.rs` parses the URLs of Redis, Kafka and CQL, and `config/postgres.rs` the connection strings
-//! of PostgreSQL. `config/kafka.rs` decides which settings a URL may pass to the driver of Kafka.
+//! `config/url.rs` parses Redis, Kafka and CQL URLs, and `config/postgres.rs` parses PostgreSQL connection
+//! strings. `config/kafka.rs` decides which settings a URL may pass to the Kafka driver.
 
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
 
@@ -23,8 +23,8 @@ mod url;
 use postgres::PostgresOptions;
 pub(crate) use url::decode;
 
-/// Longer timeouts are reduced to this, 24 days: it can be added to any time, and every driver can count it
-/// in milliseconds.
+/// Timeouts are capped at about 24 days, so that they can be added to any instant and fit every driver's
+/// millisecond counter.
 #[cfg(any(
     feature = "redis",
     feature = "kafka",
@@ -36,58 +36,58 @@ pub(crate) const MAX_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 /// The default timeout for connections and replies.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Stands for the port of a node that is a Unix socket.
+/// A placeholder port for a node that is a Unix socket.
 const UNIX_SOCKET_PORT: u16 = 0;
 
-/// The address of a server, the login, and the timeouts.
+/// A server's address, credentials and timeouts, parsed from a URL.
 ///
 /// | URL | server |
 /// |---|---|
 /// | `redis://[user:password@]host[:port][/database]` | one Redis or Valkey |
-/// | `redis-cluster://[user:password@]host[:port],..` | a cluster, by some of its nodes |
-/// | `redis-sentinel://[user:password@]host[:port],../master[/database]` | the master of this name, by some of its sentinels |
+/// | `redis-cluster://[user:password@]host[:port],..` | a cluster, given some of its nodes |
+/// | `redis-sentinel://[user:password@]host[:port],../master[/database]` | the named master, given some of its sentinels |
 /// | `rediss://..`, `rediss-cluster://..`, `rediss-sentinel://..` | the same with TLS |
-/// | `unix://[user:password@]/run/redis.sock` | a local Redis or Valkey, by its socket |
-/// | `kafka://[user:password@]host[:port],..` | Apache Kafka, by some of its brokers |
+/// | `unix://[user:password@]/run/redis.sock` | a local Redis or Valkey, over a Unix socket |
+/// | `kafka://[user:password@]host[:port],..` | Apache Kafka, given some of its brokers |
 /// | `kafka+ssl://..` | the same with TLS |
-/// | `scylla://[user:password@]host[:port],..[/keyspace]` | ScyllaDB or Cassandra, by some of its nodes |
-/// | `scylla+ssl://..` | the same with TLS; an option of TLS in a `scylla://` URL has the same effect |
-/// | `postgres://[user:password@]host[:port],..[/database]` | PostgreSQL; of several hosts the first that takes writes |
-/// | `host=10.0.0.1 user=app dbname=shop` | the same as a keyword string of libpq |
+/// | `scylla://[user:password@]host[:port],..[/keyspace]` | ScyllaDB or Cassandra, given some of its nodes |
+/// | `scylla+ssl://..` | the same with TLS. Any TLS option in a `scylla://` URL also enables TLS |
+/// | `postgres://[user:password@]host[:port],..[/database]` | PostgreSQL, on the first host that accepts writes |
+/// | `host=10.0.0.1 user=app dbname=shop` | the same, as a libpq keyword/value string |
 ///
-/// `valkey` can replace `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. User and password must be
-/// percent-encoded if they contain `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis, a
-/// single word before the `@` is the password; a user without a password is written `user:@`.
+/// You can write `valkey` instead of `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. Percent-encode
+/// the user and password if they contain `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis,
+/// a single word before the `@` is the password, so write `user:@` for a user without a password.
 ///
-/// Options follow after `?`, separated by `&`:
+/// Add options after `?`, separated by `&`:
 ///
 /// | option | meaning |
 /// |---|---|
 /// | `timeout=50ms`, `connect_timeout=2s` | [`request_timeout`](Self::request_timeout) and [`connect_timeout`](Self::connect_timeout), with a unit |
-/// | `ca=/path/ca.pem` | with TLS: the trusted certificate authorities, instead of those of the system |
+/// | `ca=/path/ca.pem` | with TLS: the certificate authorities to trust instead of the system's |
 /// | `cert=/path/client.pem`, `key=/path/client.key` | with TLS: the client certificate and its key, both or neither |
 /// | `server_name=redis.example` | Redis, CQL and PostgreSQL with TLS: the name in the server's certificate, if it differs from the host |
 /// | `client_name=orders` | Redis: the name of the connections in `CLIENT LIST` |
 /// | `db=2` | Redis: the database, for a socket |
-/// | `sentinel_user=u`, `sentinel_password=p` | the login at the sentinels, if they require one |
-/// | `sasl=plain`, `sasl=scram-sha-256`, `sasl=scram-sha-512` | the login mechanism of Kafka: by default `plain` with TLS, which encrypts the password, and `scram-sha-512` without |
-/// | `socket.keepalive.enable=true` | Kafka: a setting of librdkafka. One that guarantees rest on, such as `acks`, is refused with the reason. Where a pattern tunes the same setting, such as `linger.ms`, its value applies |
-/// | `translate=10.0.0.5=localhost:9043,..` | CQL: where the node that reports this IP address is reached. A cluster of one node needs no such rule |
-/// | `datacenter=dc1` | CQL: the datacentre whose nodes are used while one of them is available |
+/// | `sentinel_user=u`, `sentinel_password=p` | the credentials for the sentinels, if they require them |
+/// | `sasl=plain`, `sasl=scram-sha-256`, `sasl=scram-sha-512` | Kafka: the SASL mechanism. The default is `plain` with TLS, which encrypts the password, and `scram-sha-512` without TLS |
+/// | `socket.keepalive.enable=true` | Kafka: a librdkafka setting. Settings that the guarantees depend on, such as `acks`, are rejected with an explanation. If a pattern tunes the same setting, such as `linger.ms`, the pattern's value wins |
+/// | `translate=10.0.0.5=localhost:9043,..` | CQL: the address to connect to when a node advertises this IP address. A single-node cluster does not need this |
+/// | `datacenter=dc1` | CQL: the preferred datacenter, which is used as long as one of its nodes is available |
 /// | `schema=shop` | PostgreSQL: the schema for the tables and functions of patterns, by default `patterns` |
 /// | `max_connections=20` | PostgreSQL: the size of the pool, by default 16 |
 ///
-/// PostgreSQL also takes the options of libpq, such as `host`, `user`, `passfile`, `target_session_attrs` and
-/// `keepalives_idle`. An option that requests something which is not implemented, such as `sslcrl` or
-/// `service`, is refused. The default user is `postgres`, and the default database has the name of the user.
-/// [`parse_with_env`](Self::parse_with_env) adds the `PG*` variables.
+/// PostgreSQL URLs also accept libpq options, such as `host`, `user`, `passfile`, `target_session_attrs` and
+/// `keepalives_idle`. Options that are not implemented, such as `sslcrl` or `service`, are rejected. The user
+/// defaults to `postgres`, and the database defaults to the user's name. Use
+/// [`parse_with_env`](Self::parse_with_env) to also read the `PG*` variables.
 ///
 /// | `sslmode` | connection |
 /// |---|---|
 /// | `disable` | not encrypted |
-/// | `prefer`, the default, and `allow` | encrypted if the server offers or demands that, and the feature `postgres-tls` is enabled. This does not keep an attacker from taking the server's place |
-/// | `verify-ca` with `sslrootcert=FILE` | encrypted; the certificate is in the file, or is signed by one that is |
-/// | `verify-full`, `require`, and `verify-ca` without a file | the same, and the certificate has the name of the host. Without a file, the authorities of the system are trusted |
+/// | `prefer`, the default, and `allow` | encrypted if the server offers or requires TLS and the `postgres-tls` feature is enabled. This does not stop an attacker from impersonating the server |
+/// | `verify-ca` with `sslrootcert=FILE` | encrypted. The server's certificate must be in the file, or be signed by one that is |
+/// | `verify-full`, `require`, and `verify-ca` without a file | the same, and the certificate must match the host name. Without a file, the system's authorities are trusted |
 ///
 /// ```
 /// use std::time::Duration;
@@ -142,7 +142,7 @@ pub(crate) struct TlsFiles {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Where a CQL node is reached that reports another address.
+/// The address to connect to for a CQL node that advertises a different one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Translation {
     pub(crate) reported: IpAddr,
@@ -171,7 +171,7 @@ impl Sasl {
     }
 }
 
-/// The kind of server of a [`Config`].
+/// The kind of server that a [`Config`] points to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Scheme {
@@ -219,20 +219,23 @@ impl Scheme {
 }
 
 impl Config {
-    /// Parses a URL. The default timeouts are 5 s, except that a message to Kafka may take 30 s: brokers
-    /// take 9 s to detect that one of them has failed, and then another one takes over.
+    /// Parses a URL.
+    ///
+    /// Timeouts default to 5 s. The exception is sending a message to Kafka, which may take 30 s because
+    /// brokers need 9 s to detect a failed broker before another one takes over.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the URL is malformed. The message names the problem, without
-    /// user or password.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is malformed. The message describes the problem,
+    /// and never includes the user or password.
     pub fn parse(url: &str) -> Result<Self> {
         Self::parse_with_env(url, |_| None)
     }
 
-    /// Parses a URL, and takes what a URL of PostgreSQL leaves out from the variables that `psql` reads:
-    /// `PGHOST`, `PGPASSWORD`, `PGSSLMODE` and the others, and `HOME` for the file `.pgpass`. `env` looks up
-    /// a variable.
+    /// Parses a URL, and fills in missing PostgreSQL settings from the environment, as `psql` does.
+    ///
+    /// This reads `PGHOST`, `PGPASSWORD`, `PGSSLMODE` and the other `PG*` variables, and `HOME` to find
+    /// `.pgpass`. `env` looks up a variable.
     ///
     /// ```
     /// # fn f() -> backends::Result<()> {
@@ -279,7 +282,7 @@ impl Config {
         self
     }
 
-    /// Sets how long a reply may take. After that, the request fails with an ambiguous timeout.
+    /// Sets how long to wait for a reply. A request that times out may still have been executed.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = Some(timeout);
@@ -308,7 +311,7 @@ impl Config {
     feature = "postgres"
 ))]
 impl Config {
-    /// Fails unless the URL has one of these schemes, which are those that the caller can connect to.
+    /// Fails unless the URL has one of the `schemes` that the caller supports.
     pub(crate) fn check_scheme(&self, schemes: &[Scheme]) -> Result<()> {
         if schemes.contains(&self.scheme) {
             return Ok(());

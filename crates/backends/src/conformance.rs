@@ -1,12 +1,12 @@
-//! The common parts of conformance suites. Each pattern crate has one: a list of test cases that all of its
-//! backends must pass.
+//! Shared helpers for conformance suites. Each pattern crate has a suite of test cases that all of its backends
+//! must pass.
 
 use std::fmt;
 
 use crate::{Backend, Error, ErrorKind, Result};
 
-/// Declares the type `Case` of a conformance suite. `$fixture` is the type from which a case gets the backend
-/// under test, and `$capability` the struct of the properties in which backends differ.
+/// Declares the `Case` type of a conformance suite. `$fixture` is the type that gives a case the backend under
+/// test, and `$capability` is the struct that describes what a backend supports.
 #[macro_export]
 macro_rules! conformance_case {
     ($fixture:ty, $capability:ty) => {
@@ -36,7 +36,7 @@ macro_rules! conformance_case {
                 Self { needs, ..self }
             }
 
-            /// Runs the case, on a Tokio runtime with time. Panics if the backend breaks the contract.
+            /// Runs the case. Needs a Tokio runtime with timers, and panics if the backend breaks the contract.
             pub async fn run(&self, fixture: $fixture) {
                 (self.run)(fixture).await;
             }
@@ -52,7 +52,7 @@ macro_rules! conformance_case {
     };
 }
 
-/// Makes a `Case` of each asynchronous function: `cases![reads, writes.needs(durable)]`.
+/// Creates a `Case` from each async function: `cases![reads, writes.needs(durable)]`.
 #[macro_export]
 macro_rules! cases {
     ($($name:ident $(.needs($needs:expr))?),+ $(,)?) => {
@@ -60,13 +60,13 @@ macro_rules! cases {
     };
 }
 
-/// The contract of `open(&backend, name)`, for every pattern: the same [names](crate::Name) are valid on
-/// every storage, a name finds its data again, different names never share data, and a closed backend opens
-/// nothing.
+/// Tests a pattern's `open(&backend, name)` function. The same [names](crate::Name) must be valid on every
+/// storage, reopening a name must find its data, different names must never share data, and opening on a closed
+/// backend must fail.
 ///
-/// `visit` opens the pattern under a name, stores a marker in it, and returns how many markers it found
-/// there. It is called at most twice for a name. All names contain `unique`, which no other test may use. The
-/// case closes `backend`.
+/// `visit` must open the pattern under a name, store a marker in it, and return how many markers it found
+/// there. It is called at most twice per name. All names contain `unique`, which no other test may use. The
+/// test closes `backend`.
 ///
 /// # Panics
 ///
@@ -110,16 +110,16 @@ pub async fn names_separate(
     assert_eq!(kind_of(backend.health().await), ErrorKind::Closed);
 }
 
-/// The value of a call that must succeed.
+/// Unwraps the result of a call that must succeed.
 ///
 /// # Panics
 ///
-/// With the error of the call.
+/// Panics with the error if the call failed.
 pub fn done<T, E: fmt::Display>(result: Result<T, E>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The kind of the error of a call that must fail.
+/// Returns the error kind of a call that must fail.
 ///
 /// # Panics
 ///

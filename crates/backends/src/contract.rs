@@ -18,21 +18,24 @@
 
 use std::pin::Pin;
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Declares a contract, and a macro of the same name that writes its methods for other items.
+/// Declares the trait that a pattern's backends implement (the *contract*), and helps you use it as `dyn`.
 ///
-/// | call | methods |
+/// It also declares a macro with the trait's name. That macro generates the methods for a *twin*, which is an
+/// object-safe version of the trait:
+///
+/// | call | generates |
 /// |---|---|
-/// | `Store!(declared);` | those of an object-safe twin: as in the contract, but they return a [`BoxFuture`] |
+/// | `Store!(declared);` | the twin's methods, which match the contract's but return a [`BoxFuture`] |
 /// | `Store!(required);` | the same, without default implementations |
-/// | `Store!(boxed);` | the twin, for an implementation of the contract |
-/// | `Store!(forwarded);` | the contract, for a pointer to an implementation or to the twin |
+/// | `Store!(boxed);` | the twin's implementation for any type that implements the contract |
+/// | `Store!(forwarded);` | the contract's implementation for a pointer to an implementation or to the twin |
 ///
-/// The methods of a contract take `&self`, and return a value or an `impl Future<Output = ..> + Send`.
-/// Provided methods are forwarded like the others. The type `BoxFuture` has to be in scope. Futures of a
-/// generic twin need bounds: `Store!(declared [where K: 'a]);`.
+/// A contract's methods must take `&self`, and return a value or an `impl Future<Output = ..> + Send`. Provided
+/// methods are forwarded too. `BoxFuture` must be in scope. For a generic twin, add the bounds that its futures
+/// need: `Store!(declared [where K: 'a]);`.
 ///
 /// ```
 /// use std::{fmt::Debug, sync::Arc};

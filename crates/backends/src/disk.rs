@@ -43,9 +43,9 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A local directory for state that has to survive `kill -9` and a power cut.
 ///
-/// Clones share one connection: a service opens its directory once and gives a clone to each pattern. A write
-/// is acknowledged once it is on the disk; concurrent writes share one synchronization. Several processes may
-/// open one directory, and wait for each other's writes for up to 5 s.
+/// Clones share one connection, so open your directory once and give each pattern a clone. A write returns once
+/// it is on disk, and concurrent writes share one sync. Several processes can open the same directory. They
+/// wait up to 5 s for each other's writes.
 ///
 /// The feature `disk` uses `rusqlite` 0.39, and Cargo allows only one version of its bindings,
 /// `libsqlite3-sys`, in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own
@@ -97,8 +97,9 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the directory cannot be created or written, or contains
-    /// something else; [`Unavailable`](crate::ErrorKind::Unavailable) while another process locks the file.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the directory cannot be created or written to, or holds
+    /// a file that is not a valid database. Returns [`Unavailable`](crate::ErrorKind::Unavailable) while
+    /// another process has locked the file.
     pub async fn open(directory: impl Into<PathBuf>) -> Result<Self> {
         Self::open_path(directory.into()).await
     }
@@ -149,10 +150,10 @@ impl Disk {
         self.run_read("health", job).await.map(drop)
     }
 
-    /// Completes earlier requests, and refuses later ones as [`Closed`](crate::ErrorKind::Closed), for all
-    /// clones.
+    /// Closes the directory for all clones. Pending requests are completed, and later ones fail with
+    /// [`Closed`](crate::ErrorKind::Closed).
     ///
-    /// Cancel safe: a dropped call does not stop this.
+    /// Cancel safe: the directory closes even if you drop the future.
     pub async fn close(&self) {
         let writer = self.inner.lock_writer().take();
         if let Some(writer) = writer {
@@ -209,8 +210,8 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The errors of `job`, as converted by [`disk_error`], all safe to repeat;
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// Returns the errors of `job`, converted by [`disk_error`], or [`Closed`](crate::ErrorKind::Closed). It is
+    /// safe to retry a read.
     ///
     /// # Panics
     ///
@@ -240,16 +241,16 @@ impl Disk {
         })
     }
 
-    /// Updates the tables of `pattern`: runs each of `steps` that was not applied to this directory yet, in
-    /// order, in one transaction. Only append to `steps`, so that directories of all earlier releases can be
-    /// opened.
+    /// Migrates the tables of `pattern` by running the `steps` that this directory has not seen yet, in order
+    /// and in one transaction. Only ever append to `steps`, so that directories from earlier versions can still
+    /// be opened.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory, and the
-    /// errors of [`write`](Self::write).
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
+    /// and the same errors as [`write`](Self::write).
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn migrate(&self, pattern: &'static str, steps: &'static [&'static str]) -> Result<()> {
         let known_steps = steps.len();

@@ -1,34 +1,34 @@
-//! The error type of all crates. An [`Error`] has an [`ErrorKind`], which says what went wrong, and a
-//! [`Retry`], which says whether the call may be repeated.
+//! The error type that all crates share. An [`Error`] has an [`ErrorKind`], which says what went wrong, and a
+//! [`Retry`], which says whether you can retry the call.
 
 use std::{error, fmt, time::Duration};
 
-/// The kind of an error, in terms that a caller can act on.
+/// The category of an [`Error`], which you can match on to decide what to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The request itself is wrong: a zero cost, a key that is too long, an empty batch.
+    /// The request itself is invalid, for example a zero cost, a key that is too long, or an empty batch.
     Invalid,
     /// The server cannot be reached, or replied that it cannot serve requests now.
     Unavailable,
-    /// No reply within the time limit.
+    /// No reply arrived before the timeout.
     Timeout,
-    /// A concurrent writer came first; nothing was changed.
+    /// A concurrent write won the race. Nothing was changed.
     Conflict,
-    /// A bounded queue or pool is full; nothing was sent.
+    /// A bounded queue or pool is full. Nothing was sent.
     Overloaded,
     /// The connection or store was closed.
     Closed,
     /// Stored data or a reply could not be parsed.
     Corrupt,
-    /// The backend does not support the operation; see its `Capability`.
+    /// The backend does not support the operation. Its `Capability` tells you what it supports.
     Unsupported,
     /// The configuration is not valid, for example because of a malformed URL or contradictory options.
     Config,
 }
 
 impl ErrorKind {
-    /// The kind in snake case, as used in labels of metrics.
+    /// Returns the kind in snake case, as used in metric labels.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -45,22 +45,35 @@ impl ErrorKind {
     }
 }
 
-/// Whether the same call may be made again.
+/// Whether you can retry a call that failed.
+///
+/// ```
+/// use backends::{Error, Retry};
+///
+/// fn should_retry(error: &Error, is_idempotent: bool) -> bool {
+///     match error.retry() {
+///         Retry::Never => false,
+///         Retry::Safe => true,
+///         Retry::Ambiguous => is_idempotent,
+///     }
+/// }
+/// assert!(should_retry(&Error::transient("the printer is busy"), false));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Retry {
-    /// A repeated call will fail again.
+    /// Do not retry, because the call would fail again.
     Never,
-    /// Nothing happened. Call again after a pause.
+    /// The call had no effect, so you can retry it after a delay.
     Safe,
-    /// The request may have been executed: there was a timeout, or the connection broke after it was sent.
-    /// Do not repeat a write that is not idempotent without further checks.
+    /// The request may or may not have been executed, because it timed out or the connection broke after it was
+    /// sent. Before you retry a write that is not idempotent, check whether it took effect.
     Ambiguous,
 }
 
-/// The error of every backend operation. It is available without any driver.
+/// The error that every backend operation returns. This type needs no driver or feature.
 ///
-/// Its text is one line in lower case. The cause is available as [`source`](error::Error::source). Neither
-/// contains credentials.
+/// It displays as one lower-case line, and [`source`](error::Error::source) returns the underlying cause.
+/// Neither contains credentials.
 ///
 /// ```
 /// use backends::{Error, ErrorKind, Retry};
@@ -85,7 +98,7 @@ struct Inner {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// What `description` of an error returns if the request was refused, and had no effect. See
+    /// The `description` that marks an error as a refusal: the request was rejected and had no effect. See
     /// [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
@@ -95,10 +108,11 @@ impl Error {
     #[doc(hidden)]
     pub const NOT_SENT: &'static str = "not sent";
 
-    /// A failure of a handler that may pass, such as a service that is down. After a pause, a stream delivers
-    /// the record again, a saga tries the step again, and a reactor gets the event again.
+    /// Creates an error for a temporary failure in your handler, such as a service that is down. After a delay,
+    /// a stream redelivers the record, a saga retries the step if it has attempts left, and a reactor gets the
+    /// event again.
     ///
-    /// Its kind is [`ErrorKind::Unavailable`]. `cause` is a text or another error.
+    /// The kind is [`ErrorKind::Unavailable`]. `cause` can be a message or another error.
     ///
     /// ```
     /// use backends::{Error, Retry};
@@ -113,20 +127,20 @@ impl Error {
         Self::new(ErrorKind::Unavailable, "", "", format!("{cause:#}"))
     }
 
-    /// A failure of a handler that no further attempt can avoid, such as an unknown customer. A stream moves
-    /// the record to its dead letters, a saga treats the step as refused, and a reactor parks the stream of
-    /// the event.
+    /// Creates an error for a failure in your handler that retrying cannot fix, such as an unknown customer. A
+    /// stream moves the record to its dead letters, a saga treats it as the step's refusal, and a reactor parks
+    /// the event's stream.
     ///
-    /// Its kind is [`ErrorKind::Invalid`]. `cause` is a text or another error.
+    /// The kind is [`ErrorKind::Invalid`]. `cause` can be a message or another error.
     pub fn permanent(cause: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Invalid, "", "", format!("{cause:#}"))
     }
 
-    /// Whether an error of any type says that the request was refused, and had no effect: an error of the
-    /// kind [`Invalid`](crate::ErrorKind::Invalid), a command that an aggregate refused, or an error of a
-    /// service that returns [`REFUSAL`](Self::REFUSAL) as its `description`.
+    /// Returns `true` if `error`, which can have any type, is a *refusal*: the request was rejected and had no
+    /// effect. This covers errors of kind [`Invalid`](crate::ErrorKind::Invalid), commands that an aggregate
+    /// rejected, and your own errors that return [`REFUSAL`](Self::REFUSAL) as their `description`.
     ///
-    /// A saga refuses a step after such an error, instead of trying it again.
+    /// A saga does not retry a step that fails with a refusal, unless the step cannot be undone.
     pub fn is_refusal(error: &(impl error::Error + ?Sized)) -> bool {
         #[expect(
             deprecated,
@@ -136,10 +150,11 @@ impl Error {
         description == Self::REFUSAL
     }
 
-    /// An error of `op` on `backend`, with the usual [`Retry`] of its kind: `Safe` for
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Conflict`](crate::ErrorKind::Conflict) and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded), `Ambiguous` for [`Timeout`](crate::ErrorKind::Timeout),
-    /// and `Never` for all others.
+    /// Creates an error for the operation `op` on `backend`.
+    ///
+    /// The kind determines the [`Retry`]: `Safe` for [`Unavailable`](crate::ErrorKind::Unavailable),
+    /// [`Conflict`](crate::ErrorKind::Conflict) and [`Overloaded`](crate::ErrorKind::Overloaded), `Ambiguous`
+    /// for [`Timeout`](crate::ErrorKind::Timeout), and `Never` for all others.
     pub fn new(
         kind: ErrorKind,
         backend: &'static str,
@@ -167,23 +182,24 @@ impl Error {
         }))
     }
 
-    /// Replaces the [`Retry`] that follows from the kind.
+    /// Overrides the default [`Retry`] for the error's kind.
     #[must_use]
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.0.retry = retry;
         self
     }
 
-    /// Says when the work can be done, as the header `Retry-After` does. A handler that returns the error is
-    /// called again after `delay`, without using one of its attempts. See [`HandlerError`](crate::HandlerError).
+    /// Asks the caller to retry after `delay`, like the `Retry-After` header. If your handler returns this
+    /// error, it is called again after `delay`, without using up an attempt. See
+    /// [`HandlerError`](crate::HandlerError).
     #[must_use]
     pub fn with_retry_after(mut self, delay: Duration) -> Self {
         self.0.retry_after = Some(delay);
         self
     }
 
-    /// Marks the error as that of a request which is harmless to repeat, such as a read: [`Retry::Ambiguous`]
-    /// becomes [`Retry::Safe`]. Other errors are unchanged.
+    /// Marks the failed request as idempotent, for example because it is a read. This turns
+    /// [`Retry::Ambiguous`] into [`Retry::Safe`], and leaves other errors unchanged.
     #[must_use]
     pub fn mark_idempotent(self) -> Self {
         if self.retry() == Retry::Ambiguous {
@@ -193,7 +209,7 @@ impl Error {
         }
     }
 
-    /// An [`ErrorKind::Corrupt`] error for a reply of the server that does not fit `op`.
+    /// Creates an [`ErrorKind::Corrupt`] error for a server reply that `op` does not expect.
     #[cold]
     #[must_use]
     pub fn unexpected_reply(backend: &'static str, op: &'static str) -> Self {
@@ -205,14 +221,15 @@ impl Error {
         )
     }
 
-    /// Adds the cause.
+    /// Sets the underlying cause of the error.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn error::Error + Send + Sync>>) -> Self {
         self.0.source = Some(source.into());
         self
     }
 
-    /// A copy without the source, which cannot be cloned. Use it when several requests fail for one reason.
+    /// Copies the error without its source, which cannot be cloned. Use this when one failure affects several
+    /// requests.
     #[must_use]
     pub fn clone_without_source(&self) -> Self {
         Self(Box::new(Inner {
@@ -232,39 +249,39 @@ impl Error {
         self.about(&servers.join(", "))
     }
 
-    /// Begins the text with what the error is about, such as a file.
+    /// Prefixes the message with its subject, such as a file name.
     #[cfg(any(feature = "disk", feature = "kafka", feature = "postgres"))]
     pub(crate) fn about(mut self, what: &str) -> Self {
         self.0.message = format!("{what}: {}", self.0.message).into();
         self
     }
 
-    /// The kind of the error.
+    /// Returns the kind of the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
-    /// Whether the call may be repeated.
+    /// Returns whether you can retry the call.
     #[must_use]
     pub fn retry(&self) -> Retry {
         self.0.retry
     }
 
-    /// The delay that [`with_retry_after`](Self::with_retry_after) has set.
+    /// Returns the delay set with [`with_retry_after`](Self::with_retry_after), if any.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
 
-    /// The name of the backend: `memory`, `redis`, `redis-cluster`, `kafka`, `scylla`, `postgres`. Empty for
-    /// an error of a service.
+    /// Returns the name of the backend, such as `memory`, `redis`, `redis-cluster`, `kafka`, `scylla` or
+    /// `postgres`. It is empty for errors created with `transient` or `permanent`.
     #[must_use]
     pub fn backend(&self) -> &'static str {
         self.0.backend
     }
 
-    /// The name of the operation: `acquire`, `connect`, `health`.
+    /// Returns the name of the operation that failed, such as `acquire`, `connect` or `health`.
     #[must_use]
     pub fn op(&self) -> &'static str {
         self.0.op

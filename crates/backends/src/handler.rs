@@ -1,10 +1,11 @@
-//! The outcome of a *handler*: a function of a service that a stream consumer, a saga or a reactor calls.
+//! The result of a *handler*, which is a function in your service that a stream consumer, a saga or a reactor
+//! calls.
 
 use std::{error, fmt, io, iter, sync::Arc, time::Duration};
 
 use crate::{Error, ErrorKind};
 
-/// How many errors of a chain of sources are read. The limit ends a chain that is a cycle.
+/// The maximum number of sources to follow, in case an error chain contains a cycle.
 const MAX_CHAIN: usize = 64;
 
 type BoxError = Box<dyn error::Error + Send + Sync>;
@@ -12,16 +13,16 @@ type BoxError = Box<dyn error::Error + Send + Sync>;
 /// What a handler returns. `Ok` means that its work is done.
 pub type HandlerResult<T = ()> = Result<T, HandlerError>;
 
-/// Why a handler failed, and whether it is called again.
+/// The error that your handlers return. It determines whether the handler is retried.
 ///
-/// `?` converts any error to it, also a `Box<dyn Error + Send + Sync>` or a text. The outermost [`Error`]
-/// among that error and its [sources](error::Error::source) decides what follows:
+/// `?` converts any error to it, including a `Box<dyn Error + Send + Sync>` or a string. What happens next
+/// depends on the outermost [`Error`] in the error's [source chain](error::Error::source):
 ///
-/// | that error | the failure | a stream | a saga | a reactor |
+/// | if that error | the failure | a stream | a saga | a reactor |
 /// |---|---|---|---|---|
-/// | has a [delay](Error::with_retry_after) | is postponed, and uses no attempt | delivers the record again after the delay | repeats the step after the delay | repeats the event after the delay |
+/// | has a [delay](Error::with_retry_after) | postpones the work, without using an attempt | redelivers the record after the delay | retries the step after the delay | retries the event after the delay |
 /// | is [`Error::permanent`], or another [refusal](Error::is_refusal) | is permanent | moves the record to the dead letters | undoes the earlier steps | parks the stream |
-/// | is any other, or there is none | is transient | retries after a pause | retries as the step is configured | retries after a pause |
+/// | is anything else, or there is none | is transient | retries with backoff | retries if the step has a backoff | retries with backoff |
 ///
 /// ```
 /// use backends::{Error, HandlerResult};
@@ -37,23 +38,26 @@ pub type HandlerResult<T = ()> = Result<T, HandlerError>;
 /// assert!(ship("many").is_err_and(|error| !error.is_permanent()));
 /// ```
 ///
-/// An `anyhow::Error` needs the feature `anyhow`. A wrapper that leaves an `Error` out of its sources hides
-/// it, and the failure is transient. `#[error(transparent)]` of `thiserror` does that, and so does an
+/// To use `anyhow::Error`, enable the `anyhow` feature. If a wrapper does not expose the `Error` as its source,
+/// the failure is treated as transient. This happens with `#[error(transparent)]` in `thiserror`, and with an
 /// `anyhow::Error` that was converted to a box.
 ///
-/// This type does not implement [`std::error::Error`], because `?` could not convert every error to it then.
+/// This type does not implement [`std::error::Error`], because that would prevent `?` from converting every
+/// error to it.
 #[derive(Debug)]
 pub struct HandlerError {
     error: BoxError,
     class: Class,
 }
 
-/// A delay as the [source](error::Error::source) of an error that cannot contain an [`Error`], for example
-/// because it is `Copy`. A [`HandlerError`] takes it as it takes [`Error::with_retry_after`].
+/// A retry delay that your own error type can return as its [source](error::Error::source).
+///
+/// Use it if your error cannot contain an [`Error`], for example because it is `Copy`. [`HandlerError`] treats
+/// it like [`Error::with_retry_after`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryAfter(pub Duration);
 
-/// What an error says about further attempts.
+/// Whether and when to retry after an error.
 #[derive(Clone, Copy, Debug, Default)]
 struct Class {
     is_permanent: bool,
@@ -63,18 +67,19 @@ struct Class {
 }
 
 impl HandlerError {
-    /// A failure that may pass, whatever `cause` says. See [`Error::transient`].
+    /// Creates a temporary failure, even if `cause` is a permanent error. See [`Error::transient`].
     pub fn transient(cause: impl fmt::Display) -> Self {
         Error::transient(cause).into()
     }
 
-    /// A failure that no further attempt can avoid, whatever `cause` says. See [`Error::permanent`].
+    /// Creates a failure that retrying cannot fix, even if `cause` is a transient error. See
+    /// [`Error::permanent`].
     pub fn permanent(cause: impl fmt::Display) -> Self {
         Error::permanent(cause).into()
     }
 
     /// Reports that a request was never sent, for example because your own rate limit held it back. The work is
-    /// postponed by `delay`. `?` on the rejection of a circuit breaker has the same result.
+    /// postponed by `delay`. Using `?` on a circuit breaker's rejection has the same effect.
     ///
     /// A saga does not compensate a step whose requests were all held back, and by default gives up on it after
     /// 5 minutes. If the handler has already sent another request, add [`after_effect`](Self::after_effect).
@@ -94,8 +99,8 @@ impl HandlerError {
         }
     }
 
-    /// Converts an error that `?` does not take because it is not `Send` and `Sync`, such as the content of a
-    /// `Box<dyn Error>`. The result has its meaning and its text.
+    /// Converts an error that `?` cannot convert because it is not `Send` and `Sync`, such as the one in a
+    /// `Box<dyn Error>`. The result has the same message and is retried in the same way.
     #[must_use]
     pub fn from_ref(error: &(dyn error::Error + 'static)) -> Self {
         Self {
@@ -113,62 +118,63 @@ impl HandlerError {
         self
     }
 
-    /// Says that the handler may have had an effect before it failed. If a saga step makes several requests,
-    /// mark the errors of the later ones with this. The step is then compensated even if the last request was
-    /// [refused](Self::is_refusal) or [not sent](Self::not_sent).
+    /// Marks that the handler may have had an effect before it failed.
+    ///
+    /// If a saga step makes several requests, use this on the errors of all but the first. The step is then
+    /// compensated even if the last request was [refused](Self::is_refusal) or [not sent](Self::not_sent).
     #[must_use]
     pub const fn after_effect(mut self) -> Self {
         self.class.follows_effect = true;
         self
     }
 
-    /// The delay after which the work can be done.
+    /// Returns how long to wait before retrying, if the error specifies a delay.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         self.class.retry_after
     }
 
-    /// Whether no further attempt can succeed. A failure with a [delay](Self::retry_after) is never
+    /// Returns `true` if retrying cannot succeed. An error with a [delay](Self::retry_after) is never
     /// permanent.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
         self.class.is_permanent && self.class.retry_after.is_none()
     }
 
-    /// Whether the failure is permanent, and this call of the handler had no effect. See
+    /// Returns `true` if the failure is permanent and this call of the handler had no effect. See
     /// [`after_effect`](Self::after_effect).
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         self.is_permanent() && !self.class.follows_effect
     }
 
-    /// Whether the request that failed was never sent. See [`not_sent`](Self::not_sent).
+    /// Returns `true` if the failed request was never sent. See [`not_sent`](Self::not_sent).
     #[must_use]
     pub const fn is_not_sent(&self) -> bool {
         self.class.is_not_sent
     }
 
-    /// Whether the error is marked with [`after_effect`](Self::after_effect).
+    /// Returns `true` if the error is marked with [`after_effect`](Self::after_effect).
     #[must_use]
     pub const fn is_after_effect(&self) -> bool {
         self.class.follows_effect
     }
 
-    /// The error that was converted.
+    /// Returns a reference to the underlying error.
     #[must_use]
     pub fn get_ref(&self) -> &(dyn error::Error + Send + Sync + 'static) {
         &*self.error
     }
 
-    /// Returns the error that was converted.
+    /// Returns the underlying error.
     #[must_use]
     pub fn into_inner(self) -> Box<dyn error::Error + Send + Sync> {
         self.error
     }
 }
 
-// Coherence allows no implementation for boxes or for `anyhow::Error` beside one for every error. This bound
-// covers all three.
+// Coherence rules out separate impls for boxes and `anyhow::Error` alongside a blanket impl for all errors.
+// This bound covers all three.
 impl<E: Into<Box<dyn error::Error + Send + Sync>> + 'static> From<E> for HandlerError {
     fn from(error: E) -> Self {
         let error = into_box(error);
@@ -177,7 +183,7 @@ impl<E: Into<Box<dyn error::Error + Send + Sync>> + 'static> From<E> for Handler
     }
 }
 
-/// One line with the texts of the error and of its sources.
+/// Displays the error and its sources on one line.
 impl fmt::Display for HandlerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         crate::deprecated::note_handler_error(self);
@@ -242,7 +248,7 @@ impl Class {
     }
 }
 
-/// `error` and its sources, from the outermost one.
+/// Iterates over `error` and its sources, outermost first.
 fn chain<'a>(
     error: &'a (dyn error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn error::Error + 'static)> {
@@ -256,7 +262,8 @@ fn chain<'a>(
     .take(MAX_CHAIN)
 }
 
-/// The `Error` that `error` is or points to. The `source` of a pointer skips its target.
+/// Returns the `Error` that `error` is or points to. This is needed because a pointer's `source` skips its
+/// target.
 fn downcast<'a>(error: &'a (dyn error::Error + 'static)) -> Option<&'a Error> {
     error
         .downcast_ref::<Error>()
@@ -268,7 +275,7 @@ fn text_with_sources(error: &(dyn error::Error + 'static)) -> String {
     let mut text = error.to_string();
 
     for source in chain(error).skip(1) {
-        // Many errors end their own text with that of their source.
+        // Many errors already include their source's message at the end of their own.
         let source = source.to_string();
         if !text.ends_with(&source) {
             text.push_str(": ");
@@ -293,7 +300,7 @@ fn into_box<E: Into<BoxError> + 'static>(error: E) -> BoxError {
     }
 }
 
-/// Boxes an error. No bound can exclude an `anyhow::Error`, so its text says what is missing.
+/// Boxes an error. No trait bound can exclude `anyhow::Error`, so we add a hint about the missing feature.
 #[cfg(not(feature = "anyhow"))]
 fn into_box<E: Into<BoxError> + 'static>(error: E) -> BoxError {
     const HINT: &str = "without the feature `anyhow`, a permanent error may be retried";

@@ -10,7 +10,7 @@ use http::header::RETRY_AFTER;
 use crate::{Error, ErrorKind};
 
 impl Error {
-    /// The status of a response that reports this error to a client.
+    /// Returns the HTTP status code to report this error to a client.
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) is 400, [`Conflict`](crate::ErrorKind::Conflict) 409, and
     /// [`Timeout`](crate::ErrorKind::Timeout) 504. [`Unavailable`](crate::ErrorKind::Unavailable),
@@ -32,8 +32,8 @@ impl Error {
     }
 }
 
-/// For handlers that return `Result<_, (StatusCode, String)>`, as those of axum may: `?` responds with the
-/// status and the text of the error.
+/// Lets you use `?` in HTTP handlers that return `Result<_, (StatusCode, String)>`, for example in axum. The
+/// response has the error's status code and message.
 ///
 /// ```
 /// use http::StatusCode;
@@ -48,12 +48,12 @@ impl From<Error> for (StatusCode, String) {
     }
 }
 
-/// Makes an error a response of axum, with the status of [`Error::http_status`], and [`Error::retry_after`]
-/// as the header `Retry-After`.
+/// Converts an error to an axum response. The status comes from [`Error::http_status`], and the `Retry-After`
+/// header from [`Error::retry_after`].
 ///
-/// The body of a 4xx response is the text of the error. That of a 5xx response is only the name of the
-/// status, because the text may name servers and files. Both have an `Arc<Error>` among their extensions, for
-/// a layer that logs it.
+/// The body of a 4xx response is the error message. A 5xx response contains only the name of the status,
+/// because the message may reveal servers and files. Both carry an `Arc<Error>` extension, which a layer can
+/// log.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         error_response(self.http_status(), self)

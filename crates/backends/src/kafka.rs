@@ -54,11 +54,11 @@ const DEFAULT_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection to Apache Kafka: a producer, and the configuration for consumers.
 ///
-/// The producer waits for all in-sync replicas and is idempotent: a record that the driver repeats within the
-/// request timeout is stored once. The default of that timeout is 30 s. If the driver of a producer fails
-/// permanently, it is replaced.
+/// The producer waits for all in-sync replicas and is idempotent, so a record that the driver resends within
+/// the request timeout (30 s by default) is stored once. If the driver fails permanently, it is replaced
+/// automatically.
 ///
-/// A clone is another handle on the same connections, and is closed separately.
+/// Clones share the connections, but closing one clone does not close the others.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -86,8 +86,8 @@ pub struct Kafka {
 pub struct TopicInfo {
     /// Its name.
     pub name: String,
-    /// The id of the topic, which differs from that of an earlier topic with the same name. 0 if the brokers
-    /// do not support ids.
+    /// The topic's id, which changes if the topic is deleted and re-created. It is 0 if the brokers do not
+    /// support ids.
     pub id: u128,
     /// Number of partitions.
     pub partitions: i32,
@@ -101,10 +101,10 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, a setting that the driver
-    /// does not know, or a refused login or certificate; [`Unavailable`](crate::ErrorKind::Unavailable) or
-    /// [`Timeout`](crate::ErrorKind::Timeout) if no broker replies, or none can be reached at the address
-    /// that it advertises, which may be retried. The text names the addresses and the cause.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a Kafka URL, the driver does not know a
+    /// setting, or the login or certificate is rejected. Returns [`Unavailable`](crate::ErrorKind::Unavailable)
+    /// or [`Timeout`](crate::ErrorKind::Timeout) if no broker replies, or none is reachable at its advertised
+    /// address. You can retry those two. The message includes the addresses and the cause.
     pub async fn connect(config: &Config) -> Result<Self> {
         let kafka = Self::connect_later(config)?;
         kafka.check_brokers("connect").await?;
@@ -140,24 +140,25 @@ impl Kafka {
         })
     }
 
-    /// Contacts the brokers.
+    /// Checks that the brokers are reachable.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed). If the producer was used and its driver has failed permanently,
-    /// the reason for that, until the driver is replaced.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed). If the producer has been used and its driver has failed
+    /// permanently, returns that failure until the driver is replaced.
     pub async fn health(&self) -> Result<()> {
         self.check_brokers("health").await?;
         self.producer.health()
     }
 
-    /// Closes the connection. Waits for up to the request timeout until all records are stored, and fails
-    /// the remaining ones. Later calls return [`Closed`](crate::ErrorKind::Closed).
+    /// Closes the connection. Waits up to the request timeout for pending records to be stored, and fails those
+    /// that remain. Later calls return [`Closed`](crate::ErrorKind::Closed).
     ///
-    /// If the call is dropped, the connection closes nevertheless, without reporting the outcome.
+    /// If you drop the future, the connection still closes, but you do not learn whether the records were
+    /// stored.
     ///
     /// # Errors
     ///
@@ -194,8 +195,8 @@ impl Kafka {
         message_timeout(&self.config)
     }
 
-    /// The descriptions of these topics, in their order. Each name must be unique. `None` for a missing
-    /// topic, which is not created.
+    /// Describes the given topics, in order. The names must be unique. A missing topic yields `None`, and is
+    /// not created.
     ///
     /// Cancel safe.
     ///
@@ -257,9 +258,8 @@ impl Kafka {
         }
     }
 
-    /// Waits for up to `max_wait` until all brokers know these topics. Call it before a consumer group
-    /// subscribes to topics that may be new. Otherwise, it can happen that no member ever reads them. Each
-    /// name must be unique.
+    /// Waits up to `max_wait` for all brokers to learn about these topics, whose names must be unique. Call
+    /// this before a consumer group subscribes to topics that may be new, or the group may never read them.
     ///
     /// Cancel safe.
     #[cfg(feature = "rdkafka-0_39")]

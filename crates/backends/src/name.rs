@@ -6,17 +6,16 @@ use crate::{Error, ErrorKind, Result, text::check_name};
 
 /// The maximum length of a name, in bytes.
 const MAX_LEN: usize = 200;
-/// How many characters of a name its substitute keeps. With the hash it has 48, as many as the name of a
-/// table in CQL.
+/// How many characters of a name its substitute keeps. With the hash, that makes 48, the limit for a CQL table
+/// name.
 const PREFIX_LEN: usize = 14;
 const HASH_DIGITS: usize = 32;
 
-/// A valid name for the function `open` of a pattern: 1 to 200 bytes without control characters.
+/// A valid name to open a pattern under: 1 to 200 bytes, without control characters.
 ///
-/// A valid name works for every pattern on every storage, and different names have separate data. A
-/// storage that does not accept a name in its keys, topics or tables gets a
-/// [substitute](Self::or_substitute). Names of lower-case letters, digits and dashes are the easiest to find
-/// on a server.
+/// A valid name works for every pattern on every storage, and different names have separate data. If a storage
+/// does not allow the name in its keys, topics or tables, it uses a [substitute](Self::or_substitute). Stick to
+/// lower-case letters, digits and dashes to make your data easy to find on the server.
 ///
 /// ```
 /// use backends::Name;
@@ -30,12 +29,12 @@ const HASH_DIGITS: usize = 32;
 pub struct Name<'a>(&'a str);
 
 impl<'a> Name<'a> {
-    /// Checks `name`.
+    /// Validates `name`.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if it is empty, is longer than 200 bytes, or has a control
-    /// character.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or
+    /// contains a control character.
     pub fn new(name: &'a str) -> Result<Self> {
         if (1..=MAX_LEN).contains(&name.len()) && !name.contains(char::is_control) {
             return Ok(Self(name));
@@ -46,31 +45,34 @@ impl<'a> Name<'a> {
         Err(Error::new(ErrorKind::Invalid, "backends", "open", text))
     }
 
-    /// The name as it was given, for a storage that accepts any text.
+    /// Returns the name unchanged, for a storage that accepts any string.
     #[must_use]
     pub const fn as_str(self) -> &'a str {
         self.0
     }
 
-    /// The name if it has only ASCII letters, digits, dots, dashes, colons and underscores; otherwise its
-    /// substitute.
+    /// Returns the name if it contains only ASCII letters, digits, dots, dashes, colons and underscores, and
+    /// its substitute otherwise.
     #[must_use]
     pub fn portable(self) -> Cow<'a, str> {
         self.or_substitute(|name| check_name("data", name).is_ok())
     }
 
-    /// The [portable](Self::portable) name for a storage that accepts no colons, such as Kafka.
+    /// Like [`portable`](Self::portable), for a storage that does not allow colons, such as Kafka.
     #[must_use]
     pub fn portable_without_colons(self) -> Cow<'a, str> {
         self.or_substitute(|name| check_name("data", name).is_ok() && !name.contains(':'))
     }
 
-    /// The name if `is_accepted`; otherwise a substitute that every storage accepts: `x`, the first letters
-    /// and digits of the name in lower case, `_`, and a hash of 32 hexadecimal digits. It is the same in
-    /// every release.
+    /// Returns the name if `is_accepted` returns `true` for it, and otherwise a substitute that every storage
+    /// accepts.
+    ///
+    /// The substitute consists of `x`, the name's first letters and digits in lower case, `_`, and a hash of 32
+    /// hex digits. It is stable across versions. A name that already looks like a substitute is always
+    /// replaced.
     #[must_use]
     pub fn or_substitute(self, is_accepted: impl FnOnce(&str) -> bool) -> Cow<'a, str> {
-        // A name that looks like a substitute could be that of another name.
+        // A name that looks like a substitute could collide with another name's substitute.
         if is_accepted(self.0) && !is_substitute(self.0) {
             return Cow::Borrowed(self.0);
         }

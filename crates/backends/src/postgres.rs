@@ -35,12 +35,12 @@ const BACKEND: &str = Scheme::Postgres.as_str();
 
 /// A pool of connections to PostgreSQL 15 or later.
 ///
-/// A clone is a separate handle on the same pool: a service creates one and gives each pattern a clone.
-/// Closing one handle does not close the others.
+/// Clones share the pool, so create one and give each pattern a clone. Closing one clone does not close the
+/// others.
 ///
-/// Patterns keep their data in tables of the schema `patterns`, which they create when they are first used.
-/// They use no state of a session, so PgBouncer may stand between, also in transaction mode. They work with
-/// every `default_transaction_isolation`.
+/// Patterns keep their data in the `patterns` schema, and create their tables on first use. They rely on no
+/// session state, so you can use PgBouncer, even in transaction mode. They work with any
+/// `default_transaction_isolation`.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -58,17 +58,18 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Connects to the first server in `config` that takes writes, or that suits its `target_session_attrs`.
-    /// Needs a Tokio runtime with I/O and time.
+    /// Connects to the first server in `config` that accepts writes, or that matches `target_session_attrs` if
+    /// you set it. Needs a Tokio runtime with I/O and time.
     ///
-    /// Cancel safe: the attempt of a dropped call ends in the background, and leaves no connection.
+    /// Cancel safe: if you drop the future, the attempt finishes in the background and leaves no connection
+    /// open.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, unusable certificates, a
-    /// wrong password or an unknown database; [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without
-    /// the feature `postgres-tls`; [`Unavailable`](crate::ErrorKind::Unavailable) if no server takes writes,
-    /// which may be retried.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a PostgreSQL URL, a certificate is
+    /// unusable, the password is wrong or the database does not exist. Returns
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without the `postgres-tls` feature. Returns
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), which you can retry, if no server accepts writes.
     pub async fn connect(config: &Config) -> Result<Self> {
         let postgres = Self::connect_later(config)?;
 
@@ -86,8 +87,8 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) and [`Unsupported`](crate::ErrorKind::Unsupported), as
-    /// [`connect`](Self::connect).
+    /// Returns [`Config`](crate::ErrorKind::Config) or [`Unsupported`](crate::ErrorKind::Unsupported) if the
+    /// configuration is unusable, as [`connect`](Self::connect) does.
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Postgres])?;
         let pool = Arc::new(Pool::new(config)?);
@@ -97,8 +98,8 @@ impl Postgres {
         })
     }
 
-    /// Checks that the server replies and takes writes. With `target_session_attrs` in the URL, it has to
-    /// suit that instead.
+    /// Checks that the server replies and accepts writes. If the URL sets `target_session_attrs`, the server
+    /// must match that instead.
     ///
     /// Cancel safe.
     ///
@@ -125,9 +126,11 @@ impl Postgres {
         self.pool.write().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    /// A connection of the pool, for transactions of your own. It has the default isolation level of the
-    /// database. When it is dropped, the pool rolls back an open transaction and resets the session, or
-    /// closes it. Patterns take part in such a transaction by their functions that end in `_in`.
+    /// Takes a connection from the pool, for your own transactions. To use a pattern inside such a transaction,
+    /// call its methods that end in `_in`.
+    ///
+    /// The connection uses the database's default isolation level. When you drop it, the pool rolls back any
+    /// open transaction and resets the session, or closes the connection.
     ///
     /// Cancel safe.
     ///
@@ -139,16 +142,15 @@ impl Postgres {
         self.pool("connection")?.take("connection").await
     }
 
-    /// Runs one statement in a transaction of its own, in a single round trip. `patterns.` in the statement
-    /// stands for the schema of the URL.
+    /// Runs one statement in its own transaction, in a single round trip. `patterns.` in the statement is
+    /// replaced with the URL's schema.
     ///
-    /// The isolation level is READ COMMITTED, whatever the default of the database is; for another one, use
-    /// [`connection`](Self::connection). After a serialization failure or a deadlock, the statement is
-    /// repeated until the request timeout.
+    /// The isolation level is always READ COMMITTED. Use [`connection`](Self::connection) if you need another
+    /// one. After a serialization failure or a deadlock, the statement is retried until the request timeout.
     ///
-    /// After the request timeout, the statement is cancelled. The error is `Safe` if the server confirmed
-    /// that, and `Ambiguous` if the statement may have been executed. That includes a commit which no
-    /// synchronous standby has confirmed.
+    /// When the request timeout expires, the statement is cancelled. The error is `Safe` if the server
+    /// confirmed the cancellation, and `Ambiguous` if the statement may have been executed. That includes a
+    /// commit that no synchronous standby has confirmed.
     ///
     /// # Errors
     ///
@@ -158,17 +160,18 @@ impl Postgres {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may still be executed. Its statement is cancelled if it runs for another second.
+    /// If you drop the future, the statement may still be executed. It is cancelled if it is still running a
+    /// second later.
     pub async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
         self.pool(op)?.query(op, &self.with_schema(sql), values).await
     }
 
-    /// Runs one statement on a connection or in a transaction of the caller. `patterns.` in the statement
-    /// stands for the schema of the URL.
+    /// Runs one statement on your own connection or transaction. `patterns.` in the statement is replaced with
+    /// the URL's schema.
     ///
     /// # Errors
     ///
-    /// The error of the statement, as converted by [`postgres_error`]. It ends the transaction.
+    /// Returns the statement's error, converted by [`postgres_error`]. An error aborts the transaction.
     ///
     /// # Cancel safety
     ///
@@ -186,13 +189,13 @@ impl Postgres {
             .map_err(|error| postgres_error(op, error))
     }
 
-    /// Brings the tables and functions of `pattern` up to date: runs each of `steps` that this database does
-    /// not have yet, in order. Only append to `steps`. A step adds and never changes what an earlier release
-    /// uses: for that, take new names. So two releases work on one database. Any number of processes may call
-    /// this at the same time.
+    /// Migrates the tables and functions of `pattern` by running the `steps` that this database has not seen
+    /// yet, in order. Any number of processes can call this concurrently.
     ///
-    /// A user without the right to create anything needs a database that is up to date, as [`migration`]
-    /// makes it.
+    /// Only ever append to `steps`. A step must not change anything that an earlier version uses, so that two
+    /// versions can share a database. Add objects under new names instead.
+    ///
+    /// If the database user may not create objects, apply the SQL from [`migration`] beforehand.
     ///
     /// # Errors
     ///
@@ -241,8 +244,8 @@ pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, index: usize) 
     })
 }
 
-/// The shard, from 0, to which a key belongs: the first three bytes of its SHA-256, modulo the number of
-/// shards. Functions in the database compute the same.
+/// Returns the zero-based shard for a key: the first three bytes of its SHA-256, modulo the number of shards.
+/// The functions in the database use the same formula.
 #[must_use]
 pub fn shard_of(key: &[u8], shards: u32) -> u32 {
     let hash = Sha256::digest(key);

@@ -79,15 +79,14 @@ use connection::Server;
 use endpoint::{Address, Settings};
 use node::Node;
 
-/// A connection to a single Redis or Valkey server, or to a cluster. It reconnects automatically, and serves
-/// many tasks at once.
+/// A connection to a single Redis or Valkey server, or to a cluster. It reconnects automatically, and many
+/// tasks can use it concurrently.
 ///
-/// A clone is a separate handle on the same connections: a service creates one connection and gives each
-/// pattern a clone. Closing one handle does not close the others. A handle may be used on several runtimes,
-/// each of which has its own connections.
+/// Clones share the connections, so connect once and give each pattern a clone. Closing one clone does not
+/// close the others. You can use a handle on several runtimes, and each runtime gets its own connections.
 ///
-/// A request that may have been executed is never repeated: a broken connection is an error with
-/// [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
+/// A request that may have been executed is never retried for you. If the connection breaks, the request fails
+/// with [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
 ///
 /// # How a request travels
 ///
@@ -123,9 +122,9 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, or a refused login;
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if no server
-    /// replies, which may be retried.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a Redis URL or the login is rejected.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout), which
+    /// you can retry, if no server replies.
     pub async fn connect(config: &Config) -> Result<Self> {
         Self::connect_boxed(config).await
     }
@@ -196,9 +195,10 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed). [`Config`](crate::ErrorKind::Config) if a sentinel rejects this
-    /// client and no other one replies. Requests still work then, but a failover would lose them.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed). Returns [`Config`](crate::ErrorKind::Config) if a sentinel rejects
+    /// this client and no other sentinel replies. In that case requests still work, but a failover would lose
+    /// them.
     pub async fn health(&self) -> Result<()> {
         let mut connection = self.open("health")?;
         let pong = ping(&mut connection).await;
@@ -217,9 +217,9 @@ impl Redis {
     /// Runs a command with one key, and then waits until replicas have received the write, or until it is on
     /// disk, according to `wait`. Returns how many have it. `op` is used in errors.
     ///
-    /// The wait blocks its connection, so each call uses a dedicated one. There are up to 16 per server, and
-    /// further calls queue for them in order. The command and the wait together may take the request timeout
-    /// plus that of `wait`; the time in the queue is limited to the same value.
+    /// Waiting blocks a connection, so each call uses a dedicated one. There are up to 16 per server, and
+    /// further calls queue in order. The command and the wait together may take the request timeout plus the
+    /// timeout in `wait`. The same limit applies separately to the time in the queue.
     ///
     /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
     /// replica that has not received the write may be promoted.
@@ -228,33 +228,38 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// Too few replicas are not an error, nor is a write that is not on disk yet.
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in time,
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if there was
-    /// no reply, [`Invalid`](crate::ErrorKind::Invalid) for a command without a key on a cluster, otherwise
-    /// the server's reply to the command. The command may have been executed only after errors with
-    /// [`Retry::Ambiguous`](crate::Retry::Ambiguous). With [`Wait::fsync`], these include
-    /// [`Config`](crate::ErrorKind::Config) if the server has no append-only file, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
+    /// It is not an error if too few replicas have the write or it is not on disk yet, so check the result.
+    ///
+    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in time,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if there was no
+    /// reply, and [`Invalid`](crate::ErrorKind::Invalid) for a command without a key on a cluster. Any other
+    /// error is the server's reply to the command.
+    ///
+    /// The command may have been executed only if the error is [`Retry::Ambiguous`](crate::Retry::Ambiguous).
+    /// With [`Wait::fsync`], that includes [`Config`](crate::ErrorKind::Config) if the server has no
+    /// append-only file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
     #[cfg(feature = "redis-1")]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;
         durable::durable(connection.server(), self.backend(), op, command, wait).await
     }
 
-    /// Changes the login, for passwords that change while the service runs, and for tokens that expire. An
-    /// empty `user` is the default user. Existing connections log in again and continue; those of
-    /// subscriptions do so within a second. The change applies to all clones of this handle.
+    /// Changes the credentials for all clones of this handle, for example to rotate a password or renew a
+    /// token.
     ///
-    /// If the URL has the same user and password for the sentinels, later connections to them try the new
-    /// login first, and then that of the URL.
+    /// An empty `user` means the default user. Existing connections log in again and keep working. Subscription
+    /// connections do so within a second.
+    ///
+    /// If the URL uses the same credentials for the sentinels, new sentinel connections try the new credentials
+    /// first, and then the ones in the URL.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if a server refuses the login; the previous one then stays in
-    /// use. A server that does not reply is not an error: its next connection uses the new login.
+    /// Returns [`Config`](crate::ErrorKind::Config) if a server rejects the new credentials, in which case the
+    /// previous ones stay in use. A server that does not reply is not an error, and its next connection uses
+    /// the new credentials.
     pub async fn renew_login(&self, user: &str, password: &str) -> Result<()> {
         let connection = self.open("login")?;
         let nodes = match connection.server() {
@@ -299,8 +304,8 @@ impl Redis {
         self.config.scheme().as_str()
     }
 
-    /// The number of the database; 0 if the URL names none. Pub/sub channels are common to all databases of a
-    /// server.
+    /// Returns the database number, which is 0 if the URL has none. All databases on a server share the same
+    /// pub/sub channels.
     #[must_use]
     pub fn database(&self) -> u64 {
         self.config
@@ -309,13 +314,13 @@ impl Redis {
             .unwrap_or(0)
     }
 
-    /// The URL without the login and the options. Connections with the same URL have the same keys.
+    /// Returns the URL without credentials and options. Connections with the same URL see the same keys.
     #[must_use]
     pub fn url(&self) -> String {
         self.config.to_string()
     }
 
-    /// A handle for requests that works with the commands and scripts of the driver. Cheap to clone.
+    /// Returns a handle for running the `redis` crate's commands and scripts. It is cheap to clone.
     ///
     /// # Errors
     ///

@@ -34,10 +34,10 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 
 /// A connection to a ScyllaDB or Cassandra cluster, or to a single node.
 ///
-/// A clone is a separate handle on the same connections: a service creates one connection and gives each
-/// pattern a clone. Closing one handle does not close the others.
+/// Clones share the connections, so connect once and give each pattern a clone. Closing one clone does not
+/// close the others.
 ///
-/// The driver repeats a statement only if a node refused it, or if it was declared idempotent.
+/// The driver retries a statement only if a node rejected it, or if it was declared idempotent.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -55,23 +55,25 @@ pub struct Cql {
 }
 
 impl Cql {
-    /// Connects to all nodes of the cluster, and uses the keyspace in `config`, if there is one. The name is
-    /// tried as it is written, and then in lower case, as CQL treats names without quotes. If `config` names
-    /// a datacentre, nodes elsewhere are used only while none of its own is available; an unknown one gets a
-    /// warning. Needs a Tokio runtime with I/O and time.
+    /// Connects to all nodes of the cluster. Needs a Tokio runtime with I/O and time.
     ///
-    /// Nodes are dialled at the addresses that they report, or as the option `translate` says. The only node
-    /// of a cluster is dialled at the host of the URL if its own address does not lead to it.
+    /// If `config` names a keyspace, the name is tried as written and then in lower case, which is how CQL
+    /// treats unquoted names. If it names a datacenter, other datacenters are used only while none of its nodes
+    /// is available. An unknown datacenter logs a warning.
+    ///
+    /// The driver connects to the addresses that the nodes advertise, unless the `translate` option overrides
+    /// them. For a single-node cluster, it falls back to the URL's host if the advertised address does not
+    /// reach the node.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, a refused login, an
-    /// unusable or refused certificate, or an unknown keyspace;
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without the feature `scylla-tls`;
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node replies, which may be retried. The text
-    /// names the addresses and the cause.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a CQL URL, the login is rejected, a
+    /// certificate is unusable or rejected, or the keyspace does not exist. Returns
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without the `scylla-tls` feature. Returns
+    /// [`Unavailable`](crate::ErrorKind::Unavailable), which you can retry, if no node replies. The message
+    /// includes the addresses and the cause.
     pub async fn connect(config: &Config) -> Result<Self> {
         let connector = Connector::new(config)?;
         let session = connector.connect().await;
@@ -98,7 +100,7 @@ impl Cql {
         }
     }
 
-    /// Reads a row that exists on every node.
+    /// Checks that the cluster replies, by reading a row that exists on every node.
     ///
     /// Cancel safe.
     ///
@@ -141,8 +143,8 @@ impl Cql {
         self.lazy_session("session")?.session_now("session")
     }
 
-    /// The session of the driver, after waiting for the first attempt of a handle that [connects
-    /// later](Self::connect_later). `op` is used in errors.
+    /// Returns the driver's session. If the handle [connects later](Self::connect_later), this first waits for
+    /// its initial connection attempt. `op` is used in errors.
     ///
     /// Cancel safe.
     ///
@@ -155,14 +157,14 @@ impl Cql {
         self.lazy_session(op)?.session(op).await
     }
 
-    /// Creates `table` in the keyspace of the URL, if it is missing. `definition` is the text after the name
-    /// in `CREATE TABLE`. A user with read and write permissions only needs an existing table, and no
-    /// permission to create one. Any number of processes may call this at the same time; each call returns
-    /// once the table accepts statements. Returns the name in quotes, as statements need it, because names
-    /// like `order` and `token` are keywords.
+    /// Creates `table` in the URL's keyspace if it does not exist, and waits until it accepts statements.
+    /// Returns the quoted name to use in statements, because names like `order` and `token` are keywords.
     ///
-    /// On ScyllaDB, a definition with `gc_grace_seconds` also gets the mode `timeout` of `tombstone_gc`,
-    /// without which that period has no effect.
+    /// `definition` is what follows the name in `CREATE TABLE`. If the table exists, you need only read and
+    /// write permissions. Any number of processes can call this concurrently.
+    ///
+    /// On ScyllaDB, a definition with `gc_grace_seconds` also sets the `tombstone_gc` mode to `timeout`,
+    /// because the grace period has no effect otherwise.
     ///
     /// # Errors
     ///

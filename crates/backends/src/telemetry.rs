@@ -41,7 +41,7 @@ pub const OP: &str = "op";
 /// Label for the outcome: a term of the pattern (`allowed`, `denied`), or an [`ErrorKind`](crate::ErrorKind)
 /// in snake case.
 pub const OUTCOME: &str = "outcome";
-/// Label for the name of a limit, circuit, cache, stream or saga. Those without a name do not have the label.
+/// Label for the name of a limit, circuit, cache, stream or saga. It is omitted if there is no name.
 pub const NAME: &str = "name";
 
 /// Internal functions that the crates of this workspace share. They may change with any release.

@@ -15,9 +15,9 @@ const MAX_COUNT: u64 = 1 << 53;
 ///
 /// # Errors
 ///
-/// If the text is not a number, or the number is negative, not whole, or above 2^53. A comma anywhere else is
-/// also an error, since `0,5` means a half, and so is an [ambiguous number](describe_ambiguity), such as
-/// `1.000`.
+/// Fails if `text` is not a number, or the number is negative, fractional or above 2^53. It also fails for a
+/// comma in any other position, because `0,5` can mean a half, and for an
+/// [ambiguous number](describe_ambiguity) such as `1.000`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let invalid = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
     let trimmed = text.trim();
@@ -54,9 +54,9 @@ fn split_suffix(text: &str) -> (&str, usize) {
     }
 }
 
-/// The possible meanings of a number like `1.000`, as a message that names both: the point precedes decimals
-/// in some countries, and thousands in others. `None` for a number with one meaning, such as `1.5`, `0.125`
-/// and `1.1250`.
+/// Returns a message that explains both readings of a number like `1.000`, where the point is a decimal
+/// separator in some countries and a thousands separator in others. Returns `None` for an unambiguous number,
+/// such as `1.5`, `0.125` or `1.1250`.
 #[must_use]
 pub fn describe_ambiguity(text: &str) -> Option<String> {
     let trimmed = text.trim();
@@ -177,7 +177,8 @@ pub fn is_name(text: &str, name: &str) -> bool {
     kebab_case.eq(name.chars())
 }
 
-/// Checks whether `name` can be a part of keys, topics and headers. `what` is used in the error: `a store`.
+/// Checks that `name` can be used in keys, topics and headers. `what` describes it in the error, for example
+/// `a store`.
 ///
 /// # Errors
 ///

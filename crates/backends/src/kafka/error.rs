@@ -5,8 +5,9 @@ use rdkafka::{error::KafkaError, types::RDKafkaErrorCode as Code};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`. Its `Retry` is `Safe` if the failure is temporary and the request had no
-/// effect, `Ambiguous` if a record may be stored, and `Never` if a repetition would fail again.
+/// Converts a driver error from the operation `op`. The `Retry` is `Safe` if the failure is temporary and the
+/// request had no effect, `Ambiguous` if a record may have been stored, and `Never` if a retry would fail
+/// again.
 pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
     let code = match &error {
         KafkaError::AdminOp(code) => Some(*code),

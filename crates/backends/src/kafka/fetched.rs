@@ -44,8 +44,8 @@ pub struct Record {
 
 #[expect(unsafe_code, reason = "the safe interface makes an event of each record")]
 impl<C: ConsumerContext + 'static> RecordQueue<C> {
-    /// The records of all partitions. Only for consumers without a group: the events of a group arrive in the
-    /// same queue and would be lost.
+    /// Returns the queue for all partitions. Use this only for consumers without a group, because group events
+    /// arrive in the same queue and would be lost.
     #[must_use]
     pub fn of(consumer: &Arc<BaseConsumer<C>>) -> Self {
         // SAFETY: the client is alive.
@@ -56,8 +56,8 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
         }
     }
 
-    /// The records of one partition. From now on, polling the consumer does not return them. Must be called
-    /// before the partition is assigned. `None` if the name is not valid for a topic.
+    /// Returns the queue for one partition, or `None` if the topic name is invalid. Call this before the
+    /// partition is assigned. From then on, polling the consumer does not return the partition's records.
     #[must_use]
     pub fn of_partition(consumer: &Arc<BaseConsumer<C>>, topic: &str, partition: i32) -> Option<Self> {
         let topic = CString::new(topic).ok()?;
@@ -82,8 +82,9 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
 
     /// Takes the available records, at most `max`, without waiting.
     ///
-    /// The driver counts an error among them as a record that was read, and skips that record when it resumes
-    /// the partition after a pause or a rebalance. Seek back to the record after an error.
+    /// If the batch contains an error, seek back to the record that failed. The driver counts the error as a
+    /// record that was read, and would skip that record when it resumes the partition after a pause or a
+    /// rebalance.
     #[must_use]
     pub fn take(&self, max: usize) -> RecordBatch<C> {
         // The timeout of 0 below means no waiting. A negative count is an error, and gives an empty batch.
@@ -150,14 +151,14 @@ impl<C: ConsumerContext + 'static> Drop for RecordBatch<C> {
 
 #[expect(unsafe_code, reason = "the safe interface panics where a name is not UTF-8")]
 impl Record {
-    /// A message of the safe interface.
+    /// Views a message from the safe `rdkafka` API as a record.
     #[must_use]
     pub fn of<'a>(message: &'a BorrowedMessage<'_>) -> &'a Self {
         // SAFETY: the driver gives a record that is valid as long as the message.
         unsafe { &*message.ptr().cast::<Self>() }
     }
 
-    /// The error in place of a record. It may have a topic and a partition, but no other fields.
+    /// Returns the error, if this entry is one. An error may have a topic and a partition, but no other fields.
     #[must_use]
     pub fn error(&self) -> Option<RDKafkaErrorCode> {
         (self.raw.err != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| self.raw.err.into())

@@ -31,8 +31,8 @@ const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
 const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
-/// Sends records, and replaces a driver that has failed permanently. That happens when brokers refuse
-/// something that the driver requires; it then accepts no more records.
+/// A producer that replaces its driver after a fatal error. The driver stops accepting records for good when
+/// the brokers reject something that it requires.
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
@@ -81,8 +81,8 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// The reason of the failure, if the producer was used and its driver has failed permanently. The driver
-    /// will be replaced.
+    /// Returns the cause if the producer has been used and its driver has failed permanently. The driver will
+    /// be replaced.
     pub fn health(&self) -> Result<()> {
         if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());
@@ -94,8 +94,8 @@ impl Producer {
         error.map_or(Ok(()), Err)
     }
 
-    /// Accepts no more records, and returns the driver. Dropping the driver fails the records in progress,
-    /// and takes a while.
+    /// Stops accepting records, and returns the driver. Dropping the driver takes a while, and fails the
+    /// records in flight.
     pub fn close(&self) -> Option<FutureProducer> {
         let current = self
             .current
@@ -138,7 +138,7 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed), or the reason why the record was refused.
+    /// Returns [`Closed`](crate::ErrorKind::Closed), or the reason why the record was rejected.
     ///
     /// # Cancel safety
     ///

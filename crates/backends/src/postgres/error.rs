@@ -8,9 +8,11 @@ use tokio_postgres::error::{DbError, Error as DriverError, Severity, SqlState};
 use super::BACKEND;
 use crate::{Error, ErrorKind as Kind, Retry};
 
-/// Converts a driver error of `op`. In the result, `Retry::Safe` means that the transaction was rolled back
-/// and may be repeated as a whole; this includes the errors of `COMMIT` itself. `Retry::Ambiguous` means that
-/// the connection was lost, and that the statement or the `COMMIT` may have been executed.
+/// Converts a driver error from the operation `op`.
+///
+/// `Retry::Safe` means that the transaction was rolled back and you can retry it from the start, even if the
+/// error came from `COMMIT`. `Retry::Ambiguous` means that the connection was lost, so the statement or the
+/// `COMMIT` may have been executed.
 #[must_use]
 pub fn postgres_error(op: &'static str, error: DriverError) -> Error {
     let (kind, retry, text) = match error.as_db_error() {

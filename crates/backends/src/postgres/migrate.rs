@@ -66,9 +66,10 @@ pub(super) async fn migrate(
     Ok(())
 }
 
-/// The SQL of [`Postgres::migrate`], for a user's own migrations. `schema` is that of the URL, by default
-/// `patterns`. Each step runs only where it has not run yet, so the SQL of a later release brings a database
-/// up to date that has the tables of an earlier one.
+/// Returns the SQL that [`Postgres::migrate`] runs, to include in your own migrations.
+///
+/// Pass the URL's schema as `schema`, which is `patterns` by default. Steps that have already run are skipped,
+/// so the SQL from a later version also upgrades an existing database.
 #[must_use]
 pub fn migration(schema: &str, pattern: &str, steps: &[&str]) -> String {
     let mut sql = format!("{CREATE_FORMAT_TABLE}\n");

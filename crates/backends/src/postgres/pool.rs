@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target};
 
-/// A parameter of a statement, and its type. The type saves a round trip.
+/// A statement parameter with its type. Giving the type saves a round trip.
 pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The size of a pool, unless the URL sets `max_connections`.
@@ -63,11 +63,11 @@ struct IdleSession {
     is_suspect: bool,
 }
 
-/// A connection of the pool. It is a `tokio_postgres::Client`.
+/// A pooled connection, which dereferences to a `tokio_postgres::Client`.
 ///
-/// When it is dropped, the pool rolls back an open transaction, cancels a statement that runs for another
-/// second, and resets settings, role, cursors, temporary tables and advisory locks. If that fails, it closes
-/// the connection. Behind a pooler such as PgBouncer, only the transaction and the statement are ended.
+/// When you drop it, the pool rolls back any open transaction, cancels a statement that is still running a
+/// second later, and resets settings, role, cursors, temporary tables and advisory locks. If that fails, it
+/// closes the connection. Behind a pooler such as PgBouncer, it only rolls back and cancels.
 pub struct Connection {
     /// Only `drop` takes it.
     lease: Option<Lease>,

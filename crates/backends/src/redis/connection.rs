@@ -9,19 +9,20 @@ use super::{
     resp::Reply,
 };
 
-/// A handle for requests to a single server or a cluster, for use with the commands and scripts of the
-/// `redis` crate. Clones share the connections, of which there is one per server.
+/// A handle for running the `redis` crate's commands and scripts on a single server or a cluster. Clones share
+/// one connection per server.
 ///
-/// On a cluster, a command goes to the master of its key's slot. It follows a slot that has moved or is
-/// moving, which is safe because a node that refused a command has not executed it. `PING`, `SCRIPT` and
-/// `FUNCTION` go to every master, other commands without a key to one of them. A pipeline must keep to one
-/// slot, and is redirected only if all of it was refused; [`send_each`](Self::send_each) has no such limits.
+/// On a cluster, a command goes to the master for its key's slot. It is redirected if the slot has moved or is
+/// moving, which is safe because a node does not execute a command that it rejects. `PING`, `SCRIPT` and
+/// `FUNCTION` go to every master, and other commands without a key go to one master. A pipeline must use a
+/// single slot, and is redirected only if all of it was rejected. [`send_each`](Self::send_each) has no such
+/// limits.
 ///
 /// Do not send commands that block or that change the connection (`WAIT`, `BLPOP`, `SUBSCRIBE`, `WATCH`,
 /// `SELECT`): they would affect all other users of the connection. Use `Redis::durable` instead of `WAIT`.
 ///
-/// While a server is known to be down, requests fail at once with `Retry::Safe`. A background task tries to
-/// reconnect, with growing pauses of up to 0.8 s.
+/// While a server is known to be down, requests fail immediately with `Retry::Safe`. A background task
+/// reconnects with a backoff of up to 0.8 s.
 #[derive(Clone)]
 pub struct RedisConnection {
     backend: &'static str,
@@ -45,10 +46,10 @@ impl RedisConnection {
 
     /// Sends commands with one key each, and returns one result per command, in their order.
     ///
-    /// All commands are sent at once, those for the same node in one piece, and each is executed
-    /// independently. On a cluster, commands that a node refused because their slot is moving are sent again,
-    /// later than the others. Commands that may have been executed are never repeated. `op` is used in
-    /// errors. The request timeout applies to every 16,384 commands.
+    /// The commands are pipelined to each node, and executed independently. On a cluster, commands that are
+    /// rejected because their slot is moving are resent, so they run later than the others. Commands that may
+    /// have been executed are never resent. `op` is used in errors. The request timeout applies to each chunk
+    /// of 16,384 commands.
     ///
     /// Cancel safe: the connection stays usable, but commands that were sent are executed.
     ///

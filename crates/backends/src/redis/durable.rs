@@ -53,9 +53,8 @@ struct Replies {
 pub struct Acknowledged<T = Value> {
     /// The reply to the command.
     pub value: T,
-    /// How many replicas have received the write; after [`Wait::fsync`], how many have it on disk. This may
-    /// be fewer than requested. The caller has to decide what that means: the master has executed the write
-    /// in any case.
+    /// How many replicas have received the write or, with [`Wait::fsync`], have it on disk. This can be fewer
+    /// than you requested, so check it. The master has executed the write either way.
     pub replicas: u32,
     /// Whether the server reports that the write is on its disk. Always `false` after [`Wait::for_replicas`].
     pub fsynced: bool,
@@ -73,9 +72,9 @@ impl Wait {
         }
     }
 
-    /// Waits until the write is on disk in the append-only files of `replicas` replicas, and with `local`
-    /// also of the server itself. Waits for up to `timeout`, which is rounded up to milliseconds. Needs Redis
-    /// or Valkey >= 7.2.
+    /// Waits until the write is on disk in the append-only files of `replicas` replicas and, if `local` is set,
+    /// of the server itself. `timeout` limits the wait, and is rounded up to milliseconds. Needs Redis or
+    /// Valkey 7.2 or later.
     ///
     /// Under `appendfsync everysec`, it may take a second until the write is on disk. A server may report
     /// this too early; [`Redis::probe_fsync`](crate::Redis::probe_fsync) detects such servers.

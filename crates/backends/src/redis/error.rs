@@ -12,8 +12,8 @@ use crate::{Error, ErrorKind, Retry, Scheme};
 
 const BROKEN: &str = "the connection broke";
 
-/// Converts a driver error of `op`: `Ambiguous` if the request may have been executed, `Safe` if the server
-/// refused it or was never reached.
+/// Converts a driver error from the operation `op`. The result is `Ambiguous` if the request may have been
+/// executed, and `Safe` if the server rejected it or was never reached.
 pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     if let Some(failure) = Failure::find_in(&error) {
         return failure.clone().into_error(backend, op);
@@ -47,9 +47,9 @@ pub fn is_unknown_script(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::NoScript)
 }
 
-/// Whether a cluster refused a request with several keys because their slot is moving. Nothing was executed.
-/// The cluster accepts the request again once the slot has moved; a connection waits for that for up to its
-/// request timeout.
+/// Returns `true` if a cluster rejected a multi-key request because its slot is moving. Nothing was executed,
+/// and the request is accepted again once the slot has moved. A connection waits up to its request timeout for
+/// that.
 pub fn is_slot_moving(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::TryAgain)
 }

@@ -42,24 +42,24 @@ pub struct Channel {
 
 /// Receives the messages of channels, and changes of their subscriptions, in order.
 ///
-/// The task that reads from the servers calls these methods. They have to return quickly: a server closes a
-/// connection that is not read.
+/// The task that reads from the servers calls these methods. They must return quickly, because a server
+/// disconnects a client that stops reading.
 pub trait ChannelSink: Send + 'static {
     /// Receives a message for the subscription with this number. The payload is a slice of a buffer of 32 KiB
     /// or more, and keeps that buffer allocated.
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes);
 
-    /// From now on, messages of these subscriptions may be missing. There is no error if their slots have
-    /// moved to another master. May be called again with another reason.
+    /// Called when these subscriptions may start to miss messages. `cause` is `None` if their slots have moved
+    /// to another master. This may be called again with a different cause.
     fn lost(&mut self, numbers: &[u64], cause: Option<Error>);
 
-    /// From now on, every message of these subscriptions arrives.
+    /// Called when these subscriptions are active, so that every message arrives from now on.
     fn linked(&mut self, numbers: &[u64]);
 }
 
 /// Subscriptions to any number of channels, on dedicated connections: see [`Redis::channels`].
 ///
-/// Dropping this ends all subscriptions.
+/// Dropping this cancels all subscriptions.
 pub struct Channels {
     commands: Arc<CommandQueue>,
     task: AbortHandle,
@@ -84,19 +84,19 @@ enum Command {
 }
 
 impl Redis {
-    /// Passes the messages of channels to `sink`, on dedicated connections: one, or on a cluster one to every
-    /// master with subscribed channels. There are no channels at first.
+    /// Creates an empty set of subscriptions whose messages go to `sink`. It uses one dedicated connection or,
+    /// on a cluster, one for each master with subscribed channels.
     ///
-    /// A broken connection is restored with growing pauses of up to 0.8 s, on a cluster up to 0.2 s, and all
-    /// its channels are subscribed to again. This also applies to errors with `Retry::Never`, such as a
-    /// refused login. A closed connection is detected at once. A silent server gets a health check after a
-    /// second, or after the request timeout if that is shorter, and its connection is given up after another
-    /// request timeout of at least 250 ms.
+    /// A broken connection is restored with a backoff of up to 0.8 s (0.2 s on a cluster), and its channels are
+    /// resubscribed. This happens even after errors with `Retry::Never`, such as a rejected login. A closed
+    /// connection is detected immediately. A silent server gets a health check after one second, or after the
+    /// request timeout if that is shorter. Its connection is dropped if it stays silent for another request
+    /// timeout (at least 250 ms).
     ///
     /// Sharded channels follow their slot to another master when it moves, or when a replica is promoted. A
-    /// master that has lost contact with its cluster is detected within half a second plus the request
-    /// timeout. The messages of other channels are available on all nodes of a cluster, and are read from
-    /// one master. Messages that nodes lose between each other are not reported.
+    /// master that has lost contact with its cluster is detected within half a second plus the request timeout.
+    /// Other channels are available on all nodes of a cluster, and are read from one master. Messages that are
+    /// lost between nodes are not reported.
     ///
     /// # Errors
     ///
@@ -144,9 +144,9 @@ impl Channels {
     ///
     /// # Errors
     ///
-    /// The reason why the first attempt failed, as for `Redis::connect` and commands: at once if no server
-    /// listens, and after the connect timeout if none replies. [`Closed`](crate::ErrorKind::Closed) after
-    /// [`close`](Self::close), and when the runtime has ended.
+    /// Returns the error from the first attempt, of the same kinds as for `Redis::connect` and commands. It
+    /// fails immediately if no server is listening, and after the connect timeout if none replies. Returns
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), or once the runtime has shut down.
     pub async fn subscribe(&self, channels: Vec<(Channel, u64)>) -> Result<()> {
         if channels.is_empty() {
             return Ok(());
@@ -167,12 +167,12 @@ impl Channels {
         self.enqueue(Command::Subscribe(channels, None));
     }
 
-    /// Ends subscriptions. Messages in transit may still arrive.
+    /// Unsubscribes from channels. Messages in transit may still arrive.
     pub fn unsubscribe(&self, channels: Vec<Channel>) {
         self.enqueue(Command::Unsubscribe(channels));
     }
 
-    /// Ends all subscriptions, closes the connections and drops the sink.
+    /// Cancels all subscriptions, closes the connections and drops the sink.
     pub fn close(&self) {
         self.task.abort();
     }

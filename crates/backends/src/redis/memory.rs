@@ -18,16 +18,17 @@ pub struct NodeMemory {
 }
 
 impl Redis {
-    /// The memory usage of every server; on a cluster, that of all masters and replicas, sorted by address.
+    /// Returns the memory usage of every server. On a cluster, this covers all masters and replicas, sorted by
+    /// address.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if a reply lacks the
-    /// figures. On a cluster, also [`Config`](crate::ErrorKind::Config) if a server refuses the login,
-    /// because each one needs a separate connection.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed), or [`Corrupt`](crate::ErrorKind::Corrupt) if a reply does not
+    /// contain the figures. On a cluster, this opens a connection to each server, so it also returns
+    /// [`Config`](crate::ErrorKind::Config) if one rejects the login.
     pub async fn memory(&self) -> Result<Vec<NodeMemory>> {
         let nodes = self.memory_of_each().await?;
         nodes.into_iter().map(|(_, memory)| memory).collect()

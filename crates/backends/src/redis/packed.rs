@@ -22,7 +22,7 @@ pub struct Batch {
     ends: Vec<usize>,
 }
 
-/// A command that is encoded except for its key, for commands that differ only in that.
+/// A pre-encoded command without its key, for sending the same command with many keys.
 ///
 /// ```
 /// use backends::redis_1::{Batch, KeyedCommand};
@@ -78,12 +78,12 @@ impl Batch {
         self
     }
 
-    /// Adds a command of the words `before` and a last argument, which `fill` writes, with exactly `len`
-    /// bytes. This avoids a separate buffer for data that is encoded only for the server.
+    /// Adds a command that consists of the words in `before` and a last argument of exactly `len` bytes, which
+    /// `fill` writes. This lets you encode data without an intermediate buffer.
     ///
     /// # Panics
     ///
-    /// If `fill` writes another number of bytes.
+    /// Panics if `fill` does not write exactly `len` bytes.
     pub fn push_filled(
         &mut self,
         before: &[&[u8]],

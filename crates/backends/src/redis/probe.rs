@@ -44,21 +44,21 @@ const MAX_FAST_WAITS: usize = 1;
 /// On a cluster, this many keys are hashed in order to find one for each master.
 const CANDIDATE_KEYS: u16 = SLOTS;
 
-/// The reliability of a server that reports a write as on disk, as determined by [`Redis::probe_fsync`]. Of
-/// several servers, the greatest value applies.
+/// Whether you can trust a server that reports a write as on disk, as determined by [`Redis::probe_fsync`]. The
+/// variants are ordered from best to worst, and the worst one applies to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum FsyncSupport {
-    /// It waits for its disk: always, or about as long as `appendfsync everysec` requires.
+    /// The server waits for its disk, either always or about as long as `appendfsync everysec` requires.
     Honest,
     /// The result is unclear: there were too few replies, or the policy is unknown.
     Unknown,
-    /// It writes an append-only file, but never synchronizes it: `appendfsync no`. It does not report
-    /// anything as on disk.
+    /// The server writes an append-only file but never syncs it (`appendfsync no`), so it never reports a write
+    /// as on disk.
     NoFsync,
-    /// It has no append-only file, and refuses to wait for one.
+    /// The server has no append-only file, and rejects requests to wait for one.
     NoAof,
-    /// It replies more often than it can have synchronized its disk, so its reports are worthless.
+    /// The server replies more often than it can have synced its disk, so you cannot trust its reports.
     AnswersEarly,
 }
 
@@ -149,8 +149,8 @@ impl Redis {
     /// Under `appendfsync always`, one reply within that time is sufficient, because the server cannot reply
     /// at all before its disk has the data. Disks that report too early are not detected.
     ///
-    /// The policy is read by `CONFIG GET`. If that is forbidden, a server that replies at once is `Unknown`,
-    /// as its policy may be `always`.
+    /// The probe reads the policy with `CONFIG GET`. If that is not permitted, a server that replies
+    /// immediately is `Unknown`, because its policy may be `always`.
     ///
     /// Cancel safe: the keys expire.
     ///

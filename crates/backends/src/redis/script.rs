@@ -11,7 +11,7 @@ use crate::Result;
 
 /// A Lua script that a server runs as one atomic step.
 ///
-/// It is called by its hash. The text is sent only to servers that do not know the script.
+/// It is called by its hash. The source is sent only to servers that do not know the script.
 #[derive(Clone, Debug)]
 pub struct Script {
     op: &'static str,

@@ -25,27 +25,27 @@ pub struct Subscription {
 }
 
 impl Redis {
-    /// Subscribes to channels, on a dedicated connection. Returns at once. The first event is `Linked` when
-    /// the server has confirmed every channel, or `Lost` if that failed.
+    /// Subscribes to channels on a dedicated connection, and returns immediately. The first event is `Linked`
+    /// once the server has confirmed every channel, or `Lost` if that failed.
     ///
-    /// The connection is restored until the subscription is dropped, also after [`close`](Self::close), with
-    /// growing pauses of up to 0.8 s. This also applies to errors with `Retry::Never`, such as a refused
-    /// login. A closed connection is reported as `Lost` at once. A silent server gets a health check after a
-    /// second, or after the request timeout if that is shorter, and reported as `Lost` after another request
-    /// timeout of at least 250 ms.
+    /// The subscription reconnects with a backoff of up to 0.8 s until you drop it, even after
+    /// [`close`](Self::close) and after errors with `Retry::Never`, such as a rejected login. A closed
+    /// connection is reported as `Lost` immediately. A silent server gets a health check after one second, or
+    /// after the request timeout if that is shorter. It is reported as `Lost` if it stays silent for another
+    /// request timeout (at least 250 ms).
     ///
-    /// At most `capacity` messages wait to be read, with a total of 64 MiB unless a single message is larger.
-    /// Further messages are dropped and counted, which is also reported as `Lost`. `Linked` follows once the
-    /// waiting messages were read.
+    /// The subscription buffers up to `capacity` messages and 64 MiB, unless a single message is larger.
+    /// Further messages are dropped, counted and reported as `Lost`. `Linked` follows once you have read the
+    /// buffered messages.
     ///
-    /// On a cluster, every node has the messages of all others. The connection leads to one master that is in
-    /// contact with the cluster, and moves to another node when it breaks or that contact is lost. Messages
-    /// that nodes lose between each other are not reported: if messages invalidate cached data, that data
-    /// needs an expiry as well.
+    /// On a cluster, every node receives all messages. The subscription connects to one master that is in
+    /// contact with the cluster, and moves to another node if the connection breaks or that contact is lost.
+    /// Messages that are lost between nodes are not reported, so if you use messages to invalidate a cache,
+    /// give its entries an expiry too.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) without channels or capacity,
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `channels` is empty or `capacity` is zero, and
     /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Panics
@@ -79,14 +79,15 @@ impl Redis {
 }
 
 impl Subscription {
-    /// The next event, in order. `None` only if the runtime on which the subscription was created has ended.
+    /// Waits for the next event. Returns `None` only if the runtime that created the subscription has shut
+    /// down.
     ///
     /// Cancel safe.
     pub async fn next(&mut self) -> Option<SubscriptionEvent> {
         self.inbox.next().await
     }
 
-    /// How many messages were dropped because too many waited to be read.
+    /// Returns how many messages were dropped because the buffer was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.inbox.dropped()

@@ -32,15 +32,16 @@ impl LastRefusal {
 }
 
 impl Redis {
-    /// Like [`health`](Self::health), but also fails while a server that has refused a write of this client
-    /// still does so. A client that only reads is thus healthy on a replica.
+    /// Like [`health`](Self::health), but also fails if a server has rejected a write from this client and
+    /// still rejects writes. A client that only reads is therefore healthy on a replica.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// Those of `health`. [`Overloaded`](crate::ErrorKind::Overloaded) if the server is full, and
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) for another cause, which the error names.
+    /// Returns the same errors as `health`. For rejected writes, returns
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if the server is full, and otherwise
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) with the cause.
     pub async fn health_for_writes(&self) -> Result<()> {
         self.health().await?;
 

@@ -10,11 +10,12 @@ use scylla::errors::{
 use super::BACKEND;
 use crate::{Config, Error, ErrorKind as Kind, Retry, reach};
 
-/// Converts a driver error of `op`: `Safe` if a node refused the statement or it was never sent, `Ambiguous`
-/// if it may have been applied. Errors of prepared statements and of the schema can be passed as well.
+/// Converts a driver error from the operation `op`, including prepare and schema errors. The result is `Safe`
+/// if a node rejected the statement or it was never sent, and `Ambiguous` if it may have been applied.
 ///
-/// Too few replicas are [`Unavailable`](crate::ErrorKind::Unavailable) and `Safe`. A lightweight transaction,
-/// however, may have been applied before the replicas were counted; mark its error by [`Error::with_retry`].
+/// If too few replicas are available, the error is [`Unavailable`](crate::ErrorKind::Unavailable) and `Safe`.
+/// However, a lightweight transaction may have been applied before the replicas were counted, so mark its error
+/// as ambiguous with [`Error::with_retry`].
 pub fn cql_error(op: &'static str, error: impl Into<ExecutionError>) -> Error {
     let error = error.into();
     let (kind, retry, text) = classify(&error);

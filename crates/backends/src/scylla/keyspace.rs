@@ -21,9 +21,10 @@ const MAX_DEFAULT_REPLICAS: usize = 3;
 const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
 
 impl Cql {
-    /// Creates a keyspace if it is missing. In each datacentre, it has three replicas, or as many as the
-    /// smallest one has nodes. Returns that number, also if the keyspace exists with another one. The name
-    /// is case-sensitive.
+    /// Creates a keyspace if it does not exist. The name is case-sensitive.
+    ///
+    /// The replication factor in each datacenter is three, or the number of nodes in the smallest datacenter if
+    /// that is lower. Returns this factor, even if the keyspace already exists with a different one.
     ///
     /// On ScyllaDB, the keyspace has tablets if they are the server's default and support lightweight
     /// transactions, as they do from version 2025.4.
@@ -59,7 +60,7 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// Those of `create_keyspace`, and [`Invalid`](ErrorKind::Invalid) for no replicas.
+    /// Returns the same errors as `create_keyspace`, and [`Invalid`](ErrorKind::Invalid) if `replicas` is zero.
     ///
     /// # Cancel safety
     ///

@@ -7,10 +7,11 @@ use scylla::{
 
 /// The retry policy for lightweight transactions: tries the next node only if nothing was executed.
 ///
-/// The default policy also repeats a statement that lacked replicas, or whose read timed out. A transaction
-/// may have been applied by then. Its repetition would be refused, as if another client had come first.
+/// The default policy also retries a statement if too few replicas were available or its read timed out. By
+/// then, a transaction may have been applied, and the retry would be rejected as if another client had won the
+/// race.
 ///
-/// [`prepare`](super::prepare) sets this policy on a statement with a condition. A batch needs it set by hand.
+/// [`prepare`](super::prepare) sets this policy on conditional statements. For a batch, set it yourself.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionRetryPolicy;
 

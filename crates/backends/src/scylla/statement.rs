@@ -46,8 +46,8 @@ pub async fn prepare(
     Ok(prepared)
 }
 
-/// Each method executes a prepared statement once, for the operation `op` of the user. Dropped calls may have
-/// written.
+/// These methods execute a prepared statement once. `op` names your operation in errors. If you drop the
+/// future, a write may still be applied.
 impl Cql {
     /// Returns the rows that a statement reads.
     ///
