@@ -1,5 +1,5 @@
-//! A saga: steps run in order, and after a failure those that may have had an effect are undone in reverse
-//! order. This form has no log, so a crash leaves it half done.
+//! A minimal saga. Steps run in order, and after a failure, the steps that may have had an effect are undone in
+//! reverse order. This version has no log, so a crash leaves the saga half done.
 //!
 //! Run it with `cargo run -p saga --example textbook_saga`.
 #![expect(clippy::print_stdout, reason = "an example")]

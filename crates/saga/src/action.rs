@@ -11,9 +11,9 @@ use crate::{BoxFuture, Call};
 
 /// A step or a compensation: any `async fn(&mut T, &Call<S>) -> HandlerResult`.
 ///
-/// A function may be called more than once with the same [key](Call::key). A compensation may also be called
-/// if its step never ran, or is still running. A [`Barrier`](crate::Barrier) in the called service handles
-/// these cases.
+/// Your function may be called more than once with the same [key](Call::key). A compensation may also be called
+/// when its step never ran, or is still running. Use a [`Barrier`](crate::Barrier) in the service that you call
+/// to handle these cases.
 ///
 /// An error that is a [refusal](HandlerError::is_refusal) or was [not sent](HandlerError::not_sent) promises
 /// that the call had no effect. If a step makes several requests, that is not true for the errors of the later

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// Limits the number of attempts, and sets the pauses between them. Each pause is twice as long as the
-/// previous one.
+/// A retry policy: how many attempts to make, and how long to wait between them. The delay doubles after each
+/// attempt.
 ///
 /// ```
 /// use std::time::Duration;
@@ -23,13 +23,14 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A single attempt.
+    /// A single attempt, with no retries.
     pub const ONCE: Self = Self::times(1);
-    /// Ten attempts in about half a minute: the default of compensations, and of steps that cannot be undone
-    /// (the pivot and those after it).
+    /// Ten attempts in about half a minute. This is the default for compensations, and for steps that cannot be
+    /// undone (the pivot and the steps after it).
     pub const STANDARD: Self = Self::times(10);
 
-    /// At most `times` attempts, and at least one. The first pause is 100 ms, the longest 10 s.
+    /// Makes up to `times` attempts, and always at least one. The delay starts at 100 ms and doubles up to
+    /// 10 s.
     #[must_use]
     pub const fn times(times: u32) -> Self {
         let times = if times == 0 { 1 } else { times };
@@ -46,13 +47,13 @@ impl Backoff {
         Self::times(u32::MAX)
     }
 
-    /// Sets the first pause.
+    /// Sets the delay before the first retry.
     #[must_use]
     pub const fn first(self, first: Duration) -> Self {
         Self { first, ..self }
     }
 
-    /// Sets the longest pause.
+    /// Sets the maximum delay between attempts.
     #[must_use]
     pub const fn max_delay(self, max_delay: Duration) -> Self {
         Self { max_delay, ..self }

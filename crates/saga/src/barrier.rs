@@ -10,32 +10,33 @@ use parking_lot::Mutex;
 
 use crate::{Key, StepError, StepResult};
 
-/// What a participant stores about a step.
+/// What a service stores about a saga step, to recognize duplicate and late calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mark {
-    /// The step had its effect.
+    /// The step took effect.
     Acted,
-    /// The step was compensated, or its compensation came first.
+    /// The step was compensated, or its compensation arrived before it.
     Undone,
 }
 
-/// What a participant does with a call.
+/// How a service must handle a call to a step or compensation. Returned by [`admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Admission {
     /// Apply the effect, and store the mark in the same transaction.
     Run,
-    /// The effect was applied before: return the same response.
+    /// This is a duplicate, so return the same response as before.
     Repeat,
-    /// The step arrives after its compensation: refuse it.
+    /// The step arrived after its compensation, so reject it.
     Late,
-    /// The compensation arrives before its step: store the mark, and do nothing else.
+    /// The compensation arrived before its step. Store the mark, and do nothing else.
     Nothing,
 }
 
-/// The rule of a barrier, for participants that store the marks themselves. Store one mark per saga and step,
-/// and read and write it in the transaction of the effect.
+/// Decides how to handle a call, so that you can build a barrier on your own database.
 ///
-/// `mark` is what is stored for the step, and `is_undo` says whether the call is its compensation.
+/// Store one mark per saga and step, and read and write it in the same transaction as the effect.
+///
+/// `mark` is the step's stored mark, if any. `is_undo` is `true` if the call is the step's compensation.
 ///
 /// ```
 /// use saga::{Admission, Mark, admit};
@@ -53,10 +54,12 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
     }
 }
 
-/// Guards the effects of a participant in this process: each is applied once and undone once, in whatever
-/// order and however often the calls arrive.
+/// Makes a step and its compensation idempotent, in the memory of this process.
 ///
-/// `R` is the response of a step, such as the number of a payment. The compensation gets it.
+/// Use it in the service that a saga calls. Each effect is applied at most once and undone at most once, even
+/// if calls arrive repeatedly or out of order.
+///
+/// `R` is the step's response, such as a payment id. It is passed to the compensation.
 ///
 /// ```
 /// use saga::{Barrier, Key};
@@ -86,14 +89,14 @@ struct StepResults<R> {
 pub(crate) const LATE_STEP: &str = "the step was undone before it arrived";
 
 impl<R: Clone> Barrier<R> {
-    /// Remembers the last million steps, which is meant to outlast any delayed call.
+    /// Creates a barrier that remembers the last million steps, which is meant to outlast any delayed call.
     #[must_use]
     pub fn new() -> Self {
         Self::with_capacity(1_000_000)
     }
 
-    /// Remembers the last `capacity` steps. A call that is delayed until its step is forgotten counts as the
-    /// first one.
+    /// Creates a barrier that remembers the last `capacity` steps. A call that arrives after its step has been
+    /// forgotten is treated as the first call.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         Self {
@@ -105,13 +108,13 @@ impl<R: Clone> Barrier<R> {
         }
     }
 
-    /// Applies the effect of a step. If it was applied before, returns the same response instead. `effect`
-    /// runs under a lock, which blocks the other calls.
+    /// Applies a step's effect, or returns the earlier response if it was already applied. `effect` runs under
+    /// a lock, which blocks other calls.
     ///
     /// # Errors
     ///
-    /// The errors of `effect`, in which case the barrier stores nothing; a refusal if the step was undone
-    /// before.
+    /// Returns the error from `effect`, in which case the barrier stores nothing. Returns a refusal if the step
+    /// was already undone.
     pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, StepError>) -> Result<R, StepError> {
         let results = &mut *self.results.lock();
         let id = step_id(key);
@@ -132,12 +135,12 @@ impl<R: Clone> Barrier<R> {
         }
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the response of
-    /// the step, and runs under a lock, which blocks the other calls.
+    /// Undoes a step's effect, if it was applied and is not undone yet. `effect` receives the step's response,
+    /// and runs under a lock, which blocks other calls.
     ///
     /// # Errors
     ///
-    /// The errors of `effect`, in which case the barrier stores nothing.
+    /// Returns the error from `effect`, in which case the barrier stores nothing.
     pub fn undo(&self, key: Key<'_>, effect: impl FnOnce(&R) -> StepResult) -> StepResult {
         let results = &mut *self.results.lock();
         let id = step_id(key);

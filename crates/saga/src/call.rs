@@ -4,10 +4,23 @@ use std::{fmt, ops::Deref, sync::Arc};
 
 use crate::{SagaId, plan::Plan};
 
-/// The second argument of a step: the services that it uses, and the identity of the call.
+/// The context that a step or compensation receives: your services, and the call's idempotency key.
 ///
-/// It dereferences to the services that the [`Engine`](crate::Engine) was given: with `shop: &Call<Shop>`,
-/// `shop.stock` is the stock of the `Shop`. Compensations get one, too.
+/// It dereferences to the services that you gave the [`Engine`](crate::Engine), so you can use their fields
+/// directly:
+///
+/// ```
+/// use saga::{Call, HandlerResult};
+///
+/// struct Shop {
+///     price: u32,
+/// }
+///
+/// async fn quote(total: &mut u32, shop: &Call<Shop>) -> HandlerResult {
+///     *total += shop.price;
+///     Ok(())
+/// }
+/// ```
 pub struct Call<S = ()> {
     pub(crate) saga: SagaId,
     pub(crate) context: Arc<SagaContext<S>>,
@@ -25,10 +38,11 @@ pub(crate) struct SagaContext<S> {
     pub(crate) services: Arc<S>,
 }
 
-/// Identifies one effect. The key is the same for every attempt, also after a crash and in another process.
+/// The idempotency key of a step or compensation. It is the same for every attempt, even after a crash or in
+/// another process.
 ///
-/// Its text is `order-17/charge/do` or `order-17/charge/undo`. Use it as the idempotency key of a payment
-/// provider.
+/// It displays as `order-17/charge/do` or `order-17/charge/undo`. Pass that string to services that accept an
+/// idempotency key, such as a payment provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
     /// The id of the saga.
@@ -61,7 +75,7 @@ impl<S> Call<S> {
         self.is_repeated = is_repeated;
     }
 
-    /// The idempotency key of this effect.
+    /// Returns the idempotency key for this step or compensation.
     #[must_use]
     pub fn key(&self) -> Key<'_> {
         Key {
@@ -77,19 +91,19 @@ impl<S> Call<S> {
         &self.saga
     }
 
-    /// The number of this attempt, from 1. Attempts are counted per process. A call that was
-    /// [postponed](crate::Error::with_retry_after) uses none.
+    /// Returns the number of this attempt, starting at 1. Attempts are counted per process. A
+    /// [postponed](crate::Error::with_retry_after) call does not count as an attempt.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// Whether this is the first call of the step, counting postponed calls and those of processes that have
-    /// exited. If so, no earlier call can have had an effect, and a [refusal](crate::HandlerError::is_refusal)
-    /// needs no compensation.
+    /// Returns `true` if the step has never been called before, in any process, even in a call that was
+    /// postponed. In that case no earlier call can have had an effect, so a
+    /// [refusal](crate::HandlerError::is_refusal) needs no compensation.
     ///
-    /// A step that finds the circuit of its service open refuses at once, and costs no refund. Later attempts
-    /// are retried:
+    /// For example, this step fails fast if its circuit is open on the first call, which needs no refund. On
+    /// later calls, it asks to be retried:
     ///
     /// ```
     /// use saga::{Call, HandlerError};
@@ -104,7 +118,7 @@ impl<S> Call<S> {
         self.attempt == 1 && !self.is_repeated
     }
 
-    /// The services, which the call also dereferences to.
+    /// Returns your services. You can also reach them by dereferencing the call.
     #[must_use]
     pub fn services(&self) -> &S {
         &self.context.services
@@ -122,7 +136,7 @@ impl<S> Deref for Call<S> {
 backends::impl_debug!(<S> Call { key: key(), attempt });
 
 impl<'a> Key<'a> {
-    /// Parses the text of a key; `None` if it is not one.
+    /// Parses a key from its string form. Returns `None` if `text` is not a valid key.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
         // The text is split from the right, because the id of a saga may contain slashes.
@@ -138,7 +152,8 @@ impl<'a> Key<'a> {
         (!saga.is_empty() && !step.is_empty()).then_some(Self { saga, step, is_undo })
     }
 
-    /// The key of the step itself. A compensation uses it to find what the step did.
+    /// Returns the step's key, given the key of the step or its compensation. Use it in a compensation to look
+    /// up what the step did.
     #[must_use]
     pub const fn of_step(self) -> Self {
         Self {

@@ -62,8 +62,7 @@ const SELECT_HEAD: &str =
 
 /// A log in a local directory. Acknowledged records survive `kill -9` and a power cut.
 ///
-/// Several processes may use the same directory. Concurrent writes share one synchronisation of the disk.
-/// Clones share the log.
+/// Several processes can use the same directory. Concurrent writes share one disk sync. Clones share the log.
 #[derive(Clone)]
 pub struct DiskLog {
     disk: Disk,
@@ -72,14 +71,14 @@ pub struct DiskLog {
 }
 
 impl DiskLog {
-    /// Opens the log `name`. Use a log of its own for each kind of saga.
+    /// Opens the log `name`. Use a separate log for each kind of saga.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory; the
-    /// errors of [`Disk`].
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
+    /// or an error from [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga", MIGRATIONS).await?;
         Ok(Self {

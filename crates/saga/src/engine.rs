@@ -1,12 +1,12 @@
 //! The public [`Engine`] and its builder.
 //!
-//! An engine *owns* each saga that it runs, by a lease in the log which it renews. The submodules do the
-//! work: `drive` runs a saga, `step_call` retries one step, `journal` records the progress, `owned_saga`
-//! appends to the log, `recover` claims sagas whose lease has expired, `parked` resumes those that another
-//! release could not run, and `outcome` waits for sagas that run elsewhere. `rule.rs` draws the states.
+//! An engine *owns* each saga that it runs, by holding a lease in the log and renewing it. The submodules do
+//! the work: `drive` runs a saga, `step_call` retries one step, `journal` records the progress, `owned_saga`
+//! appends to the log, `recover` claims sagas whose lease has expired, `parked` resumes sagas that another
+//! version could not run, and `outcome` waits for sagas that run elsewhere. `rule.rs` has the state diagram.
 //!
-//! The *pivot* of a saga is its first step that cannot be undone. A saga is *parked* if a call that cannot be
-//! given up has run out of attempts; it then waits for an operator.
+//! A saga's *pivot* is its first step that cannot be undone. If a compensation or such a step runs out of
+//! attempts, the saga is *parked* and waits for an operator.
 
 // `async fn` does not work with an `Arc<dyn DynSagaLog>`: at the point where the future is spawned, the
 // compiler no longer knows the lifetimes that prove it `Send`. So each signature states it.
@@ -64,10 +64,10 @@ pub trait Value: Serialize + DeserializeOwned + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Value for T {}
 
-/// Runs the sagas of one kind, and finishes those that another process left unfinished.
+/// Runs one kind of saga on a log, and recovers the sagas that other processes left unfinished.
 ///
-/// Clones share the engine. `T` is the value that is passed from step to step, `S` the services that the
-/// steps use, `L` the [log](SagaLog).
+/// Clones share the engine. `T` is the value that is passed from step to step, `S` holds the services that the
+/// steps use, and `L` is the [log](SagaLog).
 ///
 /// ```
 /// # use saga::{Call, Engine, HandlerResult, Memory, Saga, SagaOutcome, Step};
@@ -79,7 +79,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Value for T {}
 /// let engine = Engine::new(saga, (), Memory::new())?;
 /// assert_eq!(engine.execute("order-17", 10).await?, SagaOutcome::Completed(9));
 ///
-/// // The id is known, so no step runs again.
+/// // This id was already used, so no step runs again.
 /// assert_eq!(engine.execute("order-17", 5).await?, SagaOutcome::Completed(9));
 /// # Ok(())
 /// # }
@@ -100,7 +100,7 @@ struct Inner<T, S, L> {
     /// The name of this engine in the leases of its sagas.
     owner: Arc<str>,
     lease_micros: u64,
-    /// For how long after the start of a lease a step may be called.
+    /// How long after the start of a lease a step may still be called.
     usable_lease_micros: u64,
     /// Limits concurrent attempts at steps of recovered sagas.
     attempt_permits: Semaphore,
@@ -110,7 +110,7 @@ struct Inner<T, S, L> {
     park_after: Duration,
     /// When the engine was built, in microseconds since the Unix epoch.
     started: u64,
-    /// Whether anybody can see the log, and settle a parked saga.
+    /// Whether an operator can access the log to resolve a parked saga.
     has_operator: bool,
     /// Whether sagas depend on reading their value from its JSON, for recovery or for parallel steps.
     reads_values_back: bool,
@@ -120,13 +120,13 @@ struct Inner<T, S, L> {
     probations: watch::Sender<()>,
     /// The sagas in progress in this process.
     running: RunningSagas,
-    /// Sagas that pause between two attempts. A cancel wakes them.
+    /// Sagas that are waiting between two attempts. Cancelling wakes them.
     cancel_signals: Mutex<HashMap<SagaId, Arc<Notify>>>,
     /// Callers that wait for the outcome of a saga that they do not run.
     waiters: Waiters,
 }
 
-/// Settings of an [`Engine`].
+/// Configures an [`Engine`]. Create it with [`Engine::builder`].
 #[derive(Debug)]
 pub struct EngineBuilder<T, S, L> {
     name: Box<str>,
@@ -149,13 +149,13 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the steps are not valid: none, more than 64, or two with the
-    /// same name.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the steps are invalid, for example if there are none,
+    /// more than 64, or two with the same name.
     pub fn new(saga: Saga<T, S>, services: S, log: L) -> Result<Self> {
         Self::builder(saga, services, log).build()
     }
 
-    /// Creates an engine with settings.
+    /// Returns a builder, so that you can change the engine's settings.
     pub fn builder(saga: Saga<T, S>, services: S, log: L) -> EngineBuilder<T, S, L> {
         EngineBuilder {
             name: Box::default(),
@@ -174,27 +174,28 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Runs a saga to its end, and returns whether it was completed, undone or parked. If the id was used
-    /// before, returns the outcome of the first saga of this id, and runs nothing. An id is known until its
-    /// saga is forgotten, by default a week after its end ([`EngineBuilder::retention`]); after that, the
-    /// saga runs again.
+    /// Runs a saga, and returns whether it was completed, undone or parked.
     ///
-    /// Put a timeout around the call. If the future is dropped, the saga continues in a task of its own, and if
-    /// the process exits, another one [recovers](Self::recover) it. However, a saga does not start at all if the
-    /// log is unreachable for about 10 s. With no caller left, that is logged and counted as a loss. So after a
-    /// timeout, call `execute` again with the same id before you promise anything: an outcome or a
+    /// If the id was used before, this returns that saga's outcome and runs nothing. An id is remembered for a
+    /// week after its saga finishes, unless you change [`EngineBuilder::retention`]. After that, the same id
+    /// runs a new saga.
+    ///
+    /// Put a timeout around this call. If you drop the future, the saga continues in a background task, and if
+    /// the process exits, another one [recovers](Self::recover) it. However, the saga never starts if the log
+    /// is unreachable for about 10 s. If no caller is waiting by then, this is logged and counted as a loss. So
+    /// after a timeout, call `execute` again with the same id before you promise anything: an outcome or a
     /// [`Conflict`](crate::ErrorKind::Conflict) means that the saga is in the log.
     ///
     /// # Errors
     ///
-    /// - [`Invalid`](crate::ErrorKind::Invalid) if the id cannot be stored, or if the value could not be
-    ///   read back from JSON, as with a NaN. A log in memory accepts such a value unless steps run in
-    ///   parallel.
-    /// - [`Conflict`](crate::ErrorKind::Conflict) if a saga of this id is in progress.
-    ///   [`execute_or_join`](Self::execute_or_join) waits for its end instead.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the id cannot be stored, or if the value does not round-trip
+    ///   through JSON (NaN, for example). An in-memory log accepts such a value, unless steps run in parallel.
+    /// - [`Conflict`](crate::ErrorKind::Conflict) if a saga with this id is in progress. Use
+    ///   [`execute_or_join`](Self::execute_or_join) to wait for it instead.
     /// - [`Overloaded`](crate::ErrorKind::Overloaded) if too many sagas are in progress.
     /// - [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
-    /// - The errors of the log, after several attempts. The saga is then left to recovery, or never began.
+    /// - The log's error, after several attempts. The saga is then either left to recovery or was never
+    ///   started.
     ///
     /// It is always safe to call `execute` again with the same id.
     pub fn execute(
@@ -203,15 +204,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         value: T,
     ) -> impl Future<Output = Result<SagaOutcome<T>>> + Send {
         async move {
-            // A saga may end without ever waiting. This yields to the runtime now and then, so that a loop of
-            // such calls does not starve the other tasks of its thread.
+            // A saga may finish without ever waiting. Yield to the runtime now and then, so that a loop of such
+            // calls does not starve the other tasks on its thread.
             consume_budget().await;
             let run = drive::execute(Arc::clone(&self.0), id.into(), value);
             let backend = self.0.log.capability().backend;
             let run = telemetry::in_span(backend, &self.0.name, run);
 
-            // The saga runs in the caller's task, which saves a spawn. It gets a task of its own only if the
-            // caller drops it.
+            // Run the saga in the caller's task to save a spawn. It moves to its own task only if the caller
+            // drops it.
             let run = DetachOnDrop {
                 future: Some(Box::pin(run)),
                 was_polled: false,
@@ -222,22 +223,23 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Requests that a running saga is undone, in whichever process it runs. `true` means that the saga will
-    /// be undone, also after a crash, unless its pivot is done or succeeds meanwhile. `false` means that the
-    /// saga is not running.
+    /// Asks for a running saga to be undone, whichever process runs it.
     ///
-    /// An attempt in progress is not interrupted. Cancel safe: if the future is dropped, the cancel was
-    /// requested or not.
+    /// Returns `false` if the saga is not running. Returns `true` if the saga will be undone, even after a
+    /// crash, unless its pivot has already succeeded or succeeds in the meantime.
+    ///
+    /// This does not interrupt an attempt in progress. Cancel safe: if you drop the future, the request may or
+    /// may not have been stored.
     ///
     /// # Errors
     ///
-    /// The errors of the log.
+    /// Returns an error if the log fails.
     pub fn cancel(&self, id: impl Into<SagaId> + Send) -> impl Future<Output = Result<bool>> + Send {
         async move {
             let id = id.into();
             let is_running = self.0.log.cancel(&id).await?;
 
-            // Wakes the saga if it pauses between two attempts in this engine.
+            // Wake the saga if it is waiting between two attempts in this engine.
             if is_running && let Some(signal) = self.0.cancel_signals.lock().get(&id) {
                 signal.notify_waiters();
             }
@@ -245,12 +247,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Returns the history of a saga. Cancel safe.
+    /// Returns a saga's history, or `None` if there is no saga with this id. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the
-    /// saga.
+    /// Returns an error if the log fails, and [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version
+    /// wrote the saga.
     pub fn status(
         &self,
         id: impl Into<SagaId> + Send,
@@ -281,11 +283,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         self.0.running.count()
     }
 
-    /// Rejects new sagas with [`Closed`](crate::ErrorKind::Closed), and waits for those in progress, at most
-    /// for the time set by [`drain`](EngineBuilder::drain). The log stays open.
+    /// Shuts the engine down gracefully. New sagas are rejected with [`Closed`](crate::ErrorKind::Closed), and
+    /// running sagas get the [`drain`](EngineBuilder::drain) timeout to finish. The log stays open.
     ///
-    /// It also records in the log that this process stops in an orderly way, so that the calls which the end
-    /// of the process interrupts do not count as crashes. If the log is slow, that can take up to 5 s more.
+    /// This also records the shutdown in the log, so that calls that are interrupted when the process exits do
+    /// not count as crashes. If the log is slow, that can take up to 5 s more.
     ///
     /// Cancel safe.
     ///
@@ -294,7 +296,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress. They continue while the process
     /// runs, and are recovered afterwards.
     pub async fn close(&self) -> Result<()> {
-        // `true` means that all sagas have ended in time.
+        // `true` means that all sagas finished in time.
         if self.0.running.close(self.0.drain_timeout).await {
             return Ok(());
         }
@@ -337,7 +339,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets the name of this engine in the log, which must be unique. The default is random.
+    /// Sets the name that identifies this engine in the log. It must be unique, and is random by default.
     #[must_use]
     pub fn owner(self, owner: impl Into<String>) -> Self {
         Self {
@@ -346,16 +348,18 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets the lease: other engines claim a saga this long after its owner last renewed it. The default is
-    /// 10 s, the minimum 1 s.
+    /// Sets the lease duration. Other engines can claim a saga once its owner has not renewed the lease for
+    /// this long. The default is 10 s, and the minimum is 1 s.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// Sets how many steps of recovered sagas are called at the same time, not counting calls that take
-    /// longer than 100 ms. This protects the services from a burst after a crash. The default is 256. Each
-    /// search for due sagas claims up to 4,096 at a time, so larger values make little difference.
+    /// Limits how many steps of recovered sagas are called concurrently, to protect your services from a burst
+    /// after a crash. The default is 256.
+    ///
+    /// A call stops counting against the limit after 100 ms. Recovery claims up to 4,096 sagas at a time, so
+    /// larger values make little difference.
     #[must_use]
     pub fn recovery_concurrency(self, recovery_concurrency: usize) -> Self {
         Self {
@@ -370,13 +374,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         Self { max_running, ..self }
     }
 
-    /// Sets how long [`watch`](Engine::watch) keeps sagas that have ended. The default is a week.
+    /// Sets how long finished sagas are kept before [`watch`](Engine::watch) removes them. The default is a
+    /// week.
     #[must_use]
     pub fn retention(self, retention: Duration) -> Self {
         Self { retention, ..self }
     }
 
-    /// Sets how long [`close`](Engine::close) waits. The default is 10 s.
+    /// Sets how long [`close`](Engine::close) waits for running sagas. The default is 10 s.
     #[must_use]
     pub fn drain(self, drain_timeout: Duration) -> Self {
         Self {
@@ -385,18 +390,21 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets how long this engine leaves a saga to other releases if it lacks a step or compensation that the
-    /// saga may need, or cannot read its value. After that, the engine runs the saga as far as it can, and
-    /// parks it until a release with the missing code runs again. The default is 10 minutes.
+    /// Sets how long this engine waits for another version of your code to take a saga that it cannot run. The
+    /// default is 10 minutes.
     ///
-    /// The time counts from the end of the saga's lease, or from the start of the first such engine if that
-    /// is later. It is stored with the saga, so restarts do not extend it.
+    /// This applies if the engine is missing a step or compensation that the saga may need, or cannot read the
+    /// saga's value. After the wait, the engine runs the saga as far as it can, and parks it until a version
+    /// with the missing code runs again.
+    ///
+    /// The wait starts when the saga's lease expires, or when the first such engine starts if that is later. It
+    /// is stored with the saga, so restarts do not extend it.
     #[must_use]
     pub fn park_after(self, park_after: Duration) -> Self {
         Self { park_after, ..self }
     }
 
-    /// For a log that nobody else sees: steps are undone rather than parked where that is possible.
+    /// For a log that no operator can access: undo steps instead of parking them, where possible.
     pub(crate) fn without_operator(self) -> Self {
         Self {
             has_operator: false,

@@ -18,8 +18,8 @@ use crate::{
 /// One branch of [`parallel`]. See [`branch`].
 pub struct Branch<T, S = ()>(Steps<T, S>);
 
-/// Runs `branches` at the same time. The next step begins when all of them are done. If one fails, the saga
-/// waits for the others, and then undoes what had an effect, again in parallel.
+/// Runs `branches` concurrently. The next step starts when all of them are done. If one fails, the saga waits
+/// for the others, and then undoes the steps that took effect, also in parallel.
 ///
 /// ```
 /// # use saga::{Call, HandlerResult, Saga, Step, branch, parallel};
@@ -51,9 +51,10 @@ pub fn parallel<T, S>(branches: impl IntoIterator<Item = Branch<T, S>>) -> Step<
     Step(steps)
 }
 
-/// One or more steps that run one after the other, for [`parallel`]. They read the whole value, but only
-/// their changes to `part` are kept. Each branch needs a part of its own: [`execute`](crate::Engine::execute)
-/// rejects a value in which two parts overlap.
+/// Creates a branch for [`parallel`], from steps that run in sequence.
+///
+/// The steps can read the whole value, but only their changes to `part` are kept. Each branch needs its own
+/// part, and [`execute`](crate::Engine::execute) rejects a value in which two parts overlap.
 pub fn branch<T: 'static, P: 'static, S>(
     part: fn(&mut T) -> &mut P,
     steps: impl IntoIterator<Item = Step<T, S>>,
@@ -71,14 +72,14 @@ pub fn branch<T: 'static, P: 'static, S>(
     Branch(branch)
 }
 
-/// The part of a [`branch`] that changes nothing: `branch(nothing, [..])`.
+/// Selects no part of the value, for a [`branch`] that changes nothing: `branch(nothing, [..])`.
 pub fn nothing<T>(_: &mut T) -> &mut () {
     // `()` has no size, so this allocates nothing.
     Box::leak(Box::new(()))
 }
 
-/// A saga as a step of another one, on a `part` of its value. Its steps are named `name.step`. Its deadline
-/// is ignored. It must not have a pivot.
+/// Runs a saga as a step of another saga, on a `part` of the outer value. Its steps are named `name.step`. The
+/// inner saga must not have a pivot, and its deadline is ignored.
 pub fn sub<T: 'static, P: 'static, S: 'static>(
     name: &str,
     part: fn(&mut T) -> &mut P,

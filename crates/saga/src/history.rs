@@ -6,8 +6,8 @@ use crate::{
     Cause, Head, Phase, Stored, crashes::without_note, plan::Plan, record::Event, replay::Replay, rule::State,
 };
 
-/// The history of a saga. It is read from the log alone, and needs neither the steps nor the type of the
-/// value.
+/// What has happened in a saga so far. It comes from the log alone, so you need neither the steps' code nor the
+/// value's type to read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
@@ -19,10 +19,9 @@ pub struct History {
     pub entries: Vec<Entry>,
     /// The value as JSON.
     pub value: String,
-    /// Why the saga was turned back, if it was.
+    /// Why the saga is being undone or was undone, if that is the case.
     pub cause: Option<Cause>,
-    /// The time by which the saga must have reached its pivot or its end, in microseconds since the Unix
-    /// epoch.
+    /// The time by which the saga must finish or reach its pivot, in microseconds since the Unix epoch.
     pub deadline: Option<u64>,
 }
 
@@ -46,21 +45,21 @@ pub struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EntryKind {
-    /// The saga began.
+    /// The saga started.
     Begun,
     /// A step is done.
     Done,
-    /// A step refused.
+    /// A step failed with a refusal, so it had no effect.
     Refused,
     /// A step may or may not have had an effect.
     Unknown,
     /// A step was compensated.
     Undone,
-    /// A cancel turned the saga back.
+    /// The saga was cancelled, and started to undo its steps.
     Cancelled,
-    /// The deadline passed, and turned the saga back.
+    /// The deadline passed, and the saga started to undo its steps.
     Overdue,
-    /// A step or compensation failed for the last time or cannot be called, and waits for an operator.
+    /// A step or compensation ran out of attempts or cannot be called, and waits for an operator.
     Parked,
     /// An operator retried the parked steps.
     Retried,
@@ -91,8 +90,9 @@ impl History {
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote it,
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if it is damaged. `backend` is the name that the error carries.
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote the saga, and
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if its records are corrupt. `backend` names the backend in these
+    /// errors.
     pub fn read(stored: &Stored, backend: &'static str) -> Result<Self> {
         let mut entries = Vec::with_capacity(stored.records.len());
         let replay = Replay::with_visitor(stored, backend, |at, event, plan| {

@@ -7,14 +7,14 @@ use backends::{Error, ErrorKind, Result};
 /// The longest id in bytes.
 const MAX_LEN: usize = 200;
 
-/// The id of a saga, chosen by the caller, such as the number of an order.
+/// A saga's id, which you choose, for example an order number.
 ///
-/// It also makes a repeated request harmless: a second saga with the same id does not begin.
+/// The id also deduplicates requests, because a second saga with the same id does not start.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SagaId(Arc<str>);
 
 impl SagaId {
-    /// The id as text.
+    /// Returns the id as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -94,8 +94,8 @@ const FORGET_BATCH: usize = 1_000;
 
 /// A log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
 ///
-/// Every process keeps all sagas in memory until they are [forgotten](SagaLog::forget), including those that
-/// have ended. Each takes about 300 bytes, and up to twice the length of its records.
+/// Every process keeps all sagas in memory, including finished ones, until they are
+/// [forgotten](SagaLog::forget). Each saga takes about 300 bytes, plus up to twice the size of its records.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -119,19 +119,20 @@ impl Drop for Handle {
 }
 
 impl KafkaLog {
-    /// Opens the log `name`. Use a log of its own for each kind of saga. Creates the topic if it does not
-    /// exist, with the default number of replicas of the brokers. Reads the whole topic, however long that
-    /// takes. Needs a Tokio runtime with timers.
+    /// Opens the log `name`. Use a separate log for each kind of saga.
+    ///
+    /// This creates the topic if needed, with the brokers' default replication factor, and then reads the whole
+    /// topic, however long that takes. Needs a Tokio runtime with timers.
     ///
     /// # Errors
     ///
     /// - [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
-    ///   other characters than letters, digits, dots, dashes and underscores.
+    ///   anything but letters, digits, dots, dashes and underscores.
     /// - [`Config`](crate::ErrorKind::Config) if the topic exists with more than one partition, or with
-    ///   settings by which it loses or rejects records.
-    /// - [`Corrupt`](crate::ErrorKind::Corrupt) for records of another origin,
-    ///   [`Unsupported`](crate::ErrorKind::Unsupported) for records of a later release.
-    /// - [`Timeout`](crate::ErrorKind::Timeout) if no record arrives for the request timeout.
+    ///   settings that would lose or reject records.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if the topic has records that are not from a saga log, and
+    ///   [`Unsupported`](crate::ErrorKind::Unsupported) if it has records from a newer version.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if no record arrives within the request timeout.
     /// - The errors of the brokers.
     ///
     /// # Cancel safety
@@ -172,7 +173,7 @@ impl KafkaLog {
     }
 
     /// Writes a snapshot of all sagas to the topic, and deletes the records before it.
-    /// [`forget`](SagaLog::forget) does this itself when it frees more space than it takes.
+    /// [`forget`](SagaLog::forget) does this automatically when it frees more space than the snapshot takes.
     ///
     /// # Errors
     ///
@@ -180,7 +181,7 @@ impl KafkaLog {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the topic may stay longer than before until the next call.
+    /// If the future is dropped, the topic may stay larger than before until the next call.
     pub async fn compact(&self) -> Result<()> {
         self.topic_log().compact("compact").await
     }

@@ -22,12 +22,12 @@
 //!
 //! ## How a saga runs
 //!
-//! 1. [`Engine::execute`] writes the first record to the [`SagaLog`]: the order of the steps, and the
-//!    value. The engine now holds a lease on the saga.
+//! 1. [`Engine::execute`] writes the first record to the [`SagaLog`], with the order of the steps and the
+//!    initial value. The engine now holds a lease on the saga.
 //! 2. A pure function of the records decides which steps or compensations come next.
 //! 3. The engine calls them, with retries and timeouts, and appends each result before it decides again.
-//! 4. If the process ends, the lease expires. [`Engine::watch`] in another process claims the saga,
-//!    replays its records, and continues at 2.
+//! 4. If the process exits, the lease expires. [`Engine::watch`] in another process claims the saga, replays
+//!    its records, and continues at 2.
 //!
 //! ## Files in the repository
 //!

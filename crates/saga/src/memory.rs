@@ -29,9 +29,9 @@ pub(crate) use stored_saga::StoredSaga;
 const BACKEND: &str = "memory";
 const SHARDS: usize = 64;
 
-/// A log in the memory of this process, for tests and for sagas that need not survive the process.
+/// An in-memory log, for tests and for sagas that do not need to survive a restart.
 ///
-/// Clones share the log. By default, it keeps the last 100,000 sagas that have ended.
+/// Clones share the log. By default, it keeps the last 100,000 finished sagas.
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -57,8 +57,8 @@ impl Memory {
         Self::with_capacity(100_000)
     }
 
-    /// An empty log that keeps about `ended` sagas that have ended, with their outcome. The id of such a saga
-    /// stays in use until the saga is evicted.
+    /// Creates an empty log that keeps about `ended` finished sagas with their outcomes. A saga's id stays in
+    /// use until the saga is evicted.
     #[must_use]
     pub fn with_capacity(ended: usize) -> Self {
         Self(Arc::new(Inner {

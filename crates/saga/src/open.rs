@@ -16,11 +16,11 @@ use crate::PostgresLog;
 use crate::RedisLog;
 use crate::{DynSagaLog, Memory};
 
-/// Opens the log `name` where `backend` says: in memory, in a directory, on Redis, Kafka, ScyllaDB, Cassandra
-/// or PostgreSQL. Use a log of its own for each kind of saga.
+/// Opens the saga log `name` on `backend`: in memory, in a directory, or on Redis, Kafka, ScyllaDB, Cassandra
+/// or PostgreSQL. Use a separate log for each kind of saga.
 ///
-/// The log is the one that `DiskLog::open`, `RedisLog::open` and the others open under this name, or under
-/// its [substitute](Name::or_substitute) if they refuse the name.
+/// You get the same log that `DiskLog::open`, `RedisLog::open` and so on would open under this name. If they
+/// reject the name, its [substitute](Name::or_substitute) is used.
 ///
 /// ```
 /// use saga::{Engine, HandlerResult, Saga, SagaOutcome, Step};
@@ -43,8 +43,9 @@ use crate::{DynSagaLog, Memory};
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) for a storage whose feature of this crate is not enabled;
-/// [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of the storage.
+/// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if this crate's feature for the storage is not
+/// enabled, and [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`]. Also fails if the
+/// storage does.
 ///
 /// # Cancel safety
 ///

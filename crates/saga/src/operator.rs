@@ -33,7 +33,7 @@ const LEASE_MICROS: u64 = 10_000_000;
 /// The number of sagas per listing.
 const PAGE_SIZE: usize = 1_000;
 
-/// Lists and shows the sagas of a log, and decides about parked ones. It needs no code of the steps.
+/// Inspects the sagas in a log, and resolves parked ones. It does not need the steps' code.
 ///
 /// ```
 /// use saga::{ListFilter, Operator, SagaLog};
@@ -61,7 +61,7 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Sets the clock, which needs the same origin as those of the engines.
+    /// Sets the clock, which must have the same origin as the engines' clocks.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -87,12 +87,12 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Returns the history of a saga. Cancel safe.
+    /// Returns a saga's history, or `None` if there is no saga with this id. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the
-    /// saga.
+    /// Returns an error if the log fails, and [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version
+    /// wrote the saga.
     pub fn show(&self, saga: &SagaId) -> impl Future<Output = Result<Option<History>>> + Send {
         async move {
             let stored = self.log.load(saga).await?;
@@ -102,29 +102,29 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Lets a parked saga continue where it stopped, with all its attempts available again. An engine
-    /// continues it at its next recovery.
+    /// Resumes a parked saga where it stopped, with a fresh set of attempts. An engine picks it up at its next
+    /// recovery.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to call again.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked,
-    /// [`Conflict`](crate::ErrorKind::Conflict) if another operator decided at the same time; the errors of
-    /// the log.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked, and
+    /// [`Conflict`](crate::ErrorKind::Conflict) if another operator changed it concurrently. Also fails if the
+    /// log does.
     pub fn retry(&self, saga: &SagaId) -> impl Future<Output = Result<()>> + Send {
         async move { self.decide("retry", saga, |_| Ok(vec![Event::Retried])).await }
     }
 
-    /// Marks `step` or its compensation as done by hand, and lets the saga continue from there. The log keeps
-    /// `why`.
+    /// Records that you completed `step` or its compensation manually, and lets the saga continue from there.
+    /// `why` is stored in the log.
     ///
     /// Not cancel safe: a repeated call returns [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at that step; the errors of
-    /// [`retry`](Self::retry).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at that step, and otherwise the
+    /// same errors as [`retry`](Self::retry).
     pub fn resolve(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             let decision = |replay: &Replay| match find_stuck(replay, step) {
@@ -138,16 +138,16 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Declares that `step`, at which the saga is parked, had no effect, and undoes the steps before it. It
-    /// is the pivot, or a step before it. The log keeps `why`.
+    /// Declares that the parked `step` had no effect, and undoes the steps before it. `step` must be the pivot
+    /// or an earlier step. `why` is stored in the log.
     ///
-    /// Not cancel safe, but safe to repeat: the call returns [`Invalid`](crate::ErrorKind::Invalid) once the
+    /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
     /// decision is stored. An interrupted call may have [retried](Self::retry) the saga instead.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at `step`, is being undone, or is
-    /// past its pivot; the errors of [`retry`](Self::retry).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at `step`, is being undone, or
+    /// is past its pivot. Otherwise, returns the same errors as [`retry`](Self::retry).
     pub fn refuse(&self, saga: &SagaId, step: &str, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.decide("refuse", saga, |replay| match find_stuck(replay, step) {
@@ -163,16 +163,16 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Gives up the step before the pivot at which the saga is parked, and undoes the saga. Unlike
-    /// [`refuse`](Self::refuse), this compensates that step, too. The log keeps `why`.
+    /// Undoes a saga that is parked at a step before its pivot. Unlike [`refuse`](Self::refuse), this also
+    /// compensates the parked step. `why` is stored in the log.
     ///
-    /// Not cancel safe, but safe to repeat: the call returns [`Invalid`](crate::ErrorKind::Invalid) once the
+    /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
     /// decision is stored.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at a step before its pivot; the errors
-    /// of [`retry`](Self::retry).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked at a step before its pivot, and
+    /// otherwise the same errors as [`retry`](Self::retry).
     pub fn undo(&self, saga: &SagaId, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.decide("undo", saga, |replay| {
@@ -186,15 +186,18 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Parks a saga that no engine runs at its next calls, so that it can be settled by hand. Engines do that
-    /// by themselves; this is for a kind of saga that no release has any more. The log keeps `why`.
+    /// Parks a saga that no engine is running, so that you can resolve it manually. It is parked at the steps
+    /// or compensations that would run next. `why` is stored in the log.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Engines park sagas automatically, so you need this only for a kind of saga that no deployed version runs
+    /// any more.
+    ///
+    /// Not cancel safe, but safe to call again.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the saga is not running, or if its lease has not ended; the
-    /// errors of [`retry`](Self::retry).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not running or its lease has not expired,
+    /// and otherwise the same errors as [`retry`](Self::retry).
     pub fn park(&self, saga: &SagaId, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             let (head, replay) = self.read("park", saga).await?;
@@ -207,15 +210,16 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// [Parks](Self::park) all sagas whose lease ended at least `idle` ago, and returns their number. A
-    /// release that removes a kind of saga calls this at an interval, in place of
+    /// [Parks](Self::park) all sagas whose lease expired at least `idle` ago, and returns how many it parked.
+    /// When you remove a kind of saga from your code, call this periodically instead of
     /// [`Engine::watch`](crate::Engine::watch).
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to call again.
     ///
     /// # Errors
     ///
-    /// The errors of the log. A saga that changes meanwhile, or whose records cannot be read, is skipped.
+    /// Returns an error if the log fails. Sagas that change concurrently, or whose records cannot be read, are
+    /// skipped.
     pub fn park_abandoned(&self, idle: Duration, why: &str) -> impl Future<Output = Result<u64>> + Send {
         async move {
             let idle = u64::try_from(idle.as_micros()).unwrap_or(u64::MAX);

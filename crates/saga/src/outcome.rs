@@ -1,10 +1,23 @@
-//! How a saga has ended ([`SagaOutcome`]), and why it was undone ([`Cause`]).
+//! How a saga finished ([`SagaOutcome`]), and why it was undone ([`Cause`]).
 
 use std::fmt;
 
 use crate::{plan::Plan, record::Event};
 
 /// The outcome of a saga, with the final value.
+///
+/// ```
+/// use saga::SagaOutcome;
+///
+/// fn reply(outcome: &SagaOutcome<u32>) -> String {
+///     match outcome {
+///         SagaOutcome::Completed(seat) => format!("you have seat {seat}"),
+///         SagaOutcome::Undone { cause, .. } => format!("not booked: {}", cause.reason()),
+///         SagaOutcome::Parked { .. } => "we are looking into your order".to_owned(),
+///     }
+/// }
+/// assert_eq!(reply(&SagaOutcome::Completed(17)), "you have seat 17");
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "it may have been undone"]
 pub enum SagaOutcome<T> {
@@ -17,8 +30,8 @@ pub enum SagaOutcome<T> {
         /// Why the saga was undone.
         cause: Cause,
     },
-    /// A step or compensation still fails after all attempts, or cannot be called. The saga is neither
-    /// completed nor undone: it waits until an [`Operator`](crate::Operator) decides, and continues from there.
+    /// A step or compensation ran out of attempts, or cannot be called. The saga is neither completed nor
+    /// undone. It waits for an [`Operator`](crate::Operator) to resolve it, and then continues.
     Parked {
         /// The value so far.
         value: T,
@@ -33,7 +46,8 @@ pub enum SagaOutcome<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A step had no effect, because it refused or its request was [never sent](crate::HandlerError::not_sent).
+    /// A step had no effect, because it failed with a refusal or its request was
+    /// [never sent](crate::HandlerError::not_sent).
     Refused {
         /// The name of the step.
         step: String,
@@ -47,14 +61,14 @@ pub enum Cause {
         /// Its last error.
         why: String,
     },
-    /// A cancel was requested.
+    /// The saga was cancelled.
     Cancelled,
     /// The deadline passed.
     Overdue,
 }
 
 impl<T> SagaOutcome<T> {
-    /// The value, whatever the outcome.
+    /// Returns the saga's value, whatever the outcome.
     #[must_use]
     pub fn value(&self) -> &T {
         match self {
@@ -78,8 +92,10 @@ impl<T> SagaOutcome<T> {
 }
 
 impl Cause {
-    /// The reason in the words of the step that refused, such as `sold out`, for people who do not know the
-    /// steps. For other causes it is a general sentence; their errors are meant for operators.
+    /// Returns a reason that you can show to end users.
+    ///
+    /// For a refusal, this is the step's own message, such as `sold out`. For other causes it is a generic
+    /// sentence, because their errors are meant for operators.
     #[must_use]
     pub fn reason(&self) -> &str {
         match self {

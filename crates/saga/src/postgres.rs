@@ -40,9 +40,11 @@ const BACKEND: &str = "postgres";
 /// The tables and functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[include_str!("postgres/log1.sql")];
 
-/// A log in PostgreSQL, shared by all processes that connect to it. Acknowledged records survive `kill -9`
-/// and a power cut, unless the server has `synchronous_commit` or `fsync` switched off. Each call is one
-/// round trip, and its repetition at most two. Concurrent writes share a transaction. Clones share the log.
+/// A log in PostgreSQL, shared by all processes that connect to it. Clones share the log.
+///
+/// Acknowledged records survive `kill -9` and a power cut, unless the server has `synchronous_commit` or
+/// `fsync` turned off. Each call takes one round trip, or at most two if it is a retry. Concurrent writes share
+/// a transaction.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -60,14 +62,15 @@ pub struct PostgresLog {
 }
 
 impl PostgresLog {
-    /// Opens the log `name` in the database of the connection. Use a log of its own for each kind of saga.
-    /// The call sends no request, so the server may be down. The first request creates the tables if they do
-    /// not exist.
+    /// Opens the log `name` in the connection's database. Use a separate log for each kind of saga.
+    ///
+    /// This sends no request, so it works while the server is down. The first request creates the tables if
+    /// needed.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
-    /// other characters than letters, digits, dots, dashes, colons and underscores.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or
+    /// contains anything but letters, digits, dots, dashes, colons and underscores.
     pub fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a log", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         let name: Arc<str> = name.into();
@@ -79,8 +82,8 @@ impl PostgresLog {
         })
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the tables and functions in `schema`, to include in your own migrations.
+    /// Pass `patterns` unless your URL sets another schema.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga", MIGRATIONS)
@@ -92,8 +95,8 @@ impl PostgresLog {
         &self.name
     }
 
-    /// Deletes all sagas of the log for all its users, including running sagas. The tables remain, since
-    /// other logs use them.
+    /// Deletes all sagas in the log, including running ones, for every process that uses it. The tables remain,
+    /// because other logs share them.
     ///
     /// # Errors
     ///
@@ -101,7 +104,7 @@ impl PostgresLog {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the log is deleted or not.
+    /// If the future is dropped, the log may or may not have been deleted.
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH heads AS (DELETE FROM patterns.saga_heads1 WHERE log = $1)
              DELETE FROM patterns.saga_records1 WHERE log = $1";

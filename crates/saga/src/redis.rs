@@ -50,8 +50,8 @@ const FORGET_BATCH: usize = 100;
 
 /// A log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
-/// Acknowledged records are as durable as the server makes them: see the documentation of this crate for its
-/// settings.
+/// Whether acknowledged records survive a crash or a failover depends on the server's settings, which
+/// `docs/redis.md` describes.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -82,13 +82,13 @@ struct Scripts {
 }
 
 impl RedisLog {
-    /// Opens the log `name`. Use a log of its own for each kind of saga. The call sends no request, so the
-    /// server may be down.
+    /// Opens the log `name`. Use a separate log for each kind of saga. This sends no request, so it works while
+    /// the server is down.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
-    /// other characters than letters, digits, dots, dashes, colons and underscores.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or
+    /// contains anything but letters, digits, dots, dashes, colons and underscores.
     pub fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name("a log", name)
@@ -117,11 +117,11 @@ impl RedisLog {
         &self.0.name
     }
 
-    /// Deletes the log with all its sagas for all its users, including running sagas.
+    /// Deletes the log and all its sagas, including running ones, for every process that uses it.
     ///
     /// # Errors
     ///
-    /// The errors of the connection. Part of the log may then be left.
+    /// Returns an error if the connection fails, in which case part of the log may remain.
     ///
     /// # Cancel safety
     ///

@@ -1,13 +1,13 @@
-//! Decides what a saga does next: a pure function of its records. Engines, recovery, operators and the crash
-//! tests all use it.
+//! The saga state machine: a pure function that decides from a saga's records what it does next. Engines,
+//! recovery, operators and the crash tests all use it.
 //!
-//! `examples/textbook_saga.rs` has the plain form, a loop over the steps. Here the position in that loop
-//! follows from the records, so another process can continue after a crash.
+//! `examples/textbook_saga.rs` shows the simple version, which is a loop over the steps. Here, the position in
+//! that loop is derived from the records, so that another process can continue after a crash.
 //!
-//! A saga goes forward until a step fails, and then *turns back*: it undoes the started steps in reverse
-//! order. The *pivot* is the first step that cannot be undone; it and its successors are the *forward*
-//! steps. A step is *stuck* if it has failed for good and cannot be given up; the saga is then *parked*
-//! for an operator.
+//! A saga goes forward until a step fails, and then *turns back*: it undoes the started steps in reverse order.
+//! The *pivot* is the first step that cannot be undone. The pivot and the steps after it are the *forward*
+//! steps. A step is *stuck* if it has run out of attempts and the saga cannot turn back from it. The saga is
+//! then *parked* for an operator.
 //!
 //! ```text
 //!                      all steps are done
@@ -22,11 +22,11 @@
 //!                                                          parked
 //! ```
 //!
-//! Retry, resolve, refuse and undo are decisions of an operator. An engine also retries a saga that is stuck
-//! for lack of code that it has. Forward and undoing are `Phase::Running`: the saga has an owner, or is due
-//! for recovery because the lease has ended.
+//! Retry, resolve, refuse and undo are operator actions. An engine also retries a saga that got stuck because
+//! another version was missing code that this engine has. The forward and undoing states are both
+//! `Phase::Running`: the saga either has an owner, or needs recovery because its lease has expired.
 //!
-//! A step is identified by its index in the `Plan`, which has the order of the steps.
+//! A step is identified by its index in the `Plan`, which defines the order of the steps.
 
 use crate::{Phase, plan::Plan, step_set::StepSet};
 
@@ -54,10 +54,10 @@ pub(crate) enum Change {
     /// The step may or may not have had an effect.
     Unknown(usize),
     Undone(usize),
-    /// The saga turned back because of a cancel or its deadline. Of the started steps, only the ones in the
-    /// set were ever called.
+    /// The saga turned back because it was cancelled or missed its deadline. The set holds the started steps
+    /// that were actually called.
     Turned(StepSet),
-    /// The step or compensation failed for good, and waits for an operator.
+    /// The step or compensation ran out of attempts, and waits for an operator.
     Stuck(usize),
     /// A step before the pivot waits for an operator, and the saga has not turned back.
     Halted(usize),
@@ -96,7 +96,7 @@ impl Next {
 pub(crate) enum Kind {
     /// A step that can be undone.
     Step,
-    /// A step that cannot be undone, but can refuse.
+    /// A step that cannot be undone, but whose refusal still undoes the saga.
     Pivot,
     /// A step after the pivot, which is retried until it is done. `Plan::forward` includes the pivot too.
     Forward,
@@ -115,9 +115,9 @@ pub(crate) enum Refusal {
 }
 
 impl Kind {
-    /// What a refusal of this call means. `is_repeated` says whether a request may have been sent before. A
-    /// refusal promises only that the refused call had no effect. An earlier call without a response may have
-    /// had one, which may even be the reason for the refusal.
+    /// Decides how to treat a refusal from this call. `is_repeated` is `true` if a request may have been sent
+    /// before. A refusal only promises that this call had no effect. An earlier call that got no response may
+    /// have had one, which may even be what caused the refusal.
     pub(crate) const fn refusal(self, is_repeated: bool) -> Refusal {
         match self {
             Self::Step | Self::Pivot if !is_repeated => Refusal::Refused,
@@ -189,8 +189,8 @@ impl State {
         }
     }
 
-    /// Whether a cancel or the deadline can still turn the saga back, if only the steps in `called` were ever
-    /// called.
+    /// Whether a cancellation or the deadline can still undo the saga, given that only the steps in `called`
+    /// were ever called.
     pub(crate) fn can_turn_back(&self, plan: &Plan, called: StepSet) -> bool {
         !self.is_undoing && !self.called_or_done(called).intersects(plan.forward)
     }
@@ -269,12 +269,12 @@ impl State {
                 let can_refuse = !plan.forward.contains(step) || plan.pivot() == Some(step);
                 running.contains(step) && can_refuse
             }
-            // A forward step cannot be given up.
+            // A forward step cannot be abandoned, because it has no compensation.
             Change::Unknown(step) => running.contains(step) && !plan.forward.contains(step),
             Change::Undone(step) => self.is_undoing && self.left_to_undo(plan).contains(step),
             Change::Turned(called) => self.can_turn_back(plan, called),
             Change::Stuck(step) => {
-                // Only compensations and forward steps cannot be given up.
+                // Only compensations and forward steps get stuck, because the saga cannot turn back from them.
                 let can_get_stuck = if self.is_undoing {
                     self.left_to_undo(plan)
                 } else {
@@ -291,8 +291,8 @@ impl State {
     }
 
     fn turn_back(&mut self) {
-        // From now on, `stuck` is about compensations. A halted step must not pass for one, or an operator who
-        // settles it would skip its compensation.
+        // From now on, `stuck` refers to compensations. A halted step must not be mistaken for one, or an
+        // operator who resolves it would skip its compensation.
         if !self.is_undoing {
             self.stuck = StepSet::EMPTY;
         }

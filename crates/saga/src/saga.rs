@@ -13,9 +13,9 @@ use crate::{
     step::{StepDefinition, Steps},
 };
 
-/// Steps with their compensations: either all steps are done, or those that had an effect are compensated.
+/// A sequence of steps that either all complete, or are undone by their compensations if one fails.
 ///
-/// `T` is the value that is passed from step to step, `S` the services that the steps use.
+/// `T` is the value that is passed from step to step, and `S` holds the services that the steps use.
 ///
 /// ```
 /// # use saga::{Call, Engine, HandlerResult, Memory, Saga, SagaOutcome, Step};
@@ -35,7 +35,7 @@ pub struct Saga<T, S = ()> {
 }
 
 impl<T, S> Saga<T, S> {
-    /// Runs the steps one after the other.
+    /// Creates a saga that runs `steps` in order.
     pub fn new(steps: impl IntoIterator<Item = Step<T, S>>) -> Self {
         let mut all = Steps::empty();
         for Step(step) in steps {
@@ -48,10 +48,13 @@ impl<T, S> Saga<T, S> {
         }
     }
 
-    /// Adds steps at the end that cannot be undone. The first of them is the pivot: once it is done, the saga
-    /// can no longer turn back, and the steps behind it are retried until they are done, or the saga is
-    /// parked. If the pivot refuses the first request that was sent, the steps before it are undone. If a call
-    /// of the pivot may have had an effect, the pivot is retried, even if a later call refuses.
+    /// Adds final steps that cannot be undone.
+    ///
+    /// The first of them is the *pivot*. Once it succeeds, the saga can no longer be undone, and the remaining
+    /// steps are retried until they succeed or the saga is parked.
+    ///
+    /// If the pivot fails with a refusal on the first request that it sends, the steps before it are undone. If
+    /// any call of the pivot may have had an effect, the pivot is retried, even after a later refusal.
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {
@@ -61,17 +64,19 @@ impl<T, S> Saga<T, S> {
         self
     }
 
-    /// Undoes the saga if it has not reached its pivot, or its end, this long after it began. An attempt at a
-    /// step before the pivot is cut off at the deadline.
+    /// Undoes the saga if it has neither finished nor reached its pivot within `deadline` of its start. A step
+    /// before the pivot that is still running at the deadline is interrupted.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// Declares that the step `new` had the name `old` in an earlier release. Sagas that began with `old`
-    /// call the step `new`, and keep `old` in their [keys](crate::Call::key), so services recognise a
-    /// repeated call. Remove the declaration once those sagas have ended.
+    /// Declares that the step `new` was called `old` in an earlier version of your code.
+    ///
+    /// Sagas that started with `old` now call the step `new`, but keep `old` in their [keys](crate::Call::key),
+    /// so that services still recognize duplicate calls. You can remove the declaration once those sagas have
+    /// finished.
     ///
     /// ```
     /// # use saga::{Call, HandlerResult, Saga, Step};
@@ -100,7 +105,7 @@ impl<T, S> Saga<T, S> {
 }
 
 impl<T: Value> Saga<T> {
-    /// Runs the saga once, in the memory of this process. Use an [`Engine`] for a log, an id and services.
+    /// Runs the saga once, in memory. Use an [`Engine`] if you need a durable log, an id or services.
     ///
     /// Its deadline follows Tokio's clock. If the returned future is dropped, the saga continues in the
     /// background.
@@ -110,7 +115,7 @@ impl<T: Value> Saga<T> {
     /// [`Config`](crate::ErrorKind::Config) if the steps are not valid,
     /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be stored as JSON.
     pub async fn execute(&self, value: T) -> Result<SagaOutcome<T>> {
-        // The engine has no services and a log of its own, so the fixed id cannot collide.
+        // The engine has its own log and no services, so the fixed id cannot collide.
         Engine::builder(self.clone(), (), Memory::new())
             .clock(TokioClock::new())
             .without_operator()

@@ -106,14 +106,15 @@ struct CallContext<'a> {
 }
 
 impl CqlLog {
-    /// Opens the log `name` in the keyspace of the connection. Use a log of its own for each kind of saga.
-    /// The call sends no request, so the server may be down. The first request creates the tables if they do
-    /// not exist.
+    /// Opens the log `name` in the connection's keyspace. Use a separate log for each kind of saga.
+    ///
+    /// This sends no request, so it works while the server is down. The first request creates the tables if
+    /// needed.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or contains
-    /// other characters than letters, digits, dots, dashes, colons and underscores.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or
+    /// contains anything but letters, digits, dots, dashes, colons and underscores.
     pub fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("a log", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
 
@@ -133,12 +134,12 @@ impl CqlLog {
         &self.0.name
     }
 
-    /// Deletes all sagas of the log for all its users, including running sagas. The tables remain, since
-    /// other logs use them.
+    /// Deletes all sagas in the log, including running ones, for every process that uses it. The tables remain,
+    /// because other logs share them.
     ///
     /// # Errors
     ///
-    /// The errors of the connection. Part of the log may then be left.
+    /// Returns an error if the connection fails, in which case part of the log may remain.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,7 @@
 //! Defines steps, and combines them in sequence or in parallel.
 //!
-//! The order is a graph: each step has the set of its predecessors, which it waits for. A *forward* step has
-//! no compensation, and is retried instead; the first one is the *pivot*.
+//! The order is a graph in which each step waits for its predecessors. A *forward* step has no compensation,
+//! and is retried instead. The first forward step is the *pivot*.
 //!
 //! `T` is the value that is passed from step to step, and `S` the services that the steps use.
 
@@ -16,14 +16,28 @@ use crate::{
     step_set::StepSet,
 };
 
-/// One step of a [`Saga`](crate::Saga), or a group of steps. See [`Step::new`], [`parallel`](crate::parallel),
-/// [`sub`](crate::sub).
+/// One step of a [`Saga`](crate::Saga), or a group of steps. Create it with [`Step::new`],
+/// [`parallel`](crate::parallel) or [`sub`](crate::sub).
+///
+/// ```
+/// use std::time::Duration;
+/// use saga::{Backoff, Call, HandlerResult, Step};
+/// # async fn charge(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// # async fn refund(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+///
+/// let step = Step::new("charge", charge)
+///     .timeout(Duration::from_secs(5))
+///     .retry(Backoff::times(3))
+///     .undo(refund)
+///     .retry_undo(Backoff::forever());
+/// # let _ = step;
+/// ```
 pub struct Step<T, S = ()>(pub(crate) Steps<T, S>);
 
-/// The pivot of a saga, or a step behind it. See [`Forward::new`].
+/// A step that cannot be undone: a saga's pivot, or a step after it. See [`Forward::new`].
 pub struct Forward<T, S = ()>(pub(crate) StepDefinition<T, S>);
 
-/// Steps and their order. A [`StepSet`] in here has indices into `all`.
+/// Steps and their order. Each [`StepSet`] holds indices into `all`.
 pub(crate) struct Steps<T, S> {
     pub(crate) all: Vec<StepDefinition<T, S>>,
     /// The last steps: the next one waits for them.
@@ -41,9 +55,9 @@ pub(crate) struct StepDefinition<T, S> {
     pub(crate) is_forward: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_postponement: Option<Duration>,
-    /// The number of attempts at the action, and the pauses between them.
+    /// The retry policy for the action.
     pub(crate) backoff: Backoff,
-    /// The number of attempts at the compensation, and the pauses between them.
+    /// The retry policy for the compensation.
     pub(crate) undo_backoff: Backoff,
     /// For a step of a parallel branch: moves its part of the value back from the copy that it worked on.
     /// `None` if the step may change the whole value.
@@ -51,7 +65,7 @@ pub(crate) struct StepDefinition<T, S> {
 }
 
 impl<T: 'static, S: 'static> Step<T, S> {
-    /// A step. If it has an effect, add its compensation with [`undo`](Self::undo).
+    /// Creates a step. If it has an effect, add a compensation with [`undo`](Self::undo).
     ///
     /// ```
     /// use saga::{Call, HandlerError, HandlerResult, Step};
@@ -76,7 +90,7 @@ impl<T: 'static, S: 'static> Step<T, S> {
         )))
     }
 
-    /// Sets the compensation. In a group, it becomes that of each step that has none.
+    /// Sets the compensation, which undoes the step. On a group, this applies to each step that has none yet.
     #[must_use]
     pub fn undo(self, compensation: impl for<'a> Handler<'a, T, S>) -> Self {
         let compensation: Arc<dyn DynAction<T, S>> = Arc::new(Function(compensation));
@@ -87,14 +101,15 @@ impl<T: 'static, S: 'static> Step<T, S> {
 }
 
 impl<T, S> Step<T, S> {
-    /// Limits how long an attempt may take. After a timeout, it is unknown whether the step had an effect.
-    /// In a group, the limit applies to each step. It applies to compensations, too.
+    /// Limits how long each attempt of the step or its compensation may take. On a group, the limit applies to
+    /// each step. A step that times out may or may not have had an effect.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.configure_each(|step| step.timeout = Some(timeout))
     }
 
-    /// Retries the step after any error but a permanent one. The default is [one attempt](Backoff::ONCE).
+    /// Sets how the step is retried after an error that is not permanent. The default is
+    /// [one attempt](Backoff::ONCE).
     #[must_use]
     pub fn retry(self, backoff: Backoff) -> Self {
         self.configure_each(|step| step.backoff = backoff)
@@ -113,9 +128,9 @@ impl<T, S> Step<T, S> {
         self.configure_each(|step| step.max_postponement = Some(limit))
     }
 
-    /// Sets how often the compensation is tried before the saga is parked. The default is
-    /// [`STANDARD`](Backoff::STANDARD). Use [`Backoff::forever`] for compensations that must not be left
-    /// undone, such as refunds.
+    /// Sets how the compensation is retried before the saga is parked. The default is
+    /// [`STANDARD`](Backoff::STANDARD). Use [`Backoff::forever`] for compensations that must eventually
+    /// succeed, such as refunds.
     #[must_use]
     pub fn retry_undo(self, backoff: Backoff) -> Self {
         self.configure_each(|step| step.undo_backoff = backoff)
@@ -130,9 +145,10 @@ impl<T, S> Step<T, S> {
 }
 
 impl<T: 'static, S: 'static> Forward<T, S> {
-    /// A step for [`Saga::pivot`](crate::Saga::pivot), which is retried until it is done.
+    /// Creates a step for [`Saga::pivot`](crate::Saga::pivot). If it fails, it is retried instead of undone.
     ///
-    /// It has no compensation. So it cannot precede the pivot, and a [`Step`] cannot follow the pivot:
+    /// It has no compensation, so the compiler does not let you put it before the pivot, or put a [`Step`]
+    /// after the pivot:
     ///
     /// ```compile_fail,E0308
     /// # use saga::{Call, Forward, HandlerResult, Saga, Step};
@@ -153,8 +169,7 @@ impl<T, S> Forward<T, S> {
         self
     }
 
-    /// Sets how often the step is tried before the saga is parked. The default is
-    /// [`STANDARD`](Backoff::STANDARD).
+    /// Sets how the step is retried before the saga is parked. The default is [`STANDARD`](Backoff::STANDARD).
     #[must_use]
     pub fn retry(mut self, backoff: Backoff) -> Self {
         self.0.backoff = backoff;

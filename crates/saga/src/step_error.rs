@@ -10,35 +10,34 @@ use crate::action::{Class, Failure};
 const DELAY_PREFIX: &str = " [retry after ";
 const DELAY_SUFFIX: &str = " ms]";
 
-/// The result of an effect behind a [`Barrier`](crate::Barrier).
+/// The result of an effect that a [`Barrier`](crate::Barrier) guards.
 pub type StepResult = Result<(), StepError>;
 
-/// Why an effect behind a [`Barrier`](crate::Barrier) was not applied. In a step, `?` converts it to a
-/// [`HandlerError`] of the same meaning.
+/// The error of an effect that a [`Barrier`](crate::Barrier) guards. In a step, `?` converts it to the
+/// equivalent [`HandlerError`].
 ///
-/// `?` converts an error that says that a request was [refused](backends::Error::is_refusal) to `Refused`, and
-/// any other error to `Unknown`. A [delay](backends::Error::with_retry_after) is kept, but not the fact that a
-/// request was [not sent](HandlerError::not_sent).
+/// `?` converts a [refusal](backends::Error::is_refusal) to `Refused`, and any other error to `Unknown`. The
+/// conversion keeps a [delay](backends::Error::with_retry_after), but loses the fact that a request was
+/// [not sent](HandlerError::not_sent).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// The step refused, and promises that this call had no effect, so it needs no compensation.
+    /// The call was rejected and had no effect, so it needs no compensation.
     ///
-    /// The promise covers this call alone. If an earlier call of the step got no response, or a crash may
-    /// have interrupted one, its effect may be the reason for the refusal, and the refusal counts as
-    /// `Unknown`.
+    /// This covers only the current call. If an earlier call of the step got no response or may have been
+    /// interrupted by a crash, the refusal counts as `Unknown`, because that call's effect may have caused it.
     Refused(String),
     /// The step may or may not have had an effect, as after a timeout or a lost connection.
     Unknown(String),
 }
 
 impl StepError {
-    /// A refusal: `return Err(StepError::refused("sold out"))`.
+    /// Creates a refusal, for example `StepError::refused("sold out")`.
     #[must_use]
     pub fn refused(why: impl Into<String>) -> Self {
         Self::Refused(why.into())
     }
 
-    /// A failure that may have had an effect, whatever the error says.
+    /// Creates a failure that may have had an effect, even if `error` is a refusal.
     #[must_use]
     pub fn unknown<'a>(error: impl Into<Box<dyn Error + 'a>>) -> Self {
         Self::Unknown(message_with_causes(&*error.into()))

@@ -9,40 +9,41 @@ use backends::{Error, ErrorKind, Result, Retry};
 
 use crate::SagaId;
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// The contract of a backend: it stores the records of each saga in order, and decides which engine may
-    /// append to them.
+    /// The storage for sagas, which every backend implements. It keeps each saga's records in order, and
+    /// decides which engine may append to them.
     ///
     /// # Contract
     ///
     /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
     ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
-    /// - A call that is repeated because its response was lost changes nothing, and returns the same
-    ///   response. The exception is an append without a record that has ended the saga: its repetition is
-    ///   rejected, and the engine then loads the saga.
+    /// - Retrying a call whose response was lost changes nothing, and returns the same response. The exception
+    ///   is an append without a record that finished the saga. Its retry is rejected, and the engine then loads
+    ///   the saga.
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.
     /// - Logs of different names on one backend are separate.
     ///
-    /// Implementors run the cases of `saga::conformance` (feature `conformance`).
+    /// Test your implementation with the cases in `saga::conformance` (feature `conformance`).
     pub trait SagaLog: fmt::Debug + Send + Sync + 'static {
-        /// How this backend differs from the others.
+        /// Describes what this backend supports.
         fn capability(&self) -> Capability;
 
-        /// Begins a saga in epoch 1 with its first record. Returns `false` if the id is in use by a saga with
-        /// another first record.
+        /// Starts a saga in epoch 1 with its first record. Returns `false` if the id belongs to a saga with a
+        /// different first record.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close); the errors of the connection.
+        /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), or an error from the
+        /// connection.
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, the saga has begun or not.
+        /// If the future is dropped, the saga may or may not have started.
         fn begin(
             &self,
             saga: &SagaId,
@@ -54,22 +55,23 @@ backends::contract! {
         /// Appends a record, or changes only the phase and the lease. Returns whether a
         /// [cancel](Self::cancel) was requested.
         ///
-        /// After a cancel request, an append with a record cannot end the saga: it stays running, because its
-        /// owner may have to undo its steps. The owner then ends it by an append without a record.
+        /// After a cancel request, an append with a record cannot finish the saga. The saga stays running,
+        /// because its owner may have to undo its steps. The owner then finishes it with an append that has no
+        /// record.
         ///
         /// # Errors
         ///
-        /// [`Conflict`](crate::ErrorKind::Conflict), which must not be retried, if the epoch is no longer the
-        /// current one; the errors of [`begin`](Self::begin).
+        /// Returns [`Conflict`](crate::ErrorKind::Conflict), which must not be retried, if the epoch is no
+        /// longer current. Otherwise, returns the same errors as [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, the record was appended or not.
+        /// If the future is dropped, the record may or may not have been appended.
         fn append(&self, saga: &SagaId, append: Append<'_>) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Makes the owner of `lease` the owner of the saga, in the next epoch, and returns all records.
-        /// Returns `None` and changes nothing if the saga has ended, or if its epoch or the end of its lease
-        /// differs from `head`.
+        /// Transfers the saga to the owner of `lease`, starts the next epoch, and returns all records. Returns
+        /// `None` and changes nothing if the saga has finished, or if its epoch or lease expiry differs from
+        /// `head`.
         ///
         /// # Errors
         ///
@@ -77,7 +79,7 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, the saga was claimed or not.
+        /// If the future is dropped, the saga may or may not have been claimed.
         fn claim(&self, head: &Head, lease: &Lease) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
         /// Reads a saga. Cancel safe.
@@ -100,8 +102,7 @@ backends::contract! {
             limit: usize,
         ) -> impl Future<Output = Result<Vec<Head>>> + Send;
 
-        /// Requests a cancel from the current or next owner of the saga. Returns `false` if the saga is not
-        /// running.
+        /// Asks the saga's current or next owner to cancel it. Returns `false` if the saga is not running.
         ///
         /// # Errors
         ///
@@ -109,10 +110,10 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, the cancel was requested or not.
+        /// If the future is dropped, the request may or may not have been stored.
         fn cancel(&self, saga: &SagaId) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Removes at most `limit` sagas that ended before `before`, and returns their number.
+        /// Removes up to `limit` sagas that finished before `before`, and returns how many it removed.
         ///
         /// # Errors
         ///
@@ -120,7 +121,7 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, some of the sagas may be removed, each completely.
+        /// If the future is dropped, only some of the sagas may be removed. No saga is removed partially.
         fn forget(&self, before: u64, limit: usize) -> impl Future<Output = Result<usize>> + Send;
 
         /// Checks that the backend responds. Cancel safe.
@@ -140,8 +141,8 @@ backends::contract! {
     }
 }
 
-/// The object-safe twin of [`SagaLog`], for a backend that is chosen at run time. Every `SagaLog` implements
-/// it, and an `Arc<dyn DynSagaLog>` is a `SagaLog`.
+/// An object-safe version of [`SagaLog`], for choosing the backend at run time. Every `SagaLog` implements it,
+/// and `Arc<dyn DynSagaLog>` implements `SagaLog`.
 pub trait DynSagaLog: fmt::Debug + Send + Sync + 'static {
     // `contract!` also defines the macro `SagaLog!`, which repeats the methods of the trait in the given
     // form.
@@ -161,7 +162,7 @@ impl SagaLog for Arc<dyn DynSagaLog> {
 pub struct Lease {
     /// The name of the engine.
     pub owner: Arc<str>,
-    /// The end of the lease, in microseconds since the Unix epoch.
+    /// When the lease expires, in microseconds since the Unix epoch.
     pub until: u64,
 }
 
@@ -177,7 +178,7 @@ pub struct Append<'a> {
     pub record: Option<&'a [u8]>,
     /// The new phase.
     pub phase: Phase,
-    /// The new end of the lease; `None` leaves it as it is.
+    /// The lease's new expiry time, or `None` to leave it unchanged.
     pub until: Option<u64>,
     /// The current time, in microseconds since the Unix epoch.
     pub at: u64,
@@ -200,7 +201,7 @@ impl Append<'_> {
 /// The phase of a saga.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// In progress. After its lease has ended, another engine may claim it.
+    /// In progress. Another engine may claim the saga once its lease has expired.
     Running,
     /// Waiting for an operator.
     Parked,
@@ -219,7 +220,7 @@ pub struct Head {
     pub epoch: u64,
     /// The number of records.
     pub length: u64,
-    /// The owner, and the end of its lease.
+    /// The owner, and when its lease expires.
     pub lease: Lease,
     /// Whether a cancel was requested.
     pub is_cancelled: bool,
@@ -239,7 +240,7 @@ pub struct Stored {
 /// Which sagas to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListFilter {
-    /// Running sagas whose lease ends at this time or earlier.
+    /// Running sagas whose lease expires at or before this time.
     Due(u64),
     /// Sagas that wait for an operator.
     Parked,
@@ -260,11 +261,11 @@ impl ListFilter {
 }
 
 backends::capability! {
-    /// The differences between backends, as data.
+    /// Describes what a backend supports.
     pub struct Capability {
         /// The name of the backend in errors and metrics.
         pub backend: &'static str,
-        /// Whether acknowledged records survive the end of the process.
+        /// Whether acknowledged records survive when the process exits.
         pub durable: bool = false,
         /// Whether other processes see the same sagas.
         pub shared: bool = false,

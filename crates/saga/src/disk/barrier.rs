@@ -31,9 +31,10 @@ const MIGRATIONS: &[&str] = &["
     ) STRICT, WITHOUT ROWID;
     "];
 
-/// Guards the effects of a participant that stores its rows in this directory: each is applied once and
-/// undone once, in whatever order and however often the calls arrive. The effect and its mark are written in
-/// one transaction.
+/// Makes a step and its compensation idempotent, for a service that stores its rows in a local directory.
+///
+/// Each effect is applied at most once and undone at most once, even if calls arrive repeatedly or out of
+/// order. The effect and the barrier's mark are written in one transaction.
 #[derive(Clone, Debug)]
 pub struct DiskBarrier {
     disk: Disk,
@@ -41,14 +42,14 @@ pub struct DiskBarrier {
 }
 
 impl DiskBarrier {
-    /// Opens the barrier `name`. Use a barrier of its own for each participant.
+    /// Opens the barrier `name`. Use a separate barrier for each service that a saga calls.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release has written the directory; the
-    /// errors of [`Disk`].
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
+    /// or an error from [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga_barrier", MIGRATIONS).await?;
         Ok(Self {
@@ -64,9 +65,9 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`; a refusal if the step was undone before. Errors of the disk are
-    /// [`Unknown`](StepError::Unknown). So is a response that JSON would change, such as a NaN; the effect is
-    /// then rolled back.
+    /// Returns the error from `effect`, or a refusal if the step was already undone. Returns
+    /// [`Unknown`](StepError::Unknown) if the disk fails. If the response does not round-trip through JSON
+    /// (NaN, for example), it rolls back the effect and returns `Unknown` too.
     pub async fn act<R: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
@@ -148,10 +149,10 @@ impl DiskBarrier {
         undone.await?
     }
 
-    /// Forgets the steps that were marked before this time, in microseconds since the Unix epoch, and returns
-    /// their number. Choose a time before which no call can still be in flight.
+    /// Deletes the marks written before `before`, in microseconds since the Unix epoch, and returns how many it
+    /// deleted. Choose a time so long ago that no call from then can still be in flight.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///

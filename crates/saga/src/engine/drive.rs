@@ -1,13 +1,13 @@
-//! Runs a saga from the state in its log to its end: asks `rule.rs` what comes next, calls the steps, and
-//! appends the results.
+//! The loop that runs a saga: it asks `rule.rs` what comes next, calls the steps or compensations, and appends
+//! their results to the log. Start reading at `SagaRun::drive`.
 //!
 //! A step that runs alone changes the value in place. Parallel steps each get a copy, and their parts are
-//! merged when they are done. The value is also kept as JSON, as the log has it: a record contains the
-//! value only if that has changed, and a failed attempt is rolled back from it.
+//! merged when they are done. We also keep the value's stored JSON, for two reasons: a record includes the
+//! value only if it has changed, and a failed attempt is rolled back by restoring it.
 //!
-//! The *value* is the user's data, of type `T`; `S` is the services of the steps, and `L` the log. A step is
-//! identified by its index in the *plan*, the order of the steps in the first record. A saga *turns back*
-//! when it begins to undo its steps, which is possible until the *pivot*, the first step that cannot be
+//! The *value* is the user's data, of type `T`. `S` holds the services that the steps use, and `L` is the log.
+//! A step is identified by its index in the *plan*, which is the step order stored in the first record. A saga
+//! *turns back* when it starts to undo its steps. It can do so until the *pivot*, the first step that cannot be
 //! undone.
 
 use std::{
@@ -48,7 +48,7 @@ struct SagaRun<'e, T, S, L> {
     journal: Journal<'e, T, S, L>,
     /// Reused by every step that runs alone.
     call: Call<S>,
-    /// How this release continues a recovered saga; `None` for one that it has begun.
+    /// How this version continues a recovered saga, or `None` if this engine started the saga.
     takeover: Option<&'e Takeover>,
     /// Steps that an earlier owner may have called without recording the response.
     inherited: StepSet,
@@ -93,13 +93,13 @@ impl From<Error> for Failed {
 
 /// Why a value is not stored.
 enum Unstorable {
-    /// It has no JSON form, or that is too long.
+    /// It cannot be serialized to JSON, or the JSON is too large.
     Unwritable(String),
     /// Its JSON would not be read back as the same value, as with a NaN.
     Altered(String),
 }
 
-/// Runs a new saga to its end and counts it, or returns the outcome of the saga that already has this id.
+/// Runs a new saga and counts its outcome, or returns the outcome of the saga that already has this id.
 pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: Arc<Inner<T, S, L>>,
     saga: SagaId,
@@ -114,7 +114,7 @@ pub(super) async fn execute<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     result
 }
 
-/// Begins a saga and runs it to its end. Returns `None` if the id is in use.
+/// Starts a saga and runs it until it has an outcome. Returns `None` if the id is in use.
 async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     saga: &SagaId,
@@ -161,7 +161,7 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
         until: at + engine.lease_micros,
     };
 
-    // Safe to repeat: for the same first record, `begin` returns `true` again.
+    // Safe to retry, because `begin` returns `true` again for the same first record.
     let has_begun = with_retries(|| async {
         let result = engine.log.begin(saga, &lease, &record, at).await;
         engine.vitals.begins.note(&result, || engine.now());
@@ -194,7 +194,7 @@ async fn run_new<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     Ok(Some(conclude(engine, &owned, result)?))
 }
 
-/// Continues a saga that an earlier owner left unfinished. `value` is `None` if this release cannot read it.
+/// Continues a saga that an earlier owner left unfinished. `value` is `None` if this version cannot read it.
 pub(super) async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     engine: &Inner<T, S, L>,
     owned: &OwnedSaga,
@@ -202,13 +202,13 @@ pub(super) async fn resume<T: Value, S: Send + Sync + 'static, L: SagaLog>(
     value: Option<T>,
     takeover: &Takeover,
 ) -> Result<SagaOutcome<()>> {
-    // The saga follows the plan that it began with, which another release may have written.
+    // The saga follows the plan that it started with, which another version may have written.
     let context = Arc::new(SagaContext {
         plan: replay.plan,
         services: Arc::clone(&engine.context.services),
     });
 
-    // The log does not show which started steps the earlier owner has called, so all of them count.
+    // The log does not show which started steps the earlier owner called, so assume that it called all of them.
     let state = replay.progress.state;
     let journal = Journal::new(
         engine,
@@ -290,7 +290,7 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
 }
 
 impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
-    /// Calls steps until the saga has ended or is parked.
+    /// Calls steps and compensations until the saga is finished or parked.
     async fn drive(mut self) -> Result<SagaOutcome<T>> {
         let mut in_progress = ParallelSteps {
             steps: StepSet::EMPTY,
@@ -299,7 +299,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 
         loop {
             let steps = match self.journal.next(in_progress.steps).await? {
-                // `kind_of` tells steps from compensations by the state.
+                // `kind_of` uses the state to tell steps from compensations.
                 Next::Do(steps) | Next::Undo(steps) => self.limit(steps, in_progress.steps),
                 Next::Wait => StepSet::EMPTY,
                 end @ (Next::Parked | Next::Completed | Next::Undone) => {
@@ -308,7 +308,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
             };
 
             if steps.is_empty() {
-                // No step can start until one of the parallel steps has ended.
+                // No step can start until one of the parallel steps has finished.
                 let finished = {
                     let lease = pin!(self.journal.owned.keep_lease(self.journal.engine));
                     run_with_lease(lease, pin!(in_progress.next_finished())).await?
@@ -320,9 +320,10 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
     }
 
-    /// Those of the `ready` steps that start now.
+    /// Selects which of the `ready` steps start now.
     fn limit(&self, ready: StepSet, in_progress: StepSet) -> StepSet {
-        // A suspect makes one call at a time, so that the next owner knows which one ended the process.
+        // A saga that is suspected of crashing its process makes one call at a time, so that the next owner
+        // knows which call caused the crash.
         let is_serial = self
             .takeover
             .is_some_and(|takeover| takeover.is_serial || self.journal.owned.is_suspect());
@@ -375,7 +376,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         Ok(())
     }
 
-    /// The next call of `step`, or the reason why this release cannot make it.
+    /// Prepares the next call of `step`, or returns why this version cannot make it.
     fn prepare_call(&self, step: usize) -> Result<StepCall<'e, T, S, L>, String> {
         let kind = self.kind_of(step);
         let is_undo = kind == Kind::Undo;
@@ -445,7 +446,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
     }
 
-    /// The code of a step of the plan, if this release has it.
+    /// Returns the code for a step in the plan, if this version has it.
     fn definition(&self, step: usize) -> Option<&'e StepDefinition<T, S>> {
         let index = self
             .takeover
@@ -519,9 +520,9 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         let can_wait = self.journal.engine.has_operator && !self.journal.progress.state.is_undoing;
 
         match unstorable {
-            // A release that mends the number can still complete the saga.
+            // A version that fixes the value can still complete the saga.
             Unstorable::Altered(why) if can_wait => StepOutcome::Stuck(why),
-            // Only an ordinary step can be given up and undone.
+            // Only an ordinary step can be abandoned and undone.
             Unstorable::Unwritable(why) | Unstorable::Altered(why) if kind == Kind::Step => {
                 StepOutcome::Unknown(why)
             }
@@ -529,8 +530,8 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
         }
     }
 
-    /// Takes over the changes that `step` has made to its copy of the value: only its own part if it has a
-    /// `merger`, and otherwise the whole copy.
+    /// Merges the changes that `step` made to its copy of the value: only its own part if it has a `merger`,
+    /// and otherwise the whole copy.
     fn merge_copy(&mut self, step: usize, mut copy: T) {
         match self.definition(step).and_then(|step| step.merger.as_ref()) {
             Some(merger) => merger.merge(&mut self.value, &mut copy),
@@ -540,7 +541,7 @@ impl<'e, T: Value, S: Send + Sync + 'static, L: SagaLog> SagaRun<'e, T, S, L> {
 }
 
 impl<T> ParallelSteps<'_, T> {
-    /// Waits until one of the steps has ended.
+    /// Waits until one of the steps has finished.
     async fn next_finished(&mut self) -> Result<FinishedStep<T>> {
         let finished = poll_fn(|cx| {
             for index in 0..self.futures.len() {
@@ -596,8 +597,8 @@ fn find_overlap<'e, T, S, L>(engine: &'e Inner<T, S, L>, value: &mut T) -> Optio
     None
 }
 
-/// Replaces the content of `out` by the value as JSON. If the value `is_read_back`, checks that this works
-/// and changes no number.
+/// Serializes the value as JSON into `out`, replacing its contents. If `is_read_back` is set, also checks that
+/// the JSON can be deserialized and that no number changes.
 fn encode_value<T: Value>(value: &T, out: &mut Vec<u8>, is_read_back: bool) -> Result<(), Unstorable> {
     out.clear();
     let written = if is_read_back {

@@ -59,7 +59,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// - The errors of [`SagaLog::health`], and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
-    /// - The error of a write that the log refused within the last 30 s, until such a write succeeds again.
+    /// - The error from a write that the log rejected within the last 30 s, until such a write succeeds again.
     /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
     ///   none has succeeded. The failures of a single saga do not count if others have succeeded before.
     ///   Neither do the failures of a step that was already failing 30 s before another one succeeded.
@@ -67,8 +67,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///   is the case if [`execute`](Self::execute) has rejected a saga and all
     ///   [`max_running`](crate::EngineBuilder::max_running) slots are still taken, or if a saga is due and
     ///   recovery is stalled.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been due for 30 s because its records are
-    ///   damaged, or while this engine is idle and does not [`watch`](Self::watch). The text names the saga.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, either
+    ///   because its records are corrupt, or while this engine is idle and does not [`watch`](Self::watch). The
+    ///   message names the saga.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             let engine = &*self.0;
@@ -93,7 +94,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// How often [`watch`](Self::watch) has failed to remove old sagas from the log.
+    /// Returns how many times [`watch`](Self::watch) has failed to remove old sagas from the log.
     #[must_use]
     pub fn failed_cleanups(&self) -> u64 {
         self.0.vitals.failed_cleanups.load(Ordering::Relaxed)

@@ -60,18 +60,19 @@ struct Waiter<'a> {
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// Runs a saga to its end, or waits for the saga of this id that is in progress, in whichever process it
-    /// runs, where [`execute`](Self::execute) returns [`Conflict`](crate::ErrorKind::Conflict). So a client
-    /// may repeat a request at any time, and gets the outcome of the first one.
+    /// Like [`execute`](Self::execute), but if a saga with this id is in progress in any process, waits for it
+    /// instead of returning [`Conflict`](crate::ErrorKind::Conflict). This lets a client retry a request at any
+    /// time and get the outcome of the first one.
     ///
-    /// Put a timeout around the call. A saga whose process has ended continues when another one
-    /// [recovers](Self::watch) it.
+    /// Put a timeout around this call. If the saga's process has exited, the saga continues only when another
+    /// process [recovers](Self::watch) it.
     ///
     /// Cancel safe: the saga continues.
     ///
     /// # Errors
     ///
-    /// The errors of [`execute`](Self::execute), without [`Conflict`](crate::ErrorKind::Conflict).
+    /// Returns the same errors as [`execute`](Self::execute), except for
+    /// [`Conflict`](crate::ErrorKind::Conflict).
     pub fn execute_or_join(
         &self,
         id: impl Into<SagaId> + Send,
@@ -90,18 +91,18 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Waits until a saga has ended or is parked, in whichever process it runs. Returns the same outcome as
-    /// [`execute`](Self::execute), or `None` if there is no saga of this id. Never begins a saga.
+    /// Waits until a saga is finished or parked, whichever process runs it. Returns the same outcome as
+    /// [`execute`](Self::execute), or `None` if there is no saga with this id. This never starts a saga.
     ///
-    /// Use it for a client that requests the result of an earlier request.
-    /// [`execute_or_join`](Self::execute_or_join) is for one that repeats the request.
+    /// Use this when a client asks for the result of an earlier request. When a client retries the request
+    /// itself, use [`execute_or_join`](Self::execute_or_join).
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`; the errors of
-    /// the log; [`Unsupported`](crate::ErrorKind::Unsupported) if a newer release wrote the saga.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`, and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote it. Also fails if the log does.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,

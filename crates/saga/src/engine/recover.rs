@@ -48,7 +48,7 @@ const FORGET_BATCH: usize = 1_000;
 /// The number of parked sagas that `watch` lists per interval.
 const PARKED_PER_INTERVAL: usize = 1_000;
 
-/// Counts the sagas of a recovery by their outcome.
+/// How many sagas a recovery handled, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovered {
@@ -58,13 +58,13 @@ pub struct Recovered {
     pub undone: u64,
     /// Parked: an operator has to decide.
     pub parked: u64,
-    /// Claimed, ended or parked by another engine, before or during the recovery.
+    /// Claimed, finished or parked by another engine, before or during the recovery.
     pub taken: u64,
-    /// Left to another release, because this one cannot read them or lacks one of their steps. They stay due;
-    /// see [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
+    /// Left for another version of your code, because this one cannot read them or is missing one of their
+    /// steps. They still need recovery. See [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
     pub foreign: u64,
-    /// Not finished, because the log failed. They stay due; this engine claims those that it had claimed
-    /// again once their lease has ended.
+    /// Not finished because the log failed, so they still need recovery. If this engine had already claimed
+    /// one, it claims it again once the lease has expired.
     pub failed: u64,
 }
 
@@ -77,20 +77,20 @@ pub(super) struct UnfinishedSaga<T> {
 }
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
-    /// Claims the sagas whose lease has ended, and runs each to its end. The sagas do not wait for each
-    /// other. This includes sagas that another release has parked because it lacked code that this one has.
+    /// Claims the sagas whose lease has expired, runs them concurrently, and waits for their outcomes. This
+    /// includes sagas that another version parked because it was missing code that this version has.
     ///
     /// If the returned future is dropped, the claimed sagas continue in the background.
     ///
     /// # Errors
     ///
-    /// If the log cannot be listed. The errors of single sagas are counted in [`Recovered`].
+    /// Fails if the log cannot be listed. Errors in individual sagas are counted in [`Recovered`] instead.
     pub fn recover(&self) -> impl Future<Output = Result<Recovered>> + Send {
         async move { self.sweep(Sweep::Due).await }
     }
 
-    /// Claims the unfinished sagas of all other engines, even if their lease has not ended, and runs each to
-    /// its end. Call it when a process starts that is the only one to use the log.
+    /// Like [`recover`](Self::recover), but claims the unfinished sagas of all other engines without waiting
+    /// for their leases to expire. Call this at startup if no other process uses the log.
     ///
     /// If another process uses the log after all, the records stay consistent, but steps may be called twice.
     ///
@@ -101,11 +101,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move { self.sweep(Sweep::TakeOver).await }
     }
 
-    /// Recovers sagas and forgets old ones at every interval, until the engine is closed. Spawn it once in
-    /// each process.
+    /// Recovers abandoned sagas and removes old ones every `interval`, until the engine is closed. Spawn this
+    /// once in each process.
     ///
-    /// It also looks at up to 1,000 parked sagas per interval, to resume those that need this release, and to
-    /// update the gauge `patterns.saga.parked_now`.
+    /// It also checks up to 1,000 parked sagas per interval, to resume the ones that were waiting for this
+    /// version of your code, and to update the `patterns.saga.parked_now` gauge.
     ///
     /// Cancel safe.
     pub fn watch(&self, interval: Duration) -> impl Future<Output = ()> + Send {

@@ -23,9 +23,10 @@ use crate::{
 
 const MIGRATIONS: &[&str] = &[include_str!("barrier1.sql")];
 
-/// Guards the effects of a participant that stores its rows in PostgreSQL: each is applied once and undone
-/// once, in whatever order and however often the calls arrive. The effect and its mark commit together, in a
-/// transaction of yours.
+/// Makes a step and its compensation idempotent, for a service that stores its rows in PostgreSQL.
+///
+/// Each effect is applied at most once and undone at most once, even if calls arrive repeatedly or out of
+/// order. The effect and the barrier's mark commit together in your transaction.
 ///
 /// ```no_run
 /// use backends::Postgres;
@@ -62,8 +63,8 @@ const MIGRATIONS: &[&str] = &[include_str!("barrier1.sql")];
 /// If the response to the `COMMIT` is lost, the step is called again. It then waits for the first
 /// transaction, and returns its response.
 ///
-/// Other drivers call the functions in the database: `saga_act1`, `saga_acted1` and `saga_undo1`.
-/// [`migration`](Self::migration) describes them.
+/// With another driver, call the SQL functions `saga_act1`, `saga_acted1` and `saga_undo1` directly. The SQL
+/// from [`migration`](Self::migration) describes them.
 #[derive(Clone, Debug)]
 pub struct PostgresBarrier {
     postgres: Postgres,
@@ -71,15 +72,15 @@ pub struct PostgresBarrier {
 }
 
 impl PostgresBarrier {
-    /// Opens the barrier `name`, and creates its table if it does not exist. Use a barrier of its own for
-    /// each participant.
+    /// Opens the barrier `name`, and creates its table if needed. Use a separate barrier for each service that
+    /// a saga calls.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes,
-    /// colons and underscores; the errors of the connection.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
+    /// dashes, colons and underscores. Also fails if the connection does.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a barrier", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
@@ -90,8 +91,8 @@ impl PostgresBarrier {
         })
     }
 
-    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the table and its functions in `schema`, to include in your own migrations.
+    /// Pass `patterns` unless your URL sets another schema.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga_barrier", MIGRATIONS)
@@ -102,8 +103,9 @@ impl PostgresBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`; a refusal if the step was undone before. Errors of the connection are
-    /// [`Unknown`](StepError::Unknown). So is a response that JSON would change, such as a NaN.
+    /// Returns the error from `effect`, or a refusal if the step was already undone. Returns
+    /// [`Unknown`](StepError::Unknown) if the connection fails, or if the response does not round-trip through
+    /// JSON (NaN, for example).
     ///
     /// # Cancel safety
     ///
@@ -172,8 +174,9 @@ impl PostgresBarrier {
         }
     }
 
-    /// Forgets the steps whose first calls came before this time, in microseconds since the Unix epoch, and
-    /// returns their number. Choose a time before which no call can still be in flight.
+    /// Deletes the marks of steps that were first called before `before`, in microseconds since the Unix epoch,
+    /// and returns how many it deleted. Choose a time so long ago that no call from then can still be in
+    /// flight.
     ///
     /// # Errors
     ///
@@ -181,7 +184,7 @@ impl PostgresBarrier {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the steps are forgotten or not.
+    /// If the future is dropped, the marks may or may not have been deleted.
     pub async fn forget(&self, before: u64) -> Result<usize> {
         let sql =
             "WITH old AS (DELETE FROM patterns.saga_barriers1 WHERE barrier = $1 AND at < $2 RETURNING 1)
