@@ -177,7 +177,7 @@ impl Cql {
     #[cfg(feature = "scylla-1")]
     pub async fn table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
         if !table::is_valid_name(table) {
-            let message = "the name of a table has up to 48 lower-case letters, digits and underscores";
+            let message = "a table name must be up to 48 lower-case letters, digits and underscores";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));
         }
 

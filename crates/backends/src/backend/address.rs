@@ -73,10 +73,10 @@ fn check_distinct_kinds(addresses: &[Address]) -> Result<()> {
 
         let message = match address {
             Address::Directory(_) => {
-                "two directories are named, but only one can be used; write a space in a path as file:///srv/my%20data"
+                "two directories are listed, but only one can be used; if the path has a space, write file:///srv/my%20data"
             }
             _ => {
-                "two servers of one kind are named, but only one can be used; nodes of a cluster are separated by commas"
+                "two servers of one kind are listed, but only one can be used; separate a cluster's nodes with commas"
             }
         };
         return Err(config_error(message));
@@ -89,7 +89,7 @@ fn check_distinct_kinds(addresses: &[Address]) -> Result<()> {
 fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     if is_keyword_string(text) {
         return Err(config_error(
-            "keyword=value pairs of PostgreSQL have to be the whole text; beside other storages, write a URL: postgres://host/database",
+            "PostgreSQL keyword=value pairs must be the whole text; to list other storages too, use a URL: postgres://host/database",
         ));
     }
 
@@ -107,7 +107,7 @@ fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     if text.contains("://") {
         if is_explicit_path {
             return Err(config_error(
-                "the path of a directory cannot contain ://, and the URL of a server begins with a scheme such as redis://",
+                "a directory path cannot contain ://, and a server URL must start with a scheme such as redis://",
             ));
         }
         return Config::parse_with_env(text, env).map(|config| Address::Server(config.into()));
@@ -139,13 +139,13 @@ fn check_relative_path(word: &str) -> Result<()> {
     // `redis`, `redis:6379` and `redis//host` are mistyped URLs, but `redis/data` is a path.
     let continues_like_url = suffix.is_empty() || suffix.starts_with(':') || suffix.starts_with("//");
     if SERVER_WORDS.contains(&prefix) && continues_like_url {
-        let text = "a server is named by a URL with ://, such as redis://localhost; for a directory of this name, begin with ./";
+        let text = "a server needs a URL with ://, such as redis://localhost; for a directory with this name, write ./";
         return Err(config_error(&format!("{text}{prefix}")));
     }
 
     if suffix.starts_with(':') {
         return Err(config_error(
-            "neither a directory nor the URL of a server, such as redis://localhost:6379; a directory with a colon begins with ./",
+            "this is neither a directory nor a server URL such as redis://localhost:6379; if a directory has a colon, start it with ./",
         ));
     }
 

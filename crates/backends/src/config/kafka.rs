@@ -24,7 +24,7 @@ const RESERVED: [(&[&str], &str); 10] = [
     ),
     (
         &["transactional.id", "transaction.timeout.ms", "isolation.level"],
-        "patterns fence a former owner by transactions of their own",
+        "patterns use their own transactions to fence a former owner",
     ),
     (
         &[
@@ -58,7 +58,7 @@ const RESERVED: [(&[&str], &str); 10] = [
             "socket.timeout.ms",
             "socket.connection.setup.timeout.ms",
         ],
-        "the options timeout and connect_timeout set it",
+        "use the timeout and connect_timeout options instead",
     ),
     (
         &[
@@ -75,11 +75,11 @@ const RESERVED: [(&[&str], &str); 10] = [
     ),
     (
         &["enable.ssl.certificate.verification"],
-        "certificates are always verified; name their authority by the option ca",
+        "certificates are always verified; use the ca option to trust their authority",
     ),
     (
         &["plugin.library.paths", "ssl.engine.", "ssl.providers"],
-        "a url does not load code",
+        "a url is not allowed to load code",
     ),
 ];
 

@@ -75,7 +75,7 @@ fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -
     if let Some(tls) = &config.tls
         && tls.cert.is_some() != tls.key.is_some()
     {
-        return Err("the options cert and key go together".into());
+        return Err("the options cert and key must be set together".into());
     }
 
     let location = match text.rsplit_once('@') {
@@ -99,7 +99,9 @@ fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -
 fn check_consistency(config: &Config, addressing: Addressing) -> Result<(), String> {
     let is_single_redis = config.scheme == Scheme::Redis && addressing == Addressing::Direct;
     if is_single_redis && config.nodes.len() > 1 {
-        return Err("several hosts: a cluster is redis-cluster://, sentinels are redis-sentinel://".into());
+        return Err(
+            "several hosts: use redis-cluster:// for a cluster, or redis-sentinel:// for sentinels".into(),
+        );
     }
     if let Some(path) = &config.path
         && !is_valid_path(config.scheme, path)
@@ -184,15 +186,15 @@ fn parse_sasl(value: &str) -> Result<Sasl, String> {
     let sasl = Sasl::ALL
         .into_iter()
         .find(|sasl| sasl.as_str().eq_ignore_ascii_case(value));
-    sasl.ok_or_else(|| "sasl is plain, scram-sha-256 or scram-sha-512".into())
+    sasl.ok_or_else(|| "sasl must be plain, scram-sha-256 or scram-sha-512".into())
 }
 
 /// Adds rules of the form `IP=HOST:PORT`, separated by commas.
 fn add_translations(config: &mut Config, rules: &str) -> Result<(), String> {
     for rule in rules.split(',') {
         let parsed = parse_translation(rule);
-        let rule =
-            parsed.ok_or("the option translate is REPORTED_IP=HOST:PORT, like 10.0.0.5=localhost:9043")?;
+        let rule = parsed
+            .ok_or("the option translate must be REPORTED_IP=HOST:PORT, like 10.0.0.5=localhost:9043")?;
 
         if config
             .translations
@@ -251,7 +253,7 @@ fn set_nodes_and_path(config: &mut Config, location: &str) -> Result<(), String>
     if let Some(sentinel) = &mut config.sentinel {
         let (master, database) = path.split_once('/').unwrap_or((path, ""));
         let master = decode(master).filter(|master| !master.is_empty());
-        sentinel.master = master.ok_or("no master is named: redis-sentinel://host/master")?;
+        sentinel.master = master.ok_or("the master name is missing: use redis-sentinel://host/master")?;
         path = database;
         default_port = SENTINEL_PORT;
     }

@@ -42,7 +42,7 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
         ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked => (
             ErrorKind::Unavailable,
             Retry::Safe,
-            "another process holds the file",
+            "another process has locked the file",
         ),
         ErrorCode::DiskFull => (ErrorKind::Unavailable, Retry::Safe, "the disk is full"),
         ErrorCode::OperationAborted => (
@@ -50,14 +50,14 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
             Retry::Safe,
             "the transaction was rolled back",
         ),
-        ErrorCode::OutOfMemory => (ErrorKind::Unavailable, Retry::Safe, "no memory is left"),
+        ErrorCode::OutOfMemory => (ErrorKind::Unavailable, Retry::Safe, "out of memory"),
         // The index of the journal cannot grow. It is written last, so the journal may contain the change.
         ErrorCode::SystemIoFailure if failure.extended_code == ffi::SQLITE_IOERR_SHMSIZE => {
             (ErrorKind::Unavailable, Retry::Ambiguous, "the disk is full")
         }
         // The journal may contain the change although its synchronization failed.
         ErrorCode::SystemIoFailure => (ErrorKind::Unavailable, Retry::Ambiguous, "the disk failed"),
-        ErrorCode::DatabaseCorrupt => (ErrorKind::Corrupt, Retry::Never, "the file is damaged"),
+        ErrorCode::DatabaseCorrupt => (ErrorKind::Corrupt, Retry::Never, "the file is corrupt"),
         ErrorCode::NotADatabase => (ErrorKind::Config, Retry::Never, "the file is not a database"),
         ErrorCode::CannotOpen => (
             ErrorKind::Config,

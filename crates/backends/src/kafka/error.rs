@@ -19,14 +19,16 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
         (KafkaError::ClientConfig(_, reason, key, _), _) => {
             // The driver's error contains the value, which may be a password. So it does not become the
             // source.
-            let text = format!("the driver refused the setting {key}: {}", reason.to_lowercase());
+            let text = format!("the driver rejected the setting {key}: {}", reason.to_lowercase());
             return Error::new(Kind::Config, BACKEND, op, text);
         }
-        (KafkaError::ClientCreation(_), _) => {
-            (Kind::Config, Retry::Never, "the driver refused the configuration")
-        }
+        (KafkaError::ClientCreation(_), _) => (
+            Kind::Config,
+            Retry::Never,
+            "the driver rejected the configuration",
+        ),
         (KafkaError::Canceled, _) => (Kind::Closed, Retry::Ambiguous, "the producer was dropped"),
-        _ => (Kind::Invalid, Retry::Never, "the driver refused the request"),
+        _ => (Kind::Invalid, Retry::Never, "the driver rejected the request"),
     };
 
     Error::new(kind, BACKEND, op, text)
@@ -62,7 +64,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         | Code::RebalanceInProgress => (
             Kind::Unavailable,
             Retry::Safe,
-            "no broker leads the partition now",
+            "the partition currently has no leader",
         ),
         Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition => {
             // A newly created topic is not known to all brokers yet.
@@ -87,7 +89,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         | Code::GroupAuthorizationFailed
         | Code::ClusterAuthorizationFailed
         | Code::TransactionalIdAuthorizationFailed => {
-            (Kind::Config, Retry::Never, "the client lacks the permission")
+            (Kind::Config, Retry::Never, "the client does not have permission")
         }
         Code::InvalidArgument
         | Code::InvalidTopic
@@ -98,7 +100,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         | Code::InvalidRequest
         | Code::PolicyViolation
         | Code::MessageBatchTooLarge
-        | Code::MessageSizeTooLarge => (Kind::Invalid, Retry::Never, "the request was refused"),
+        | Code::MessageSizeTooLarge => (Kind::Invalid, Retry::Never, "the request was rejected"),
         Code::UnsupportedVersion
         | Code::UnsupportedFeature
         | Code::UnsupportedCompressionType
@@ -108,7 +110,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
             "the broker does not support the request",
         ),
         Code::BadMessage | Code::BadCompression | Code::InvalidMessage => {
-            (Kind::Corrupt, Retry::Never, "a record is damaged")
+            (Kind::Corrupt, Retry::Never, "a record is corrupt")
         }
         // Too few replicas after the append, a broken connection, or a fatal error: the record may be stored.
         _ => (

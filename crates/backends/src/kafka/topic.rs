@@ -184,7 +184,7 @@ impl Topic<'_> {
             && limit < max_record_len
         {
             return Err(self.config_error(format!(
-                "the topic {name} would refuse long records: set its {MAX_MESSAGE_BYTES} to {max_record_len}, not {limit}"
+                "the topic {name} would reject large records: set its {MAX_MESSAGE_BYTES} to {max_record_len}, not {limit}"
             )));
         }
         Ok(())
@@ -276,7 +276,7 @@ impl Topic<'_> {
     fn warn_of_omission(&self, omitted: &[&str]) {
         if !omitted.is_empty() {
             let text = format!(
-                "the brokers refuse {} for the topic {}, so they may free its space later",
+                "the brokers reject {} for the topic {}, so they may take longer to free its space",
                 omitted.join(" and "),
                 self.name
             );

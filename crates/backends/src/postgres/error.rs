@@ -113,7 +113,7 @@ fn remedy(cause: &str) -> &'static str {
     if !cause.contains("invalid peer certificate") || cause.contains("expired") {
         ""
     } else if cause.contains("not valid for name") || cause.contains("notvalidforname") {
-        "; give the name that it has by server_name=NAME, or check only its issuer by sslmode=verify-ca&sslrootcert=FILE"
+        "; set server_name=NAME to the certificate's name, or check only its issuer with sslmode=verify-ca&sslrootcert=FILE"
     } else {
         "; sslrootcert=FILE trusts its authority or the certificate itself, and sslmode=prefer encrypts without a check"
     }
@@ -158,14 +158,12 @@ fn classify(error: &DbError) -> (Kind, Retry, &'static str) {
 fn classify_by_code(error: &DbError) -> (Kind, Retry, &'static str) {
     let code = error.code();
     match *code {
-        SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
-            (Kind::Conflict, Retry::Safe, "another transaction came first")
-        }
-        SqlState::LOCK_NOT_AVAILABLE => (
-            Kind::Overloaded,
+        SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => (
+            Kind::Conflict,
             Retry::Safe,
-            "a lock did not become free in time",
+            "conflict with a concurrent transaction",
         ),
+        SqlState::LOCK_NOT_AVAILABLE => (Kind::Overloaded, Retry::Safe, "timed out waiting for a lock"),
         SqlState::QUERY_CANCELED => (Kind::Timeout, Retry::Safe, "cancelled, without an effect"),
         SqlState::CANNOT_CONNECT_NOW => (Kind::Unavailable, Retry::Safe, "the server is not ready"),
         // After a failover, a connection may lead to a replica.
@@ -180,11 +178,19 @@ fn classify_by_code(error: &DbError) -> (Kind, Retry, &'static str) {
         // The first two characters of an SQLSTATE are its class: 08 connection, 57 operator intervention, 58
         // system, 53 resources, 28 authorization, 3D unknown database, XX internal.
         _ => match code.code().get(..2).unwrap_or_default() {
-            "08" | "57" | "58" => (Kind::Unavailable, Retry::Safe, "the server ended the request"),
-            "53" => (Kind::Unavailable, Retry::Safe, "the server lacks a resource"),
+            "08" | "57" | "58" => (
+                Kind::Unavailable,
+                Retry::Safe,
+                "the server terminated the request",
+            ),
+            "53" => (
+                Kind::Unavailable,
+                Retry::Safe,
+                "the server has insufficient resources",
+            ),
             "28" | "3D" => (Kind::Config, Retry::Never, "the server refused the login"),
             "XX" => (Kind::Corrupt, Retry::Never, "the server failed"),
-            _ => (Kind::Invalid, Retry::Never, "the statement was refused"),
+            _ => (Kind::Invalid, Retry::Never, "the statement was rejected"),
         },
     }
 }

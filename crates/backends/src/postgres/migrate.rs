@@ -125,7 +125,7 @@ async fn try_migrate(
 
     let applied = apply_missing_steps(postgres, client, pattern, steps);
     timeout(MIGRATION_TIMEOUT, applied).await.map_err(|_| {
-        let text = "another process holds the tables";
+        let text = "another process has locked the tables";
         Error::new(ErrorKind::Unavailable, BACKEND, "migrate", text)
     })
 }

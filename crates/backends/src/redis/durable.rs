@@ -219,7 +219,7 @@ async fn write_and_wait(
     }
 
     let Some(WaitReply { fsynced, replicas }) = wait.parse_reply(&replies.wait) else {
-        let text = "the reply to the wait has no counts";
+        let text = "the reply to WAIT or WAITAOF has no counts";
         return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).into_error(backend, op));
     };
 

@@ -193,7 +193,10 @@ impl Settings {
                 .map_err(|failure| greeting_failure(failure, &address))?;
 
             if has_other_role_than_master(&reply) {
-                return Err(not_reachable(&address, "its sentinels name a replica"));
+                return Err(not_reachable(
+                    &address,
+                    "its sentinels report a replica as the master",
+                ));
             }
         }
 

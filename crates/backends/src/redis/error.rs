@@ -27,7 +27,7 @@ pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -
         // A connection to a single server does not follow redirects.
         Class::never(
             ErrorKind::Config,
-            "the server is a node of a cluster: its url begins with redis-cluster://",
+            "the server is a node of a cluster: use a redis-cluster:// url",
         )
     } else {
         classify(&error)
@@ -244,7 +244,7 @@ fn classify(error: &RedisError) -> Class {
         }
         DriverErrorKind::AuthenticationFailed => Class::never(ErrorKind::Config, "the login was refused"),
         DriverErrorKind::InvalidClientConfig | DriverErrorKind::RESP3NotSupported => {
-            Class::never(ErrorKind::Config, "the configuration does not suit the server")
+            Class::never(ErrorKind::Config, "the configuration does not match the server")
         }
         // This error has no code of its own.
         DriverErrorKind::Server(ServerErrorKind::ResponseError)
@@ -275,7 +275,7 @@ fn classify_server(error: ServerErrorKind) -> Class {
         ServerErrorKind::ExecAbort => Class::never(ErrorKind::Invalid, "the transaction was aborted"),
         ServerErrorKind::CrossSlot => Class::never(ErrorKind::Invalid, "the keys are in different slots"),
         ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user lacks the permission"),
-        _ => Class::never(ErrorKind::Invalid, "the server refused the request"),
+        _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
     }
 }
 
@@ -288,7 +288,7 @@ fn classify_code(code: &str) -> Class {
         "MISCONF" => Class::safe(ErrorKind::Unavailable, "the server cannot persist"),
         "WRONGTYPE" => Class::never(ErrorKind::Corrupt, "the key holds a value of another type"),
         "NOAUTH" | "WRONGPASS" => Class::never(ErrorKind::Config, "the login was refused"),
-        _ => Class::never(ErrorKind::Invalid, "the server refused the request"),
+        _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
     }
 }
 

@@ -157,7 +157,7 @@ impl Channels {
 
         // The sender is dropped without a result if the task has ended.
         receiver.await.unwrap_or_else(|_| {
-            let text = "the subscriptions were ended";
+            let text = "the subscriptions were closed";
             Err(Error::new(ErrorKind::Closed, self.backend, OP, text))
         })
     }

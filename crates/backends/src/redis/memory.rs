@@ -101,7 +101,7 @@ impl Redis {
             ErrorKind::Corrupt,
             self.backend(),
             "memory",
-            format!("the reply lacks {what}"),
+            format!("the reply is missing {what}"),
         )
     }
 }

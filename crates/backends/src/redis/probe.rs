@@ -102,7 +102,9 @@ impl Redis {
             }
             FsyncSupport::NoAof => "keeps no append-only file (appendonly no)",
             FsyncSupport::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",
-            FsyncSupport::Unknown => "could not be judged: too few replies came, or CONFIG GET is forbidden",
+            FsyncSupport::Unknown => {
+                "could not be checked: too few replies arrived, or CONFIG GET is forbidden"
+            }
         };
 
         let name = self
@@ -275,7 +277,7 @@ async fn write_and_wait(
             ErrorKind::Corrupt,
             backend,
             OP,
-            "the reply to the wait has no counts",
+            "the reply to WAIT or WAITAOF has no counts",
         )),
     }
 }

@@ -56,7 +56,11 @@ mod with_rustls {
             stream: TcpStream,
         ) -> Result<TlsStream<TcpStream>, Failure> {
             let tls_failure = |kind, retry, error: &dyn Display| {
-                Failure::new(kind, retry, format!("no tls with {host}: {error}").to_lowercase())
+                Failure::new(
+                    kind,
+                    retry,
+                    format!("cannot set up tls with {host}: {error}").to_lowercase(),
+                )
             };
 
             let name = ServerName::try_from(self.name.as_deref().unwrap_or(host).to_owned())

@@ -65,7 +65,7 @@ impl From<NewSessionError> for ConnectFailure {
     fn from(error: NewSessionError) -> Self {
         let failure = match &error {
             NewSessionError::EmptyKnownNodesList | NewSessionError::IllegalConfig(_) => {
-                Self::new(Kind::Config, "the configuration cannot work")
+                Self::new(Kind::Config, "the configuration is invalid")
             }
             NewSessionError::UseKeyspaceError(UseKeyspaceError::RequestError(
                 RequestAttemptError::DbError(DbError::Invalid, _),
@@ -116,7 +116,7 @@ pub(super) fn classify_connection(error: &ConnectionError) -> (Kind, String) {
         Some(SetupError::DbError(DbError::AuthenticationError, _)) => (Kind::Config, "the login was refused"),
         _ if refuses_certificate => (
             Kind::Config,
-            "the node wants a client certificate that it trusts: set the options cert and key",
+            "the node requires a client certificate that it trusts: set the options cert and key",
         ),
         _ if text.contains("wrong version number") => {
             (Kind::Config, "the node does not speak tls on this port")
@@ -165,12 +165,12 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
         RequestAttemptError::SerializationError(_) | RequestAttemptError::CqlRequestSerialization(_) => (
             Kind::Invalid,
             Retry::Never,
-            "the values do not suit the statement",
+            "the values do not match the statement",
         ),
         RequestAttemptError::UnableToAllocStreamId => (
             Kind::Overloaded,
             Retry::Safe,
-            "too many requests are on the connection",
+            "too many requests are in flight on the connection",
         ),
         RequestAttemptError::DbError(error, _) => classify_db(error),
         RequestAttemptError::BrokenConnectionError(_) => {
@@ -205,7 +205,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
             (Kind::Config, Retry::Never, "the user lacks the permission")
         }
         DbError::SyntaxError | DbError::Invalid | DbError::ConfigError | DbError::FunctionFailure { .. } => {
-            (Kind::Invalid, Retry::Never, "the statement was refused")
+            (Kind::Invalid, Retry::Never, "the statement was rejected")
         }
         _ => (Kind::Unavailable, Retry::Ambiguous, "the node failed"),
     }

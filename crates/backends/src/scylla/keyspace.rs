@@ -69,7 +69,7 @@ impl Cql {
         let invalid = |message| Error::new(ErrorKind::Invalid, BACKEND, OP, message);
         if !is_valid_name(name) {
             return Err(invalid(
-                "the name of a keyspace has 1 to 48 letters, digits and underscores",
+                "a keyspace name must be 1 to 48 letters, digits and underscores",
             ));
         }
         if replicas == 0 {

@@ -82,5 +82,5 @@ impl AddressTranslator for Translator {
 /// Resolves `host:port`, and prefers IPv4 as the driver does.
 pub(super) async fn resolve(address: &str) -> io::Result<SocketAddr> {
     let preferred = lookup_host(address).await?.min_by_key(SocketAddr::is_ipv6);
-    preferred.ok_or_else(|| io::Error::other(format!("{address} has no address")))
+    preferred.ok_or_else(|| io::Error::other(format!("{address} does not resolve to an address")))
 }

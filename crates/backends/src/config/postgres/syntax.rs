@@ -153,7 +153,7 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
             Some('\'') if is_quoted => break,
             Some(space) if !is_quoted && space.is_ascii_whitespace() => break,
             Some(character) => value.push(character),
-            None if is_quoted => return Err("a value lacks its closing quote".into()),
+            None if is_quoted => return Err("a value is missing its closing quote".into()),
             None => break,
         }
     }

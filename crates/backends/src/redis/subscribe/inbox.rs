@@ -209,7 +209,7 @@ impl Inbox {
             queue.dropped += 1;
             queue.is_full = true;
             queue.push_lost(|| {
-                let text = "messages come faster than they are read";
+                let text = "messages arrive faster than they are read";
                 Error::new(ErrorKind::Overloaded, backend, super::OP, text)
             });
         }
