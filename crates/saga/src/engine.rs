@@ -422,7 +422,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         let backend = capability.backend;
         if self.lease < Duration::from_secs(1) {
             let message = format!(
-                "a lease of {:?} ends before it is renewed: use at least 1 s",
+                "a lease of {:?} would expire before it is renewed: use at least 1 s",
                 self.lease
             );
             return Err(Error::new(ErrorKind::Config, backend, "build", message));

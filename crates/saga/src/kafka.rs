@@ -145,7 +145,7 @@ impl KafkaLog {
 
         if name.contains(':') {
             return Err(invalid(format!(
-                "{name:?} is not a valid name of a log on Kafka, whose topics have no colons"
+                "{name:?} is not a valid name of a log on Kafka, because topics cannot contain colons"
             )));
         }
 

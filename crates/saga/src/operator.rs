@@ -291,7 +291,7 @@ pub(crate) async fn write_decision<L: SagaLog>(
 ) -> Result<()> {
     let saga = &head.saga;
     let conflict = || {
-        let why = format!("saga {saga} was changed meanwhile by another operator or owner");
+        let why = format!("saga {saga} was changed concurrently by another operator or owner");
         Error::new(ErrorKind::Conflict, log.capability().backend, op, why)
     };
 

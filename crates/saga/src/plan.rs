@@ -49,7 +49,7 @@ impl Plan {
     pub(crate) fn new(steps: Vec<PlannedStep>) -> Result<Self, String> {
         let count = steps.len();
         if !(1..=MAX_STEPS).contains(&count) {
-            return Err(format!("a saga of {count} steps: use 1 to {MAX_STEPS}"));
+            return Err(format!("a saga cannot have {count} steps: use 1 to {MAX_STEPS}"));
         }
 
         let mut undoable = StepSet::EMPTY;

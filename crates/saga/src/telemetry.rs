@@ -138,7 +138,7 @@ pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
 pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
     if error.kind() != ErrorKind::Conflict {
-        tracing::warn!(%saga, %error, "a saga cannot be recovered here, and stays due");
+        tracing::warn!(%saga, %error, "this process cannot recover a saga, which stays pending");
     }
     let _ = (saga, error, ErrorKind::Conflict);
 }
@@ -147,7 +147,7 @@ pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
 #[cold]
 pub(crate) fn listing_failed(name: &str, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(name, %error, "the log of sagas cannot be searched: none are recovered until the next interval");
+    tracing::warn!(name, %error, "the saga log cannot be searched: recovery resumes at the next interval");
     let _ = (name, error);
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn listing_failed(name: &str, error: &Error) {
 #[cold]
 pub(crate) fn append_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(%saga, %error, "the log of sagas does not answer: the saga waits for it");
+    tracing::warn!(%saga, %error, "the saga log is not responding: the saga is waiting for it");
     let _ = (saga, error);
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn cleanup_failed(backend: &'static str, name: &str, error: &Error) {
 #[cold]
 pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, records: usize) {
     #[cfg(feature = "tracing")]
-    tracing::error!(%saga, records, "the log has lost records of a saga: its owner writes them again");
+    tracing::error!(%saga, records, "the log has lost records of a saga: its owner is restoring them");
     count_trouble(backend, name, LOST, 1);
     let _ = (saga, records);
 }

@@ -210,7 +210,7 @@ async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Re
     };
 
     let seconds = engine.now().saturating_sub(head.lease.until) / 1_000_000;
-    let why = format!("nobody has run saga {} for {seconds} s: {cause}", head.saga);
+    let why = format!("no process has run saga {} for {seconds} s: {cause}", head.saga);
     Err(Error::new(
         ErrorKind::Unavailable,
         engine.log.capability().backend,

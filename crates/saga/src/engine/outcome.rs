@@ -250,7 +250,7 @@ pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Resu
         let why = if json.ends_with(NON_FINITE_MARK) {
             "the stored value cannot be read, because it has NaN or an infinity".to_owned()
         } else {
-            format!("the stored value cannot be read by this release: {error}")
+            format!("the stored value cannot be read by this version: {error}")
         };
         Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)
     })

@@ -255,7 +255,7 @@ impl OwnedSaga {
         }
 
         let why = format!(
-            "the log takes longer than a lease to renew that of saga {}",
+            "the log is too slow: renewing the lease of saga {} takes longer than the lease lasts",
             self.saga
         );
         Err(Error::new(

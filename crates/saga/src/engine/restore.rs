@@ -112,7 +112,7 @@ async fn begin_again<T, S, L: SagaLog>(
     let capability = engine.log.capability();
     if !capability.durable || at >= last_renewal + micros(engine.retention) {
         let why = format!(
-            "saga {} is no longer in the log: it was ended and forgotten",
+            "saga {} is no longer in the log: it has finished and was removed",
             own.saga
         );
         let error = Error::new(ErrorKind::Conflict, capability.backend, "append", why);

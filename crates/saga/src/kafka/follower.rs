@@ -125,11 +125,11 @@ impl Follower {
         let (kind, text) = match fault {
             Fault::Unreadable(Unreadable::Newer(version)) => (
                 ErrorKind::Unsupported,
-                format!("{location} has format {version}, of a later release"),
+                format!("{location} has format {version}, which is from a later release"),
             ),
             Fault::Unreadable(Unreadable::Damaged) => (
                 ErrorKind::Corrupt,
-                format!("{location} is damaged, or not of a log of sagas"),
+                format!("{location} is damaged, or does not belong to a saga log"),
             ),
             Fault::OffsetReused => (
                 ErrorKind::Corrupt,
