@@ -70,7 +70,7 @@ macro_rules! cases {
 ///
 /// # Panics
 ///
-/// If the pattern breaks the contract.
+/// Panics if the pattern breaks the contract.
 pub async fn names_separate(
     backend: &Backend,
     unique: &str,
@@ -123,7 +123,7 @@ pub fn done<T, E: fmt::Display>(result: Result<T, E>) -> T {
 ///
 /// # Panics
 ///
-/// If the call succeeded.
+/// Panics if the call succeeded.
 pub fn kind_of<T: fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     match result {
         Ok(value) => panic!("expected an error, got {value:?}"),

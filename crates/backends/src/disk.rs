@@ -176,7 +176,7 @@ impl Disk {
     ///
     /// # Panics
     ///
-    /// If `job` panics.
+    /// Panics if `job` panics.
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn write<T: Send + 'static>(
         &self,
@@ -215,7 +215,7 @@ impl Disk {
     ///
     /// # Panics
     ///
-    /// If `job` panics.
+    /// Panics if `job` panics.
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn read<T: Send + 'static>(
         &self,

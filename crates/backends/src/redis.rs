@@ -171,7 +171,7 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is for another kind of server.
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Redis, Scheme::RedisCluster])?;
         let settings = Settings::new(config)?;

@@ -140,7 +140,7 @@ const UNITS: [(&[&str], f64); 8] = [
 ///
 /// # Errors
 ///
-/// If the text is not a duration.
+/// Fails if `text` is not a duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
     let trimmed = text.trim();
@@ -182,7 +182,7 @@ pub fn is_name(text: &str, name: &str) -> bool {
 ///
 /// # Errors
 ///
-/// If the name is not 1 to 200 ASCII letters, digits, dots, dashes, colons and underscores.
+/// Fails unless the name is 1 to 200 ASCII letters, digits, dots, dashes, colons and underscores.
 pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | ':');
     if (1..=200).contains(&name.len()) && name.chars().all(is_legal) {

@@ -55,7 +55,7 @@ impl RedisConnection {
     ///
     /// # Errors
     ///
-    /// One per command, as converted by [`redis_error`](super::redis_error).
+    /// Each command can fail separately, with an error converted by [`redis_error`](super::redis_error).
     pub async fn send_each(&self, op: &'static str, commands: &[Cmd]) -> Vec<crate::Result<Value>> {
         let mut batch = Batch::with_capacity(commands.len());
         for command in commands {
@@ -76,7 +76,7 @@ impl RedisConnection {
     ///
     /// # Errors
     ///
-    /// One per command, as converted by [`redis_error`](super::redis_error).
+    /// Each command can fail separately, with an error converted by [`redis_error`](super::redis_error).
     pub async fn send(&self, op: &'static str, batch: &Batch) -> Vec<crate::Result<Reply>> {
         batch::send_batch(&self.server, self.backend, op, batch).await
     }

@@ -104,7 +104,7 @@ impl Redis {
     ///
     /// # Panics
     ///
-    /// Outside of a Tokio runtime with I/O and time.
+    /// Panics if called outside a Tokio runtime with I/O and time enabled.
     pub fn channels(&self, sink: impl ChannelSink) -> Result<Channels> {
         let connection = self.open(OP)?;
         // The task gets only a weak reference, so that it does not keep the connections of a cluster alive.

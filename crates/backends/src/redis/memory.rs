@@ -41,7 +41,7 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// As for [`memory`](Self::memory), if a cluster does not list its servers.
+    /// Fails like [`memory`](Self::memory) if the cluster's servers cannot be listed.
     pub async fn memory_of_each(&self) -> Result<Vec<(String, Result<NodeMemory>)>> {
         if self.config.scheme() != Scheme::RedisCluster {
             let node = super::addresses(&self.config).swap_remove(0).to_string();

@@ -50,7 +50,7 @@ impl Redis {
     ///
     /// # Panics
     ///
-    /// Outside of a Tokio runtime with I/O and time.
+    /// Panics if called outside a Tokio runtime with I/O and time enabled.
     pub fn subscribe(&self, channels: &[&str], capacity: usize) -> Result<Subscription> {
         if channels.is_empty() || capacity == 0 {
             let text = "a subscription needs at least one channel and a capacity above zero";

@@ -105,7 +105,7 @@ impl Cql {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have written.
+    /// If you drop the future, the write may still be applied.
     pub async fn write(
         &self,
         op: &'static str,
@@ -125,7 +125,7 @@ impl Cql {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have written.
+    /// If you drop the future, the write may still be applied.
     pub async fn transact(
         &self,
         op: &'static str,
