@@ -92,7 +92,7 @@ impl DiskLog {
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open).
+    /// Returns the same errors as [`open`](Self::open).
     pub async fn names(disk: &Disk) -> Result<Vec<String>> {
         disk.migrate("saga", MIGRATIONS).await?;
         disk.read("names", |connection| {

@@ -133,7 +133,7 @@ impl KafkaLog {
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) if the topic has records that are not from a saga log, and
     ///   [`Unsupported`](crate::ErrorKind::Unsupported) if it has records from a newer version.
     /// - [`Timeout`](crate::ErrorKind::Timeout) if no record arrives within the request timeout.
-    /// - The errors of the brokers.
+    /// - Any error from the brokers.
     ///
     /// # Cancel safety
     ///
@@ -177,7 +177,7 @@ impl KafkaLog {
     ///
     /// # Errors
     ///
-    /// The errors of [`SagaLog::begin`].
+    /// Returns the same errors as [`SagaLog::begin`].
     ///
     /// # Cancel safety
     ///
@@ -191,7 +191,7 @@ impl KafkaLog {
     ///
     /// # Errors
     ///
-    /// The errors of the brokers.
+    /// Returns an error if a request to the brokers fails.
     ///
     /// # Cancel safety
     ///

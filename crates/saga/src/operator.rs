@@ -70,11 +70,11 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Lists sagas, see [`SagaLog::list`]. Cancel safe.
+    /// Lists up to `limit` sagas that match a filter. See [`SagaLog::list`] for paging. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the log.
+    /// Returns an error if the log fails.
     pub fn list(
         &self,
         filter: ListFilter,

@@ -100,7 +100,7 @@ impl PostgresLog {
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Returns an error if the request to the server fails.
     ///
     /// # Cancel safety
     ///

@@ -75,7 +75,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`begin`](Self::begin).
+        /// Returns the same errors as [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
@@ -86,7 +86,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`begin`](Self::begin).
+        /// Returns the same errors as [`begin`](Self::begin).
         fn load(&self, saga: &SagaId) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
         /// Returns at most `limit` sagas whose ids are greater than `after`, in the order of their ids. A
@@ -94,7 +94,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`begin`](Self::begin).
+        /// Returns the same errors as [`begin`](Self::begin).
         fn list(
             &self,
             filter: ListFilter,
@@ -106,7 +106,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`begin`](Self::begin).
+        /// Returns the same errors as [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
@@ -117,7 +117,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`begin`](Self::begin).
+        /// Returns the same errors as [`begin`](Self::begin).
         ///
         /// # Cancel safety
         ///
@@ -128,7 +128,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If the backend cannot serve requests now.
+        /// Fails if the backend cannot currently serve requests.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
         /// Closes the log: later calls return [`Closed`](crate::ErrorKind::Closed). Closing it again is not
@@ -136,7 +136,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If operations in progress could not be finished.
+        /// Fails if operations in progress could not be finished.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }

@@ -113,7 +113,7 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`. Errors of the disk are [`Unknown`](StepError::Unknown).
+    /// Returns the error from `effect`, or [`Unknown`](StepError::Unknown) if the disk fails.
     pub async fn undo<R: DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
@@ -156,7 +156,7 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of [`Disk`].
+    /// Returns an error if the [`Disk`] fails or is closed.
     pub async fn forget(&self, before: u64) -> Result<usize> {
         let name = Arc::clone(&self.name);
         let before = i64::try_from(before).unwrap_or(i64::MAX);

@@ -96,7 +96,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// The errors of [`recover`](Self::recover).
+    /// Returns the same errors as [`recover`](Self::recover).
     pub fn take_over(&self) -> impl Future<Output = Result<Recovered>> + Send {
         async move { self.sweep(Sweep::TakeOver).await }
     }

@@ -150,7 +150,7 @@ impl PostgresBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of `effect`. Errors of the connection are [`Unknown`](StepError::Unknown).
+    /// Returns the error from `effect`, or [`Unknown`](StepError::Unknown) if the connection fails.
     ///
     /// # Cancel safety
     ///
@@ -180,7 +180,7 @@ impl PostgresBarrier {
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Returns an error if the request to the server fails.
     ///
     /// # Cancel safety
     ///
