@@ -1,4 +1,4 @@
-//! Shows the effect of a load that begins before a write and ends after it, under each protocol. Run it with
+//! Shows what each protocol does with a load that starts before a write and finishes after it. Run it with
 //! `cargo run -p cache --example late_load`.
 #![expect(clippy::print_stdout, reason = "an example")]
 

@@ -1,8 +1,8 @@
-//! The types that an implementation of [`Store`](crate::Store) needs. Users of a cache need none of them.
+//! Types for implementing your own [`Store`](crate::Store). You do not need them to use a cache.
 //!
-//! [`slot`](crate::slot) has the rule that a store applies to each key, and the feature `conformance` has the
-//! test cases that it must pass. Implement [`InvalidationSource`] as well, so that [`Tiered`](crate::Tiered)
-//! can keep copies of the entries.
+//! [`slot`](crate::slot) defines the rule that a store applies to each key, and the `conformance` feature provides
+//! the tests that it must pass. Also implement [`InvalidationSource`] if you want [`Tiered`](crate::Tiered) to keep
+//! local copies of your store's entries.
 
 pub use crate::{
     slot::{FillResponse, LeaseResponse, LeaseToken, Refusal},

@@ -98,7 +98,7 @@ impl<S, T> Builder<S, T> {
         }
     }
 
-    /// Names the cache in metrics, as the label `name`, and in logs.
+    /// Sets the name of the cache in logs and in the `name` label of its metrics.
     pub fn name(self, name: &str) -> Self {
         Self {
             name: Some(name.into()),
@@ -106,8 +106,8 @@ impl<S, T> Builder<S, T> {
         }
     }
 
-    /// Declares which rows the source provides. Caches of this process that declare the same `table` may
-    /// share their entries, whatever their sources are; see [`build`](Self::build).
+    /// Names the table that the source reads. Caches in this process that declare the same `table` are allowed to
+    /// share entries, even if their sources differ. See [`build`](Self::build).
     pub fn table(self, table: &str) -> Self {
         Self {
             table: Some(table.to_owned()),
@@ -115,104 +115,107 @@ impl<S, T> Builder<S, T> {
         }
     }
 
-    /// Sets how reads and writes are coordinated; [`Protocol::Lease`] by default.
+    /// Sets how reads and writes are coordinated. The default is [`Protocol::Lease`].
     pub const fn protocol(mut self, protocol: Protocol) -> Self {
         self.settings.protocol = protocol;
         self
     }
 
-    /// Sets how long an entry is fresh; a minute by default.
+    /// Sets how long an entry stays fresh. The default is one minute.
     pub const fn time_to_live(mut self, duration: Duration) -> Self {
         self.settings.ttl = duration;
         self
     }
 
-    /// Sets how long a stale entry is still served while it is refreshed in the background. By default stale
-    /// entries are not served. Unlike [`stale_if_error`](crate::SimpleBuilder::stale_if_error), this does not wait
-    /// for a load to fail, so it also applies while the database is healthy.
+    /// Keeps serving an entry for this long after its time to live, while it is refreshed in the background
+    /// (stale-while-revalidate). This is off by default. Unlike
+    /// [`stale_if_error`](crate::SimpleBuilder::stale_if_error), it also applies while the database is healthy.
     ///
-    /// Only [`Protocol::Lease`] refreshes entries before they expire. A stale entry is old, but no write
-    /// through this cache has changed its row: an invalidation removes the entry.
+    /// Only [`Protocol::Lease`] refreshes entries in the background. A stale entry never hides a write made through
+    /// this cache, because the write's invalidation removes the entry.
     pub const fn stale_for(mut self, stale_for: Duration) -> Self {
         self.settings.stale_for = stale_for;
         self
     }
 
-    /// Sets how long the absence of a row is cached; five seconds by default. With `None`, it is not cached.
+    /// Sets how long a missing row is cached. The default is five seconds, and `None` disables negative caching.
     pub const fn negative_ttl(mut self, ttl: Option<Duration>) -> Self {
         self.settings.negative_ttl = ttl;
         self
     }
 
-    /// Shortens each lifetime randomly by up to this fraction, so that entries that were filled together do
-    /// not expire together. The default is a tenth.
+    /// Shortens each entry's lifetime by a random amount of up to this fraction, so that entries that were cached
+    /// together do not expire together. The default is 0.1.
     pub const fn jitter(mut self, fraction: f64) -> Self {
         self.settings.jitter = fraction;
         self
     }
 
-    /// Sets how early an entry may be refreshed before it becomes stale (the beta of XFetch). At 1, the
-    /// default, this happens about one load time before its end. At 0, it never happens.
+    /// Sets how early an entry may be refreshed before it becomes stale (the `beta` parameter of the `XFetch`
+    /// algorithm). With the default of 1, the refresh starts roughly as far ahead as a load takes. Set it to 0 to
+    /// disable early refreshes.
     pub const fn early_refresh(mut self, beta: f64) -> Self {
         self.settings.early_refresh = beta;
         self
     }
 
-    /// Sets how long a lease lasts, and how long other processes wait for its holder before they load the row
-    /// themselves; three seconds by default. During a load the lease is renewed, until the
-    /// [`load_timeout`](Self::load_timeout). The lease of a dead process expires.
+    /// Sets how long a lease (the right to fill an entry) lasts. This is also how long other processes wait for the
+    /// lease holder before they load the row themselves. The default is three seconds.
+    ///
+    /// A running load renews its lease until the [`load_timeout`](Self::load_timeout). If the process dies, the
+    /// lease expires.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.settings.lease = lease;
         self
     }
 
-    /// Sets how long a load may take. It is then dropped, all reads that wait for it fail with
-    /// [`Timeout`](ErrorKind::Timeout), and the next read loads again. The default is a hundred times the
-    /// [`lease`](Self::lease), which is five minutes.
+    /// Sets how long a load may take. A load that takes longer is cancelled, all reads waiting for it fail with
+    /// [`Timeout`](ErrorKind::Timeout), and the next read starts a new load. The default is 100 times the
+    /// [`lease`](Self::lease), or five minutes with the default lease.
     ///
-    /// A load is dropped at an `await`. One that blocks its thread cannot be interrupted.
+    /// A load can only be cancelled at an `await`, so the timeout cannot interrupt one that blocks its thread.
     pub const fn load_timeout(mut self, timeout: Duration) -> Self {
         self.settings.load_timeout = Some(timeout);
         self
     }
 
-    /// Sets how long an invalidation refuses fills that are not newer than the write; three seconds by
-    /// default. Choose a time that is longer than the lag of the database's replicas.
+    /// Sets how long after a write the cache rejects the row versions that the write made stale. The default is
+    /// three seconds. Choose a duration that is longer than your database's replication lag.
     ///
-    /// If two writes may have the same version ([`Floor::at`](crate::Floor::at)), a row is not cached for
-    /// this time after a write.
+    /// If two writes can have the same version ([`Floor::at`](crate::Floor::at)), the row is not cached at all for
+    /// this long after a write.
     pub const fn floor(mut self, floor: Duration) -> Self {
         self.settings.floor = floor;
         self
     }
 
-    /// Sets how durable an invalidation must be; [`Ack::None`] by default. Retries of queued invalidations do
-    /// not wait for replicas or disks.
+    /// Sets how durable an invalidation must be. The default is [`Ack::None`]. Background retries of failed
+    /// invalidations do not wait for replicas or disks.
     pub const fn ack(mut self, ack: Ack) -> Self {
         self.settings.ack = ack;
         self
     }
 
-    /// Sets how many entries may be refreshed in the background at the same time; 64 by default.
+    /// Sets the maximum number of concurrent background refreshes. The default is 64.
     pub const fn max_refreshes(mut self, refreshes: usize) -> Self {
         self.settings.max_refreshes = refreshes;
         self
     }
 
-    /// Sets how many rows a [`get_many`](Cache::get_many) may load at the same time; 64 by default.
+    /// Sets the maximum number of concurrent loads in one [`get_many`](Cache::get_many) call. The default is 64.
     pub const fn max_batch_loads(mut self, loads: usize) -> Self {
         self.settings.max_batch_loads = loads;
         self
     }
 
-    /// Sets how many failed invalidations are queued for a retry; 1,024 by default.
+    /// Sets how many failed invalidations can be queued for a retry. The default is 1,024.
     pub const fn max_pending(mut self, pending: usize) -> Self {
         self.settings.max_pending = pending;
         self
     }
 
-    /// Makes random choices (jitter, early refreshes, names of leases) the same in every run, for tests. Two
-    /// caches on one store must not have the same seed.
+    /// Seeds the random choices (jitter, early refreshes and lease tokens), so that tests are reproducible. Two
+    /// caches that share a store must use different seeds.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.seed = Some(seed);
         self
@@ -220,11 +223,13 @@ impl<S, T> Builder<S, T> {
 
     /// Checks `filter` before every read. `hasher` must be the hasher that the filter was built with.
     ///
-    /// If the filter denies a key, the row is absent, and neither the store nor the database is queried. Each
-    /// write first adds its key to the filter, then writes to the database, then invalidates the entry. If
-    /// the filter cannot add the key, nothing is written. The filter must therefore know all existing rows,
-    /// by a rebuild or by announcements, including rows that other programs write. If the filter fails, every
-    /// key is treated as possibly present. [`Cache::close`] does not close the filter.
+    /// If the filter rules out a key, the read returns `None` without querying the store or the database. The
+    /// filter must therefore contain the key of every existing row, including rows that other programs write. Add
+    /// those keys by rebuilding the filter or by announcing them.
+    ///
+    /// A write first adds its key to the filter, then writes to the database, and then invalidates the entry. If
+    /// the key cannot be added, nothing is written. If the filter fails during a read, the read continues as if
+    /// there were no filter. [`Cache::close`] does not close the filter.
     #[cfg(feature = "filters")]
     pub fn filter(self, filter: Arc<dyn filters::DynMembership>, hasher: impl filters::KeyHasher) -> Self {
         Self {
@@ -235,21 +240,21 @@ impl<S, T> Builder<S, T> {
 
     /// Builds the cache.
     ///
-    /// Two caches of this process may share their entries only if they have the same rows:
+    /// Two caches in this process may share entries only if they cache the same rows, which is checked as follows:
     ///
     /// | the entries are | the second cache needs |
     /// |---|---|
     /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
     /// | on Redis without a prefix | also a table that is not `None`, a clone of the same `Arc`, or a source without fields |
     ///
-    /// It is also enough that both declare the same [`table`](Self::table). On Redis, a name must not begin
-    /// with that of a cache of text keys and a colon.
+    /// The check also passes if both caches declare the same [`table`](Self::table). On Redis, if a cache with
+    /// string keys is named `users`, no other cache's name may start with `users:`.
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) for invalid times or fractions, for a filter with another hasher, and if
-    /// another cache of this process stores other rows under the same keys on the same server.
-    /// [`Unsupported`](ErrorKind::Unsupported) for an [`Ack`] that the store cannot provide.
+    /// - [`Config`](ErrorKind::Config) if a setting is out of range, if the filter was built with a different
+    ///   hasher, or if another cache in this process stores different rows under the same keys on the same server.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if the store cannot provide the requested [`Ack`].
     pub fn build<K: Key, V: Clone + Send + Sync + 'static>(self) -> Result<Cache<K, V, S, T>>
     where
         S: Source<K, V>,

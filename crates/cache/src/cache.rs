@@ -1,8 +1,8 @@
-//! [`Cache`], and the path of a read up to its hit or miss. Misses continue in `load.rs`, and writes in
-//! `write.rs`.
+//! [`Cache`] and its read path, up to the point where a read hits or misses. `load.rs` handles misses, and
+//! `write.rs` handles writes.
 //!
-//! A *row* is in the database (the source), and an *entry* is its cached copy in the store. An optional
-//! membership *filter* in front of both knows keys that certainly have no row.
+//! A *row* lives in the database (the source), and an *entry* is its cached copy in the store. An optional
+//! membership *filter* in front of both rules out keys that definitely have no row.
 
 use std::{
     borrow::Cow,
@@ -32,7 +32,8 @@ use crate::{
     stats::Counters,
 };
 
-/// A cache in front of a database. The source `S` provides the rows, and the store `T` keeps the entries.
+/// A read-through cache in front of a database. It loads rows from the source `S`, and caches them in the store
+/// `T`.
 ///
 /// Clones share all state. The futures need a Tokio runtime with time enabled.
 ///
@@ -95,7 +96,7 @@ pub(crate) struct Inner<K: Key, V, S, T> {
 }
 
 impl<S, T> Cache<String, (), S, T> {
-    /// Returns a builder for a cache of the rows of `source`, with entries in `store`.
+    /// Returns a builder for a cache that loads rows from `source` and caches them in `store`.
     pub const fn builder(source: S, store: T) -> Builder<S, T> {
         Builder::new(source, store)
     }
@@ -108,26 +109,28 @@ impl<S, T> Cache<String, (), S, T> {
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Cache<K, V, S, T> {
     /// Returns the value of `key`, or `None` if there is no row.
     ///
-    /// After a miss, the row is loaded from the database. All concurrent reads of the key share one load, in
-    /// this process and in other processes on the same store. A read waits for two loads at most, however
-    /// often the key is written, or for four if other processes load it too. A failed load is not cached. If the store fails, every read is a miss.
+    /// On a miss, this loads the row from the database. Concurrent reads of the key share one load, even across
+    /// processes that use the same store. No matter how often the key is written, a read waits for at most two
+    /// loads, or four if other processes are also loading it. Failed loads are not cached. If the store is down,
+    /// every read is a miss.
     ///
-    /// A load starts in the task of its caller, and moves to a task of its own when it or the store first
-    /// waits. It therefore must not use task-local values. It must not block either, or a timeout around this
-    /// call fires late. Use [`spawn_blocking`](tokio::task::spawn_blocking) for a driver that blocks.
+    /// A load starts in your task, and moves to its own task as soon as it or the store has to wait, so it must not
+    /// use task-local values. It must not block either, or a timeout around this call will fire late. Use
+    /// [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
     ///
     /// # Errors
     ///
-    /// Returns the errors of the database. A read that waited for the load of another caller gets an error
-    /// with the original one as its source, or [`Unavailable`](ErrorKind::Unavailable) if that load panicked.
-    /// [`Timeout`](ErrorKind::Timeout) if the load exceeds [`Builder::load_timeout`].
-    /// [`Invalid`](ErrorKind::Invalid) if the load itself reads the cache and in the end depends on its own
-    /// result; the error names the keys of the cycle. [`Closed`](ErrorKind::Closed) after
-    /// [`close`](Self::close).
+    /// - The database's error if the load fails. If this read waited for another caller's load, it gets an error
+    ///   whose `source()` is the original error.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if this read waited for a load that panicked.
+    /// - [`Timeout`](ErrorKind::Timeout) if the load exceeds [`Builder::load_timeout`].
+    /// - [`Invalid`](ErrorKind::Invalid) if the load reads from the cache and would deadlock by waiting for its own
+    ///   result. The error lists the keys in the cycle.
+    /// - [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: the load continues without its caller, and its result is cached.
+    /// Cancel-safe. The load continues in the background, and its result is cached.
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
             if !self.inner.filter.is_disabled() && self.inner.filter_denies(key).await {
@@ -158,12 +161,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Returns the values of `keys`, in order. This queries the store once, and loads several missing rows at
-    /// a time.
+    /// Returns the values of `keys`, in order. This queries the store once, and loads missing rows concurrently.
     ///
     /// # Errors
     ///
-    /// Each key has its own result, with the errors of [`get`](Self::get).
+    /// Each key has its own result, which can fail for the same reasons as [`get`](Self::get).
     ///
     /// # Cancel safety
     ///
@@ -211,7 +213,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Reads all `keys` from the store, and loads those that it lacks.
+    /// Reads all `keys` from the store, and loads the ones that are missing.
     async fn get_many_unfiltered(&self, keys: &[K]) -> Vec<Result<Option<V>>> {
         if self.inner.is_closed() {
             return keys
@@ -292,12 +294,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Each [`WriteError`] states whether the database has the row, and how long old values may be read.
-    /// After [`close`](Self::close) it is [`WriteError::Closed`], and the database is not changed.
+    /// The [`WriteError`] tells you whether the row was written, and how long readers may still see the old value.
+    /// After [`close`](Self::close), this returns [`WriteError::Closed`] without changing the database.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the write continues to its end, including the invalidation.
+    /// If you drop the future, the write and the invalidation still run to completion.
     pub fn write(&self, key: &K, value: V) -> impl Future<Output = Result<Acks, WriteError>> + Send {
         async move { self.write_or_delete(key, Some(value)).await }
     }
@@ -306,11 +308,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// A [`WriteError`], which states whether the database has deleted the row.
+    /// The [`WriteError`] tells you whether the row was deleted.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the deletion continues to its end, including the invalidation.
+    /// If you drop the future, the deletion and the invalidation still run to completion.
     pub fn delete(&self, key: &K) -> impl Future<Output = Result<Acks, WriteError>> + Send {
         async move { self.write_or_delete(key, None).await }
     }
@@ -330,13 +332,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         })
     }
 
-    /// Invalidates the entry of `key` after another program has written the row. `floor` states which
-    /// versions are stale, as far as the caller knows.
+    /// Invalidates the entry for `key`. Call this after another program has written the row.
+    ///
+    /// `floor` says which versions of the row are now stale. Pass `Floor::UNKNOWN` if you do not know the version.
     ///
     /// # Errors
     ///
-    /// [`WriteError::NotInvalidated`] if the store fails, [`WriteError::Under`] if too few replicas or disks
-    /// confirm, and [`WriteError::Closed`].
+    /// Returns [`WriteError::NotInvalidated`] if the store fails, [`WriteError::Under`] if too few replicas or
+    /// disks acknowledge the invalidation, and [`WriteError::Closed`] if the cache is closed.
     ///
     /// # Cancel safety
     ///
@@ -349,29 +352,32 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         async move { self.inner.invalidate(key, floor).await }
     }
 
-    /// Returns the counters.
+    /// Returns a snapshot of the cache's counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.inner.counters.read()
     }
 
-    /// Returns why the last refused value was not cached: it is too large, its codec cannot restore it, another
-    /// program stores another type under its key, or the server refuses the commands. Such a row is loaded for
-    /// each read, and counted in [`Stats::not_kept`] or [`Stats::store_errors`].
+    /// Returns the most recent reason why a value could not be cached.
+    ///
+    /// The value may be too large or may not survive a round trip through its codec, another program may store a
+    /// different type under the same key, or the server may be rejecting the commands. Such a row is loaded on
+    /// every read, and counted in [`Stats::not_kept`] or [`Stats::store_errors`].
     #[must_use]
     pub fn last_rejection(&self) -> Option<String> {
         self.inner.rejections.last()
     }
 
-    /// Returns the number of invalidations that wait for a retry.
+    /// Returns the number of failed invalidations that are queued for a retry.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.inner.retry_queue.len()
     }
 
-    /// Returns the cases in which this configuration may leave a stale entry until it expires. Two cases
-    /// exist in every configuration and are not listed: a process that dies between a write and its
-    /// invalidation, and a failover to a replica that had not acknowledged the invalidation.
+    /// Returns the ways in which this configuration can leave a stale entry in the cache until it expires.
+    ///
+    /// Two risks apply to every configuration and are not listed: a process can die between a write and its
+    /// invalidation, and the store can fail over to a replica that had not acknowledged the invalidation.
     #[must_use]
     pub fn stale_risks(&self) -> Vec<StaleRisk> {
         let Settings { protocol, ack, .. } = self.inner.settings;
@@ -392,29 +398,28 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         risks
     }
 
-    /// Returns the store of the entries.
+    /// Returns the store that holds the entries.
     pub fn store(&self) -> &T {
         &self.inner.store
     }
 
-    /// Returns the source of the rows.
+    /// Returns the source that rows are loaded from.
     pub fn source(&self) -> &S {
         &self.inner.source
     }
 
-    /// Checks that the store responds, and that it caches. Cancel-safe.
+    /// Checks that the store responds and that values are being cached. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// Returns an error if the store cannot serve requests now. After ten
-    /// [rejections](Self::last_rejection) without a hit in between, it returns their reason, until the next hit
-    /// or for ten seconds.
+    /// Fails if the store is unavailable. It also fails after ten [rejections](Self::last_rejection) with no hit in
+    /// between, and reports their reason. That error clears on the next hit, or after ten seconds.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         self.inner.health()
     }
 
-    /// Closes the cache and its store, and thereby every cache on that store. Later calls fail without access
-    /// to the database:
+    /// Closes the cache and its store, which also closes every other cache that uses this store. Later calls fail
+    /// without touching the database:
     ///
     /// | | after `close` |
     /// |---|---|
@@ -424,12 +429,13 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// | a running write | finishes. If the database already has the row, the result is [`WriteError::NotInvalidated`] with `queued: false`, and the old entry remains until it expires |
     /// | queued invalidations | are no longer delivered |
     ///
-    /// If the store is closed directly, the cache notices this when a call to the store fails. If that call
-    /// is part of a write, the database has already been changed.
+    /// If you close the store directly, the cache only finds out when its next call to the store fails. If that
+    /// happens during a write, the database has already been changed.
     ///
     /// # Errors
     ///
-    /// [`Conflict`](ErrorKind::Conflict) if invalidations were still queued, and the errors of the store.
+    /// Returns [`Conflict`](ErrorKind::Conflict) if invalidations were still queued, or the store's error if it
+    /// fails to close.
     ///
     /// # Cancel safety
     ///
@@ -456,7 +462,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
-    /// Counts a hit, and returns the value of `entry`. Starts a refresh in the background if one is due.
+    /// Counts a hit and returns the value of `entry`. Starts a background refresh if one is due.
     #[inline]
     fn serve(self: &Arc<Self>, key: &K, entry: Entry<V>) -> Option<V> {
         self.counters.hits.increment();
@@ -496,8 +502,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         canonical
     }
 
-    /// Returns whether the filter knows that `key` has no row, and counts that. A filter that fails denies
-    /// nothing.
+    /// Returns whether the filter rules out `key`, and counts the read as filtered if so. If the filter fails, the
+    /// key is assumed to exist.
     async fn filter_denies(&self, key: &K) -> bool {
         // `None` means that the filter cannot answer without waiting.
         let is_absent = match self.filter.is_absent_now(key) {
@@ -517,7 +523,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         is_absent
     }
 
-    /// Counts an error of the store. Returns it only if the store is closed.
+    /// Counts a store error, and ignores it unless the store is closed.
     fn record_store_error(&self, error: Error) -> Result<()> {
         if self.close_if_store_closed(&error) {
             return Err(error);

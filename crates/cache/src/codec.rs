@@ -12,8 +12,9 @@ mod fields;
 
 /// Converts values to bytes and back.
 ///
-/// Entries that were written with another [`fingerprint`](Self::fingerprint) are misses. Two releases with
-/// different types can therefore run side by side: each loads the rows that the other one has cached.
+/// An entry that was written with a different [`fingerprint`](Self::fingerprint) is a miss. Two versions of your
+/// program with different value types can therefore run side by side, although each reloads the rows that the other
+/// has cached.
 pub trait Codec<V>: Send + Sync + 'static {
     /// Returns a number that identifies the format. It must change when older bytes can no longer be read.
     fn fingerprint(&self) -> u64;
@@ -25,11 +26,11 @@ pub trait Codec<V>: Send + Sync + 'static {
     /// [`Invalid`](crate::ErrorKind::Invalid) for a value that cannot be encoded.
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()>;
 
-    /// Decodes a value, which may refer to `bytes` without a copy. Returns `None` for invalid bytes.
+    /// Decodes a value, or returns `None` if the bytes are invalid. The value can keep `bytes` to avoid a copy.
     fn decode(&self, bytes: Bytes) -> Option<V>;
 }
 
-/// For values that already are bytes: [`Bytes`], which are read without a copy, `Vec<u8>` and `String`.
+/// A codec that stores [`Bytes`], `Vec<u8>` and `String` values unchanged. `Bytes` are read without a copy.
 ///
 /// All three types share one format and one fingerprint. Bytes that are not valid UTF-8 cannot be read as a
 /// `String`.
@@ -68,11 +69,11 @@ impl_raw_codec! {
     String: |bytes| String::from_utf8(bytes.into()).ok();
 }
 
-/// Encodes values as JSON with serde. Feature `json`.
+/// A codec that encodes values as JSON with serde. Requires the `json` feature.
 ///
-/// Values that JSON cannot restore are refused, and so are never cached: numbers that are not finite,
-/// `Some(None)`, and a struct that omits a field which it needs, as with `skip_serializing_if` without
-/// `default`. A field with `#[serde(skip)]` comes back as its default.
+/// Values that do not survive a JSON round trip are rejected and never cached. These are NaN and infinite numbers,
+/// `Some(None)`, and structs that omit a required field, for example with `skip_serializing_if` but no `default`. A
+/// field with `#[serde(skip)]` comes back as its default.
 #[cfg(feature = "json")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Json {
@@ -85,9 +86,9 @@ impl Json {
     /// becomes a miss; a new compiler may have the same effect. Use [`named`](Self::named) if you deploy
     /// often, or if programs share the entries.
     ///
-    /// An entry that lacks a field of the type is a miss, too, even if serde has a default for the field. To
-    /// find that out, each value that is read is serialised once more. A field whose default is not written, as
-    /// with `skip_serializing_if`, is not missed.
+    /// An entry that is missing one of the type's fields is also a miss, even if serde has a default for that
+    /// field. To detect this, the codec serializes each value again after reading it. It cannot detect a missing
+    /// field whose default is not serialized, for example because of `skip_serializing_if`.
     #[must_use]
     pub const fn new() -> Self {
         Self { fingerprint: None }

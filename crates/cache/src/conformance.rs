@@ -2,10 +2,10 @@
 //! and a *lease* is the right to do so. A *floor* is the version that a fill must exceed after an
 //! invalidation.
 //!
-//! Each case gets a [`Fixture`]: a store, and control over the store's time. A case panics when the store
-//! breaks the [contract](crate::Store). A store may drop any key at any time, but these cases require that it
-//! does not do so during the test. All times are whole seconds. A key that must stay gets at least ten,
-//! because a server also expires keys by its own clock, which keeps running during a case.
+//! Each case gets a [`Fixture`], which holds a store and controls its time. A case panics if the store breaks the
+//! [contract](crate::Store). Although the contract lets a store drop any key at any time, it must not do so during
+//! these tests. All durations are whole seconds. Keys that must survive a case last at least ten seconds, because a
+//! server also expires keys by its own clock, which keeps running during the case.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 

@@ -7,21 +7,22 @@ use backends::Error;
 
 use crate::{Ack, Acks};
 
-/// A write that did not complete. The database has the row, except possibly after [`Source`](Self::Source),
-/// [`Closed`](Self::Closed) and [`NotAnnounced`](Self::NotAnnounced).
+/// The error from a write, which tells you how far the write got.
+///
+/// After [`Closed`](Self::Closed) and [`NotAnnounced`](Self::NotAnnounced), nothing was written. After
+/// [`Source`](Self::Source), the row may or may not have been written. In the other cases, it was written.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// The database refused the write, or its response was lost
-    /// ([`Retry::Ambiguous`](crate::Retry::Ambiguous)). In both cases the entry was invalidated, or its
-    /// invalidation was queued after a failure.
+    /// The database rejected the write, or its response was lost ([`Retry::Ambiguous`](crate::Retry::Ambiguous)).
+    /// Either way, the cache invalidated the entry, or queued the invalidation for a retry.
     Source(Error),
     /// The cache was closed before the write. Nothing was written or invalidated.
     Closed(Error),
     /// The filter in front of the cache could not add the key. Nothing was written or invalidated.
     NotAnnounced(Error),
-    /// The database has the row and the entry is invalidated, but less durably than requested. After a
-    /// failover, the old entry may return until it expires. Call
+    /// The row was written and the entry was invalidated, but the invalidation is less durable than you requested.
+    /// After a failover, the old entry may reappear until it expires. Call
     /// [`Cache::invalidate`](crate::Cache::invalidate) to try again.
     #[doc(alias = "UnderReplicated")]
     Under {
@@ -30,14 +31,13 @@ pub enum WriteError {
         /// The requested durability.
         want: Ack,
     },
-    /// The database has the row, but the entry could not be invalidated. Other processes may read the old
-    /// value.
+    /// The row was written, but the entry could not be invalidated. Other processes may read the old value.
     NotInvalidated {
         /// The error of the store.
         error: Error,
-        /// `true` if the invalidation is retried in the background. This process does not use the entry until
-        /// then. `false` if the queue was full or the cache was closed; the old entry is then served until it
-        /// expires.
+        /// Whether the invalidation will be retried in the background. If `true`, this process ignores the old
+        /// entry until the retry succeeds. If `false`, the queue was full or the cache was closed, and the old
+        /// entry is served until it expires.
         queued: bool,
     },
 }
@@ -87,8 +87,8 @@ impl std::error::Error for WriteError {
     }
 }
 
-/// As a response of axum, a write that the database did not confirm has the status of its [`Error`]. One that
-/// is in the database is 500, which does not invite the client to repeat it.
+/// Converts the error into an axum response. If the database did not confirm the write, the status comes from the
+/// inner [`Error`]. If the row was written, the status is 500, so that the client is not encouraged to retry.
 #[cfg(feature = "http")]
 impl backends::http::IntoResponse for WriteError {
     fn into_response(self) -> backends::http::Response {

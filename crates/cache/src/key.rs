@@ -10,10 +10,11 @@ mod json;
 
 /// Identifies a row in the cache and in the database.
 ///
-/// Texts, bytes, integers and tuples of up to four keys implement it. With the feature `json`, `JsonKey` makes a
-/// key of any type that serde can write and read.
+/// This trait is implemented for strings, bytes, integers and tuples of up to four keys. With the `json` feature,
+/// you can wrap any other serde type in `JsonKey`.
 pub trait Key: Clone + Eq + Hash + fmt::Debug + Send + Sync + 'static {
-    /// Appends the encoded key, as it is used on a server. Different keys must have different encodings.
+    /// Appends the bytes that represent this key on a server to `out`. Different keys must have different
+    /// encodings.
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Decodes a key. Returns `None` for invalid bytes.
@@ -64,7 +65,7 @@ impl_key_for_integers!(u8 u16 u32 u64 u128 usize i8 i16 i32 i64 i128 isize);
 /// Implements [`Key`] for tuples.
 macro_rules! impl_key_for_tuples {
     ($(($first:ident $(, $part:ident $index:tt)+))*) => {$(
-        /// Encoded as its parts with commas between them. In a part, `,`, `:` and `%` are percent-encoded.
+        /// Encoded as its parts, separated by commas. Within a part, `,`, `:` and `%` are percent-encoded.
         impl<$first: Key $(, $part: Key)+> Key for ($first $(, $part)+) {
             fn encode(&self, out: &mut Vec<u8>) {
                 encode_part(&self.0, out);

@@ -21,20 +21,18 @@
 //!
 //! ## How a request travels
 //!
-//! 1. [`Cache::get`] checks the filter, if there is one, and then the [`Store`]. A hit ends here.
-//! 2. After a miss, it joins the load of the key that runs in this process, or starts one.
-//! 3. The load takes the lease of the key from the store, reads the row from the [`Source`], and fills the
-//!    entry. The store refuses the fill if the lease was revoked in the meantime.
-//! 4. [`Cache::write`] changes the row in the source, and then invalidates the entry, which revokes the
-//!    lease.
+//! 1. [`Cache::get`] checks the filter, if there is one, and then the [`Store`]. On a hit, it returns the value.
+//! 2. On a miss, it joins the load that this process is already running for the key, or starts one.
+//! 3. The load takes the key's lease from the store, reads the row from the [`Source`], and fills the entry. The
+//!    store rejects the fill if the lease was revoked in the meantime.
+//! 4. [`Cache::write`] changes the row in the source, and then invalidates the entry, which revokes the lease.
 //!
-//! [`SimpleCache`] takes the same steps, but runs the load that its caller passes. [`slot`] defines leases
-//! and floors.
+//! [`SimpleCache`] takes the same steps, but runs the load that you pass. [`slot`] explains leases and floors.
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/cache/`. The README there links to each.
+//! The pages in `docs/` are in the repository, not in this documentation. The examples, Lua scripts and SQL files
+//! are under `crates/cache/`, whose README links to them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod backend;
@@ -91,11 +89,11 @@ pub use crate::redis::RedisStore;
 pub use crate::redis::{RedisBuilder, RedisStats};
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlSource;
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
-/// `metrics`.
+/// The version of the `metrics` crate that this crate reports to. See [`backends::telemetry`]. Requires the
+/// `metrics` feature.
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+/// Version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
 pub use backends::{self, Ack, Backend, Error, ErrorKind, Result, Retry};

@@ -1,11 +1,12 @@
 //! Handles the misses and refreshes of a [`Cache`](crate::Cache).
 //!
-//! Concurrent misses of a key share a *flight*: its leader loads the row, and its followers wait. The leader
-//! first takes the key's *lease* from the store. Only its holder may fill the entry, and an invalidation
-//! revokes it, so a load that a write has overtaken stores nothing.
+//! Concurrent misses of a key share one load, called a *flight* (as in "singleflight"). The first caller is the
+//! leader and loads the row, while the followers wait. The leader first takes the key's *lease* from the store.
+//! Only the lease holder may fill the entry, and an invalidation revokes the lease, so a load that races a write
+//! caches nothing.
 //!
-//! The leader begins a numbered *step* before each read. By it, followers know whether a value was read after
-//! they joined; see [`crate::flights`].
+//! The leader starts a new numbered *step* before each read. Followers use that number to tell whether a value was
+//! read after they joined, and so is recent enough for them. See [`crate::flights`].
 
 use std::{fmt, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
@@ -22,7 +23,7 @@ use crate::{
     rng::fraction,
 };
 
-/// The pauses between attempts to get a lease that another process holds.
+/// The backoff between attempts to get a lease that another process holds.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// The result of a load, and the step in which it was read.
@@ -91,7 +92,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             .unwrap_or_else(|| Err(self.closed_error("get", RUNTIME_ENDED)))
     }
 
-    /// Loads the row. Returns the result for the leader, and that for its followers.
+    /// Loads the row. Returns one result for the leader and one for its followers.
     async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> (Result<Option<V>>, FlightResult<V>) {
         let outcome = match self.settings.protocol {
             Protocol::Lease => self.acquire_lease(leader, i64::MIN).await,
@@ -119,8 +120,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Requests the lease until it is granted, another process has filled the entry, or the wait was too
-    /// long. An entry whose `fresh_ms` is at most `stale_ms` does not count, and is replaced.
+    /// Requests the lease until it is granted, another process fills the entry, or the wait times out. An existing
+    /// entry is ignored and replaced if its `fresh_ms` is at most `stale_ms`.
     pub(crate) async fn acquire_lease<'a>(
         self: &'a Arc<Self>,
         leader: &'a Leader<K, V>,
@@ -182,12 +183,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                         return lease.share(holder);
                     }
 
-                    // The holder has the lease for `for_ms` more, unless it renews it.
+                    // The lease expires in `for_ms`, unless its holder renews it.
                     let pause = backoff.pause_with_random(self.rng.next());
                     tokio::time::sleep(pause.min(Duration::from_millis(for_ms))).await;
                 }
                 Err(error) => {
-                    // The read does not fail with the store: it loads the row without a lease.
+                    // A store error must not fail the read, so load the row without a lease.
                     self.record_fill_error(&error);
                     return LeaseOutcome::NotGranted;
                 }
@@ -235,7 +236,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             ))
         };
 
-        // A load that is ready at once needs neither a timer nor renewals.
+        // A load that is ready immediately needs neither a timer nor lease renewals.
         let mut load = std::pin::pin!(load);
         let result = match poll_once(load.as_mut()).await {
             Poll::Ready(result) => result,
@@ -339,12 +340,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         if self.settings.protocol != Protocol::Lease {
             return;
         }
-        // After a refresh has failed, those of its key are paused for a while.
+        // After a failed refresh, back off before refreshing this key again.
         if self.flights.is_loading(key) || self.cooldowns.is_paused(key) {
             return;
         }
 
-        // The permits limit how many refreshes run at once.
+        // The permits limit the number of concurrent refreshes.
         let Ok(permit) = Arc::clone(&self.refresh_permits).try_acquire_owned() else {
             self.counters.refreshes_skipped.increment();
             return;
@@ -420,10 +421,9 @@ pub(crate) fn spawn_boxed(runtime: &Handle, work: impl Future<Output = ()> + Sen
 }
 
 /// Polls `work` once in this task. If it is not ready by then, it moves to a separate task, so that it
-/// continues if its caller is dropped or does not poll. Returns `None` if the runtime has ended.
+/// continues even if the caller is dropped or stops polling. Returns `None` if the runtime has shut down.
 ///
-/// The future is in a box from the beginning, since each function that takes it by value would copy all of
-/// it.
+/// The future is boxed from the start, because passing it by value would copy all of it at each call.
 pub(crate) async fn run_to_completion<F>(mut work: Pin<Box<F>>) -> Option<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
@@ -447,7 +447,7 @@ where
         Ok(output) => Some(output),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The task is cancelled only when the runtime ends.
+            // The task is cancelled only when the runtime shuts down.
             Err(_) => None,
         },
     }
@@ -458,8 +458,7 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await
 }
 
-/// The guard of a lease. Dropping it releases the lease in the background, unless the store is known not to
-/// hold it any more.
+/// A guard that releases a lease in the background when it is dropped, unless the lease is known to be gone.
 pub(crate) struct Lease<'a, K: Key, V, S, T>
 where
     V: Clone + Send + Sync + 'static,
@@ -469,7 +468,7 @@ where
     inner: &'a Arc<Inner<K, V, S, T>>,
     key: &'a K,
     token: LeaseToken,
-    /// Whether the store may still hold the lease, and it is not that of another caller.
+    /// Whether the lease belongs to this caller and may still exist in the store.
     needs_release: bool,
     /// Whether another caller may have taken the lease over.
     is_offered: bool,
@@ -477,7 +476,7 @@ where
 
 #[cfg(feature = "redis")]
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
-    /// The request by which a read takes this lease.
+    /// Returns the request that lets a read take this lease in the same command.
     pub(crate) fn for_read(&mut self) -> crate::redis::ReadLease<'_> {
         crate::redis::ReadLease {
             token: self.token,
@@ -486,7 +485,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
-    /// Whether the read has taken the lease, provided that it has succeeded.
+    /// Returns whether the read took the lease. Only meaningful if the read succeeded.
     pub(crate) const fn is_granted(&self) -> bool {
         self.needs_release
     }
@@ -499,8 +498,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
-    /// Lets this guard stand for the lease of `holder`, so that the load that ends first is cached. Taking the
-    /// lease away would keep a load that is always slow from ever being cached.
+    /// Makes this guard share the lease of `holder`, so that whichever load finishes first is cached. Stealing the
+    /// lease instead would prevent a load that is always slow from ever being cached.
     fn share(mut self, holder: Option<LeaseToken>) -> LeaseOutcome<Self, V> {
         let Some(token) = holder else {
             return LeaseOutcome::NotGranted;
@@ -513,7 +512,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// Fills the entry. Returns whether the lease was still valid.
     pub(crate) async fn fill(&mut self, fill: Fill<V>) -> bool {
         let filled = self.inner.store.fill(self.key, self.token, fill).await;
-        // A fill ends the lease, even if it is refused. Only after an error may the store still hold it.
+        // A fill consumes the lease, even if it is rejected. The lease can only survive if the call failed.
         self.needs_release &= filled.is_err();
 
         match &filled {
@@ -531,8 +530,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
 
         match filled {
-            // After an error, the state of the lease is unknown. The other refusals concern only the version
-            // of the row.
+            // After an error, the state of the lease is unknown. The other rejections are about the row's version,
+            // so the lease was valid.
             Ok(FillResponse::Refused(Refusal::Revoked)) | Err(_) => false,
             Ok(_) => true,
         }
@@ -552,8 +551,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let key = self.key.clone();
             let token = self.token;
 
-            // The load does not wait for the renewal. Its result is not needed: if the lease is lost, the
-            // store refuses the fill.
+            // The load does not wait for the renewal. Its result is not needed, because the store rejects the fill
+            // if the lease was lost.
             spawn_boxed(&Handle::current(), async move {
                 drop(inner.store.renew(&key, token, ttl).await);
             });

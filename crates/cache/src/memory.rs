@@ -49,24 +49,23 @@ pub(crate) const NO_IDLE_TIME: u64 = 0;
 
 type HashBuilder = hashbrown::DefaultHashBuilder;
 
-/// A store in the memory of this process, with at most [`max_capacity`](MemoryBuilder::max_capacity) entries.
+/// An in-memory store that holds at most [`max_capacity`](MemoryBuilder::max_capacity) entries.
 ///
-/// Leases and floors without content count as entries too. The number of entries never exceeds the capacity,
-/// even for a moment. When the store is full, its [`Policy`] selects the entry to evict. If leases and floors
-/// without content take more than a tenth of the capacity, they are evicted first. Keys that are requested
-/// but never filled therefore do not displace other entries.
+/// The store never exceeds its capacity, even briefly. When it is full, its [`Policy`] selects the entry to evict.
+/// A key that has only a lease or a floor also counts as an entry. Such keys are evicted first once they take more
+/// than 10% of the capacity, so keys that are requested but never filled cannot push out cached values.
 ///
-/// Each fill drops some expired entries, and about once a second those of all shards, so memory follows the
-/// valid entries. There is no background thread: a store that nothing is written to holds its values, but does
-/// not serve them. Times have a resolution of one millisecond. Content is kept no longer than requested, and
-/// leases and floors no shorter, apart from the lag of the clock.
+/// There is no background cleanup thread. Instead, each fill frees some expired entries, and about once a second a
+/// fill sweeps all shards. If you stop writing to the store, expired values stay in memory, but they are never
+/// served. Times have a resolution of one millisecond. Apart from any lag in the clock, values never expire late,
+/// and leases and floors never expire early.
 ///
-/// Each key belongs to a shard, and each operation is one step under the lock of that shard. Values are
-/// cloned under the lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and
-/// `Drop` implementations of keys and values must not use the cache that contains them.
+/// Keys are split across shards, and each operation is atomic because it locks the key's shard. Values are cloned
+/// under that lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and `Drop`
+/// implementations of keys and values must not use the cache that contains them.
 ///
-/// Methods whose names end in `_now` correspond to those of [`Store`], but never wait or fail. After
-/// [`close`](Store::close) they continue to work, on a store that was cleared.
+/// The `*_now` methods are synchronous, infallible versions of the [`Store`] methods. They keep working after
+/// [`close`](Store::close), which clears the store.
 ///
 /// ```
 /// use cache::{Memory, Policy};
@@ -105,16 +104,17 @@ impl<T> Deref for CachePadded<T> {
     }
 }
 
-/// Selects the entry to evict.
+/// The eviction policy, which selects the entry to evict when the store is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Policy {
     /// Evicts the least recently used entry of the shard. A scan over many keys displaces all other entries.
     Lru,
-    /// S3-FIFO, which evicts entries that were not used again soon. New entries start in a small queue, with
-    /// a tenth of the capacity. Those that are used more than once there move to the main queue, where each
-    /// use lets them stay for another round. Recently evicted keys go directly to the main queue, as do
-    /// keys that find the small one full before the first eviction.
+    /// S3-FIFO, which quickly evicts entries that are not reused.
+    ///
+    /// New entries start in a small queue that has 10% of the capacity. An entry that is used more than once there
+    /// moves to the main queue, where each use keeps it for another round. Recently evicted keys go straight to the
+    /// main queue. Until the first eviction, so do new keys that find the small queue full.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -144,7 +144,7 @@ impl fmt::Display for Policy {
 impl FromStr for Policy {
     type Err = Error;
 
-    /// Parses a name in any case.
+    /// Parses a policy name, ignoring case.
     fn from_str(name: &str) -> Result<Self> {
         let known = Self::ALL.iter().find(|policy| is_name(name, policy.as_str()));
         known.copied().ok_or_else(|| {
@@ -154,13 +154,13 @@ impl FromStr for Policy {
     }
 }
 
-/// The content and the counters of a [`Memory`].
+/// The size and counters of a [`Memory`] store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
     /// The current number of entries, including expired ones that were not dropped yet.
     pub entries: usize,
-    /// The number of these that are leases and floors without content.
+    /// How many of the entries hold only a lease or a floor, and no value.
     pub bare: usize,
     /// Reads that found content, fresh or stale.
     pub hits: u64,
@@ -290,8 +290,8 @@ where
         drop(evicted);
     }
 
-    /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
-    /// `keep`. See [`Store::invalidate`].
+    /// Drops the content of `key` and revokes its lease. For the duration `keep`, the store rejects fills whose
+    /// version is at or below `floor`. See [`Store::invalidate`].
     pub fn invalidate_now(&self, key: &K, floor: Floor, keep: Duration) {
         let lookup = self.lookup(key);
         let keep_ms = millis_rounded_up(keep);
@@ -428,9 +428,10 @@ where
         drop(evicted);
     }
 
-    /// Drops all content and revokes all leases, so that the results of running loads are not stored. Floors
-    /// remain. Shards are cleared one after the other. Content that existed before the call, and loads that
-    /// were running then, do not survive it.
+    /// Drops all cached values and revokes all leases, but keeps the floors.
+    ///
+    /// Shards are cleared one at a time. Once this returns, every value cached before the call is gone, and no load
+    /// that held a lease before the call can store its result.
     pub fn clear(&self) {
         let lookup = self.lookup_without_key();
         for shard in &self.shards {

@@ -8,18 +8,18 @@ use backends::{Backend, Name, Result, Storage};
 use crate::RedisStore;
 use crate::{Codec, DynStore, Key, Memory, Raw};
 
-/// Opens the store `name` on `backend`: in memory or on Redis. Caches of different names do not share
-/// entries.
+/// Opens the store called `name` on `backend`, either in memory or on Redis. Stores with different names do not
+/// share entries.
 ///
-/// Each cache needs a name of its own. [`Builder::build`](crate::Builder::build) fails for a second cache of
-/// this process that has the same name and another source.
+/// Give each cache its own name. [`Builder::build`](crate::Builder::build) fails if another cache in this process
+/// uses the same name with a different source.
 ///
 /// Entries are never stored on disk. If `backend` names only a directory, up to 100,000 are kept in the
 /// memory of this process.
 ///
-/// On Redis, `name` is the prefix of the keys, and must not begin with another one followed by a colon;
-/// `RedisStore::new` uses `cache`. Values are stored as they are, so they must be `String`, `Vec<u8>` or
-/// `Bytes`; for others, use [`open_with`].
+/// On Redis, `name` is the key prefix. It must not start with another cache's prefix followed by a colon
+/// (`RedisStore::new` uses the prefix `cache`). Values are stored as raw bytes, so they must be `String`, `Vec<u8>`
+/// or `Bytes`. For other types, use [`open_with`].
 ///
 /// ```
 /// use cache::{Cache, ReadOnly, Reads, Row, Version};
@@ -38,9 +38,10 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries, or its feature of this
-/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`];
-/// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
+/// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports caching, or this
+///   crate's feature for that storage is disabled.
+/// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+/// - [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
 ///
 /// # Cancel safety
 ///
@@ -53,14 +54,13 @@ where
     open_with(backend, name, Raw).await
 }
 
-/// Opens the store `name` on `backend`, as [`open`] does, with a codec for the values on a server, such as
-/// `Json`.
+/// Like [`open`], but encodes values on Redis with the codec that you pass, for example `Json`.
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
-/// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and [`Closed`](crate::ErrorKind::Closed)
-/// after [`Backend::close`].
+/// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports caching.
+/// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+/// - [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
 ///
 /// # Cancel safety
 ///

@@ -44,12 +44,12 @@ END $$;
     include_str!("postgres/changes2.sql"),
 ];
 
-/// A source of the rows of an existing table, as values of a type that serde reads and writes. Its fields
-/// have the names of columns.
+/// A source that reads and writes the rows of an existing PostgreSQL table. Each row maps to a serde type whose
+/// field names match the column names.
 ///
-/// The table needs a column `row_version`, which a trigger sets. So the writes of other programs have
-/// versions, too. Create both by the SQL that [`versions`](Self::versions) returns. It locks the table for a
-/// moment, and does not rewrite it:
+/// The table needs a `row_version` column and a trigger that sets it, so that writes by other programs also get a
+/// version. Create both with the SQL that [`versions`](Self::versions) returns. It locks the table briefly, but
+/// does not rewrite it:
 ///
 /// ```sql
 /// ALTER TABLE users ADD COLUMN row_version bigint NOT NULL DEFAULT 1;
@@ -75,27 +75,28 @@ END $$;
 /// # }
 /// ```
 ///
-/// If another program writes a row, a cached entry stays until it expires, unless
-/// [`Cache::follow_changes`](crate::Cache::follow_changes) runs.
+/// If another program writes a row, the old entry stays cached until it expires, unless you run
+/// [`Cache::follow_changes`](crate::Cache::follow_changes).
 ///
 /// # Columns
 ///
-/// A write changes the columns that the value has, and no others. It leaves out generated columns and
-/// `row_version`, and does not change a column that is `GENERATED ALWAYS AS IDENTITY`. A new row needs a
-/// value or a default for each column that is `NOT NULL`.
+/// A write changes only the columns that appear in the value. It skips generated columns and `row_version`, and
+/// never updates a `GENERATED ALWAYS AS IDENTITY` column. To insert a new row, every `NOT NULL` column needs a
+/// value or a default.
 ///
-/// Values have the form of `to_json`. A `bytea` is a `Vec<u8>`, an array of bytes, or a string such as
-/// `\x0102`. A write of NaN or infinity is [`Invalid`](ErrorKind::Invalid).
+/// Columns use the format of PostgreSQL's `to_json`. A `bytea` column maps to a `Vec<u8>`, a byte array, or a
+/// string such as `\x0102`. Writing NaN or infinity fails with [`Invalid`](ErrorKind::Invalid).
 ///
 /// # Keys
 ///
-/// A key is the text that it displays as. One that is too long or too large for its column has no row.
+/// Keys are sent as their `Display` output. A key that is too long or too large for its column has no row.
 ///
-/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For
-/// other types, and for collations that ignore case, a `String` key is [`Invalid`](ErrorKind::Invalid) unless
-/// it is spelled as `to_json` spells the key of the row. A key type of your own has to display equal keys as
-/// the same text. A `timestamptz` is spelled in the time zone of each session: changes to a table with such a
-/// key are followed only if all writers use the zone of the cache.
+/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other
+/// column types and case-insensitive collations, spell the key exactly as `to_json` does, or the call fails with
+/// [`Invalid`](ErrorKind::Invalid). If you use your own key type, equal keys must display as the same string.
+///
+/// The spelling of a `timestamptz` depends on the session's time zone. With such a key, `follow_changes` works only
+/// if all writers use the same time zone as the cache.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
     /// The table as the user has named it.
@@ -105,18 +106,23 @@ pub struct PostgresSource<K, V> {
 }
 
 impl<K, V> PostgresSource<K, V> {
-    /// Uses `table`, with its schema if it is not in the search path, and its column `key`. `table` is
-    /// written as in SQL statements, and `key` without quotes. The columns are read once: open the source
-    /// again to write a column that was added later.
+    /// Opens a source for `table`, with `key` as its key column.
     ///
-    /// `table` may be a view that includes `row_version`. Its key and its trigger cannot be checked here; a
-    /// call for a key with several rows fails.
+    /// Write `table` as you would in SQL, including its schema if that is not in the search path. Write `key`
+    /// without quotes. The list of columns is read only once, so reopen the source to write to a column that you
+    /// add later.
+    ///
+    /// `table` can also be a view that includes `row_version`. A view's key and trigger cannot be checked up front,
+    /// so a later call fails if its key matches several rows.
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) if the table or its column `key` does not exist, if `key` alone is not
-    /// unique, or if the column `row_version` or its trigger is missing, also in a table that inherits from
-    /// it. The message has the statement that adds it. Also the errors of the connection.
+    /// Returns connection errors, or [`Config`](ErrorKind::Config) if:
+    ///
+    /// - the table or its `key` column does not exist,
+    /// - `key` is not unique on its own, or
+    /// - the `row_version` column or its trigger is missing from the table, or from a table that inherits from it.
+    ///   The error message includes the SQL that adds it.
     ///
     /// # Cancel safety
     ///
@@ -133,15 +139,16 @@ impl<K, V> PostgresSource<K, V> {
         })
     }
 
-    /// The SQL that creates the sequence of versions and the function of the trigger in `schema`, by default
-    /// `patterns`, for your own migrations. [`open`](Self::open) creates them, too.
+    /// Returns the SQL that creates the version sequence and the trigger function in `schema` (normally
+    /// `patterns`). You only need this if you run your own migrations, because [`open`](Self::open) also creates
+    /// them.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cache", MIGRATIONS)
     }
 
-    /// The SQL that adds the column `row_version` and its trigger to a table, after
-    /// [`migration`](Self::migration). The user has to own the table.
+    /// Returns the SQL that adds the `row_version` column and its trigger to a table. Run it as the table's owner,
+    /// after the SQL from [`migration`](Self::migration).
     #[must_use]
     pub fn versions(schema: &str, table: &str) -> String {
         format!(
@@ -151,13 +158,14 @@ impl<K, V> PostgresSource<K, V> {
         )
     }
 
-    /// The statement that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a
-    /// table, after [`versions`](Self::versions). `key` is the column of the key. Each write of a row then
-    /// writes a small row of `row_changes1`, too, and `TRUNCATE` writes one for each row that it removes, for
-    /// which its user needs `SELECT` on the table.
+    /// Returns the SQL that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a
+    /// table whose key column is `key`. Run it after the SQL from [`versions`](Self::versions).
     ///
-    /// It may be executed again. Do so after adding a partition that may be truncated by itself. Dropping or
-    /// detaching a partition is not noticed.
+    /// With these triggers, every row that is written also adds a small row to `row_changes1`. `TRUNCATE` adds one
+    /// for each row that it removes, so it requires the `SELECT` privilege on the table.
+    ///
+    /// It is safe to run the SQL again. Do so after you add a partition that may be truncated on its own. The
+    /// triggers do not detect when a partition is dropped or detached.
     #[must_use]
     pub fn changes(schema: &str, table: &str, key: &str) -> String {
         let schema = quote_schema(schema);

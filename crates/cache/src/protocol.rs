@@ -13,8 +13,8 @@ pub enum Protocol {
     /// Loads need a lease, and writes leave a floor. No stale entry remains. See [`slot`](crate::slot).
     #[default]
     Lease,
-    /// Writes the row, then deletes the entry. A load that begins before the write and ends after the
-    /// deletion leaves the old row in the cache until it expires. Most caches do this; it is included for
+    /// Writes the row, then deletes the entry. A load that starts before the write and finishes after the deletion
+    /// leaves the old row in the cache until it expires. Most caches work this way, and it is included for
     /// comparison.
     DeleteAfter,
     /// Deletes the entry, then writes the row. Every load between the two leaves the old row in the cache
@@ -74,7 +74,7 @@ pub enum StaleRisk {
     Protocol(Protocol),
     /// Loads may read from a lagging replica, and an evicted entry loses its floor.
     ReplicaLag,
-    /// A failover may restore an invalidated entry, because no replica was waited for.
+    /// A failover may restore an invalidated entry, because invalidations do not wait for a replica.
     Failover,
 }
 

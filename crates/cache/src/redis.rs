@@ -1,36 +1,40 @@
-//! A store on Redis and Valkey, on a single server or a cluster. Feature `redis`.
+//! A store on Redis or Valkey, either a single server or a cluster. Requires the `redis` feature.
 //!
-//! A hit takes one `GET`. While more than eight reads are in progress, further ones share an `MGET`, or a
-//! pipeline on a cluster or without the right to run `MGET`. Concurrent reads of one key share a `GET`,
-//! unless its value is known to be small. The `get_with` of a `SimpleCache` mostly reads by `SET .. NX GET`, which
-//! also takes the lease of a missing key. Every other operation is one script on one key,
-//! which takes one round trip and uses the clock of the server. The scripts are in `src/redis/lua`, and
-//! implement the same rule as [`slot`](crate::slot).
+//! A hit takes one `GET`. When more than eight reads are in flight, further reads are batched into an `MGET`. They
+//! are pipelined instead on a cluster, or if the ACL does not allow `MGET`. Concurrent reads of one key share a
+//! `GET`, unless its value is known to be small. `SimpleCache::get_with` usually reads with `SET .. NX GET`, which
+//! also takes the lease if the key is missing.
+//!
+//! Every other operation runs one script on one key, which takes one round trip and uses the server's clock. The
+//! scripts are in `src/redis/lua`, and implement the same rule as [`slot`](crate::slot).
 //!
 //! A *lease* is the right to fill a key, which an invalidation revokes. A *floor* is the version that a fill
 //! must exceed after an invalidation.
 //!
 //! | | |
 //! |---|---|
-//! | stored data | one string for each key: a header of 56 bytes with the lease and the floor, followed by the payload. It expires when its content, lease and floor have all ended |
+//! | stored data | one string per key: a 56-byte header with the lease and the floor, followed by the payload. Redis removes it once its content, lease and floor have all expired |
 //! | lease on a stale entry | writes 16 bytes of the header, and leaves the payload unchanged |
 //! | cluster | each operation uses one key, and so one slot, even if the key contains braces. Keys with the same text in their first braces share a slot |
-//! | data of other programs, newer releases or other codecs | is a miss, counted in [`RedisStats::undecodable`], and replaced by the next load |
-//! | missing script on a server | is sent again together with the operation; callers do not notice |
+//! | data from other programs, newer versions or other codecs | is a miss, counted in [`RedisStats::undecodable`], and replaced by the next load |
+//! | script missing on a server | is resent automatically, together with the operation |
 //! | invalidation | is published for processes that keep copies; see [`RedisStore::channel`] |
 //! | clearing the cache | [`RedisStore::clear`] |
-//! | failover | loses what the new master had not received, which may restore an invalidated entry. [`Ack`] tells what was received |
-//! | `Ack::Fsync` | is available only for servers that were verified to wait for their disks: `RedisBuilder::build_with_fsync`. Valkey 9 replies before the data is on disk |
+//! | failover | loses any writes that the new primary had not received, which may restore an invalidated entry. Use [`Ack`] to wait for replicas |
+//! | `Ack::Fsync` | requires `RedisBuilder::build_with_fsync`, which verifies that the servers wait for their disks, or `RedisBuilder::trust_fsync`. Valkey 9 replies before the data is on disk |
 //!
 //! # Clocks
 //!
-//! The server determines when an entry becomes stale and when it expires, as times on its own clock. The
-//! reply to a `GET` does not contain the current time, so the client compares these times with its own clock.
-//! If the client's clock is ahead, entries become stale and expire earlier by the difference, and are loaded
-//! more often. If it is behind, they are served longer by the difference, but not after the server has
-//! removed the key; this happens when the entry expires, unless a lease lasts longer. Leases, floors and
-//! invalidations use only the clock of the server, and are not affected. After a failover, the same applies
-//! to the difference between the clocks of the two servers.
+//! The server records when an entry becomes stale and when it expires, using its own clock. A `GET` reply does not
+//! include the current time, so the client compares these times with its own clock. Clock skew therefore shifts
+//! expiry:
+//!
+//! - If the client's clock is ahead, entries become stale and expire that much earlier, and are loaded more often.
+//! - If it is behind, entries are served that much longer, but only until the server removes the key. The server
+//!   does so when the entry expires, unless a lease lasts longer.
+//!
+//! After a failover, skew between the old and the new primary has the same effect. Leases, floors and invalidations
+//! use only the server's clock, so client skew does not affect them.
 
 use std::{
     marker::PhantomData,
@@ -102,7 +106,7 @@ enum LeaseReply<V> {
     Undecodable(Undecodable),
 }
 
-/// A store on a Redis server of version 7.2 or later, a Valkey server, or a cluster.
+/// A store on Redis 7.2 or later, or on Valkey. It works with a single server or a cluster.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
@@ -149,8 +153,8 @@ pub struct RedisStore<K, V, C = Raw> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisStats {
-    /// Entries that were read but could not be decoded, and so were misses. A key that is not a string is not
-    /// counted if an `MGET` reads it.
+    /// Reads that were misses because the entry could not be decoded. Keys of a Redis type other than string are
+    /// not counted when they are read with `MGET`.
     pub undecodable: u64,
 }
 
@@ -164,7 +168,7 @@ impl<K, V> RedisStore<K, V> {
         Self::builder().build(redis)
     }
 
-    /// Returns a builder. By default, keys begin with `cache:`, and values are raw bytes of at most 8 MiB.
+    /// Returns a builder. By default, keys start with `cache:`, and values are raw bytes of at most 8 MiB.
     #[must_use]
     pub fn builder() -> RedisBuilder<Raw> {
         RedisBuilder::new()

@@ -1,4 +1,4 @@
-//! A source of rows in ScyllaDB or Cassandra. Feature `scylla`.
+//! A source of rows in ScyllaDB or Cassandra. Requires the `scylla` feature.
 //!
 //! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its
 //! own timestamp. Its *floor*, the highest version that it makes stale, is therefore known even if the
@@ -6,17 +6,16 @@
 //!
 //! # Last write wins
 //!
-//! The timestamp comes from the clock of the writer. A source never uses the same or a lower timestamp twice,
-//! even if the clock is set back. Between writers, the higher timestamp wins, regardless of the order of the
-//! writes:
+//! The timestamp comes from the writer's clock. The timestamps of one source always increase, even if its clock is
+//! set back. Between writers, the higher timestamp wins, regardless of the order of the writes:
 //!
-//! - A write can succeed and still be lost, if its clock is behind and a writer whose clock is ahead has
-//!   written or deleted the row. The cache contains what the database has kept. Synchronize the clocks, or
-//!   let a single process write each row.
+//! - A successful write can be lost if its writer's clock is behind, and a writer with a later clock has already
+//!   written or deleted the row. The cache contains whatever the database kept. To avoid this, synchronize the
+//!   clocks, or let a single process write each row.
 //! - A delete by a writer whose clock is ahead hides all writes until the other clocks have caught up.
-//! - If two writes have the same microsecond, a delete wins, and otherwise the greater value. A write
-//!   therefore leaves the floor [`Floor::at`](crate::Floor::at) with its timestamp. Both versions are then in
-//!   doubt, and the row is not cached while the floor lasts; see
+//! - If two writes have the same timestamp, a delete wins, and otherwise the greater value does. The cache cannot
+//!   tell such writes apart, so a write leaves the floor [`Floor::at`](crate::Floor::at) with its timestamp, and
+//!   the row is not cached while the floor lasts. To avoid this, see
 //!   [`unique_timestamps`](CqlSourceBuilder::unique_timestamps).
 //!
 //! # Consistency of loads
@@ -27,8 +26,8 @@
 //! [`Reads::MayLag`]. This is determined when the source is created. If you add a datacentre to the keyspace,
 //! create a new source. If you add replicas, repair them first, as for every use of quorums.
 //!
-//! A failed write may have reached some of the replicas. One load may then see it and the next one not, until
-//! the row is repaired or written again.
+//! A failed write may have reached some of the replicas. Until the row is repaired or written again, some loads may
+//! see that write while others do not.
 //!
 //! # Custom tables
 //!
@@ -98,7 +97,7 @@ impl<K: Key> CqlSource<K, Bytes> {
     ///
     /// # Errors
     ///
-    /// Those of [`CqlSourceBuilder::create`].
+    /// Fails for the same reasons as [`CqlSourceBuilder::create`].
     ///
     /// # Cancel safety
     ///
@@ -141,9 +140,9 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         Some(self.table.clone())
     }
 
-    /// In addition to the errors of the connection: [`Invalid`](ErrorKind::Invalid) for a key that no table
-    /// can contain; [`Corrupt`](ErrorKind::Corrupt) for bytes that cannot be decoded, and for a row whose
-    /// timestamp is below 1 or above [`Version::MAX`].
+    /// Returns connection errors, or [`Invalid`](ErrorKind::Invalid) for a key that CQL cannot store. Returns
+    /// [`Corrupt`](ErrorKind::Corrupt) if the value cannot be decoded, or the row's timestamp is below 1 or above
+    /// [`Version::MAX`].
     async fn load(&self, key: &K) -> Result<Row<V>> {
         let session = self.cql.session()?;
         let key = encode_key(key, "load")?;

@@ -26,12 +26,13 @@ mod redis;
 mod turns;
 mod watches;
 
-/// A cache of values by key: in memory, on Redis, or on Redis with copies in memory.
+/// An async key-value cache that lives in memory, on Redis, or on Redis with local copies in memory.
 ///
-/// Concurrent misses of a key share one load. A load that began before an [`insert`](Self::insert) or an
-/// [`invalidate`](Self::invalidate) of its key, in any process, cannot store its value afterwards. Write to
-/// the database first, then call `invalidate`. Loads must see that write; for replicas that lag, use
-/// [`Cache`](crate::Cache).
+/// Concurrent misses of a key share one load. If any process calls [`insert`](Self::insert) or
+/// [`invalidate`](Self::invalidate) while a load of that key is running, the load's value is not cached.
+///
+/// To change a value, write to the database first and then call `invalidate`. Later loads must see that write, so
+/// if you read from replicas that can lag, use [`Cache`](crate::Cache) instead.
 ///
 /// Clones share all state. The futures need a Tokio runtime with time enabled.
 ///
@@ -75,18 +76,18 @@ where
     K: Clone + Eq + Hash + Send + Sync + 'static,
     V: Clone + Send + Sync + 'static,
 {
-    /// Creates a cache in memory, with at most `max_capacity` entries that do not expire.
+    /// Creates an in-memory cache that holds at most `max_capacity` entries. The entries do not expire.
     #[must_use]
     pub fn new(max_capacity: u64) -> Self {
         Self::builder().max_capacity(max_capacity).build()
     }
 
-    /// Returns a builder, for entries that expire or are on a server.
+    /// Returns a builder, which lets you set an expiry or store the entries on Redis.
     pub fn builder() -> SimpleBuilder<K, V> {
         SimpleBuilder::new()
     }
 
-    /// Returns the value of `key`, if it is cached. If the server fails, this is a miss.
+    /// Returns the value of `key` if it is cached. A Redis error counts as a miss.
     ///
     /// # Cancel safety
     ///
@@ -106,30 +107,32 @@ where
         }
     }
 
-    /// Returns the value of `key`. After a miss, runs `load` and caches its value. To cache that something
-    /// does not exist, let `V` be an `Option`, and set [`negative_ttl`](SimpleBuilder::negative_ttl).
+    /// Returns the cached value of `key`, or runs `load` and caches its value. To cache "not found" results, make
+    /// `V` an `Option` and set [`negative_ttl`](SimpleBuilder::negative_ttl).
     ///
-    /// Concurrent callers wait for one load, also in other processes on the same server, and drop their own
-    /// `load`. A further load of the key begins only after an invalidation, or when the running one exceeds the
-    /// [`load_timeout`](SimpleBuilder::load_timeout). A call waits for two loads at most, apart from those that
-    /// are dropped, and for one `load_timeout` more if they exceed it. If other processes load the key too, it
-    /// waits for four at most. If the server fails, every call is a miss.
+    /// Concurrent callers share one load, even across processes that use the same Redis server. The callers that
+    /// wait drop their own `load`. A second load of the key starts only if the key is invalidated or the first load
+    /// exceeds the [`load_timeout`](SimpleBuilder::load_timeout). If Redis is down, every call is a miss.
     ///
-    /// `load` runs in the task of the caller, like any other future: it may borrow, it sees task-local
-    /// values, and a timeout around this call ends it unless it blocks the thread. It may read the cache. If
-    /// it would wait for its own result, the inner call runs its load without the cache.
+    /// A call waits for at most two loads, or four if other processes are also loading the key. Cancelled loads do
+    /// not count toward this limit, and loads that exceed the timeout can add one more `load_timeout` to the wait.
     ///
-    /// `load` must not read before it is polled, or its value may be older than an invalidation. So put a
-    /// call that starts at once, such as `spawn_blocking`, into an `async` block.
+    /// `load` runs in your task like any other future, so it can borrow data and see task-local values. A timeout
+    /// around this call cancels it, unless it blocks the thread. `load` may itself read from the cache. If such a
+    /// nested call would deadlock by waiting for the outer load, it bypasses the cache and runs its own load.
+    ///
+    /// `load` must not start reading until it is polled, or its value could predate an invalidation. Wrap calls
+    /// that start immediately, such as `spawn_blocking`, in an `async` block.
     ///
     /// # Errors
     ///
-    /// Returns the error of `load`, or that of the load that this call has waited for. Errors are not cached. A
-    /// load with another type of errors counts as one of [`get_with`](Self::get_with).
+    /// Returns the error from `load`, or from the shared load that this call waited for. Errors are not cached.
+    /// Callers with different error types cannot share an error, so they behave as with
+    /// [`get_with`](Self::get_with).
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: `load` is dropped, and one of the waiting callers runs its own.
+    /// Cancel-safe. `load` is dropped, and one of the waiting callers runs its own load instead.
     pub async fn try_get_with<Q, E>(
         &self,
         key: &Q,
@@ -155,18 +158,20 @@ where
         .await
     }
 
-    /// Returns the value of `key` like [`try_get_with`](Self::try_get_with), for errors that cannot be shared.
+    /// Like [`try_get_with`](Self::try_get_with), but returns your error directly instead of sharing it in an
+    /// `Arc`.
     ///
     /// # Errors
     ///
-    /// Returns the error of `load`, and no other. While the loads of a key fail, each caller therefore has to run
-    /// its own. After a failure, one of the waiting callers loads for the others. If that fails too, they take
-    /// turns, so that at most nine loads of the key run in this process. A caller that has waited for its turn for
-    /// a whole [`load_timeout`](SimpleBuilder::load_timeout) runs its load anyway.
+    /// Returns only the error from your own `load`. Because errors are not shared, every caller has to run its own
+    /// load while the loads of a key keep failing. After the first failure, one of the waiting callers loads for
+    /// the others. If that fails too, they take turns, with at most nine concurrent loads of the key in this
+    /// process. A caller that has waited a full [`load_timeout`](SimpleBuilder::load_timeout) for its turn runs its
+    /// load anyway.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: `load` is dropped, and one of the waiting callers runs its own.
+    /// Cancel-safe. `load` is dropped, and one of the waiting callers runs its own load instead.
     pub async fn get_with<Q, E>(&self, key: &Q, load: impl Future<Output = Result<V, E>>) -> Result<V, E>
     where
         K: Borrow<Q>,
@@ -186,8 +191,8 @@ where
         .await
     }
 
-    /// Returns the value of `key`, and after a miss runs a `load` that cannot fail.
-    /// [`try_get_with`](Self::try_get_with) has the details.
+    /// Returns the cached value of `key`, or runs an infallible `load` and caches its value. See
+    /// [`try_get_with`](Self::try_get_with) for details.
     ///
     /// # Cancel safety
     ///
@@ -203,34 +208,36 @@ where
         value
     }
 
-    /// Stores `value`, in place of the entry of `key` and of the result of a running load.
+    /// Caches `value` under `key`, replacing any existing entry. A load that is already running cannot overwrite
+    /// it.
     ///
-    /// Of two concurrent calls, the later one wins, which need not be the later write to a database. After
-    /// such a write, use [`invalidate`](Self::invalidate).
+    /// After a database write, use [`invalidate`](Self::invalidate) instead. Concurrent inserts can arrive in a
+    /// different order than their database writes, which would leave the older value in the cache.
     ///
     /// # Errors
     ///
-    /// In memory, none before `close`. On Redis, the errors of the connection, and [`Invalid`](crate::ErrorKind::Invalid) for
-    /// a value that is larger than 8 MiB or cannot be encoded. The old entry is then invalidated.
+    /// On Redis, returns connection errors. If the value is larger than 8 MiB or cannot be encoded, returns
+    /// [`Invalid`](crate::ErrorKind::Invalid) and invalidates the old entry. An in-memory cache fails only after
+    /// `close`.
     ///
     /// # Cancel safety
     ///
-    /// Once it was polled, the call continues to its end even if the future is dropped.
+    /// Once polled, the call runs to completion even if you drop the future.
     pub async fn insert(&self, key: K, value: V) -> Result<()> {
         self.entries().insert(key, value).await
     }
 
-    /// Removes the entry of `key`, and keeps running loads from storing their values.
+    /// Removes the entry for `key`, and prevents loads that are already running from caching their values.
     ///
     /// # Errors
     ///
-    /// In memory, none before `close`. On Redis, the errors of the connection. Up to 1,024 failed invalidations are retried
-    /// in the background, and this process does not use their entries in the meantime. Other processes may
-    /// still read them.
+    /// On Redis, returns connection errors. Up to 1,024 failed invalidations are retried in the background. Until
+    /// the retry succeeds, this process ignores the old entry, but other processes may still read it. An in-memory
+    /// cache fails only after `close`.
     ///
     /// # Cancel safety
     ///
-    /// Once it was polled, the call continues to its end even if the future is dropped.
+    /// Once polled, the call runs to completion even if you drop the future.
     pub async fn invalidate<Q>(&self, key: &Q) -> Result<()>
     where
         K: Borrow<Q>,
@@ -239,45 +246,50 @@ where
         self.entries().invalidate(key.to_owned()).await
     }
 
-    /// Removes all entries, and keeps running loads from storing their values. On Redis, this scans the keys
-    /// of the servers.
+    /// Removes all entries, and prevents loads that are already running from caching their values. On Redis, this
+    /// scans the keyspace of each server.
     ///
     /// # Errors
     ///
-    /// In memory, none before `close`. On Redis, the errors of the connection. Some entries remain then; repeat the call.
+    /// On Redis, returns connection errors. Some entries may remain in that case, so retry the call. An in-memory
+    /// cache fails only after `close`.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have removed a part of the entries.
+    /// If you drop the future, only some of the entries may have been removed.
     pub async fn invalidate_all(&self) -> Result<()> {
         self.entries().invalidate_all().await
     }
 
-    /// Returns the number of entries, including those that are kept for
-    /// [`stale_if_error`](SimpleBuilder::stale_if_error). In memory, this drops all expired values. On Redis, it
-    /// scans the keys of the servers, and also counts those that are being loaded. Cancel-safe.
+    /// Returns the number of entries, including those kept for [`stale_if_error`](SimpleBuilder::stale_if_error).
+    /// Cancel-safe.
+    ///
+    /// In memory, this also frees all expired values. On Redis, it scans the keyspace of each server, and the count
+    /// includes keys that are still being loaded.
     ///
     /// # Errors
     ///
-    /// In memory, none before `close`. On Redis, the errors of the connection.
+    /// On Redis, returns connection errors. An in-memory cache fails only after `close`.
     pub async fn entry_count(&self) -> Result<u64> {
         self.entries().count().await
     }
 
-    /// Returns why the last refused value was not cached: it is too large, JSON cannot restore it, another
-    /// program stores another type under its key, or the server refuses the commands.
+    /// Returns the most recent reason why a value could not be cached.
+    ///
+    /// The value may be too large or may not survive a JSON round trip, another program may store a different type
+    /// under the same key, or the server may be rejecting the commands.
     #[must_use]
     pub fn last_rejection(&self) -> Option<String> {
         self.entries().rejections().last()
     }
 
-    /// Checks that the server responds, and that values are cached. Cancel-safe.
+    /// Checks that the server responds and that values are being cached. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// Returns an error if the server cannot serve requests now, or refuses the keys of this cache. After ten
-    /// [rejections](Self::last_rejection) without a hit in between, it returns their reason, until the next hit
-    /// or for ten seconds.
+    /// Fails if the server is unavailable or denies access to this cache's keys. It also fails after ten
+    /// [rejections](Self::last_rejection) with no hit in between, and reports their reason. That error clears on
+    /// the next hit, or after ten seconds.
     pub async fn health(&self) -> Result<()> {
         self.entries().health().await
     }

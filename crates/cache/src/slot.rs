@@ -1,11 +1,11 @@
-//! The rule for one key of a cache.
+//! The state machine for one cache key, which keeps stale rows out of the cache.
 //!
 //! Plain cache-aside, as in `examples/textbook_cache_aside.rs`, fills an entry after each miss. A load that
 //! races a write can then fill in the old row.
 //!
-//! After a miss, the reader takes a *lease*, and only its holder may *fill* the entry with the row that it
-//! has loaded. An invalidation revokes the lease and leaves a *floor*: a version of the row that a fill must
-//! exceed. Each of the two covers cases that the other one leaves open:
+//! Here, a reader that misses takes a *lease*, and only the lease holder may *fill* the entry with the row that it
+//! loaded. An invalidation revokes the lease and leaves a *floor*: a row version that later fills must exceed. Each
+//! mechanism covers a case that the other one misses:
 //!
 //! | | late fill after a write | lagging replica | evicted entry |
 //! |---|---|---|---|
@@ -13,8 +13,8 @@
 //! | floor only (a tombstone with a version) | safe | safe | stale |
 //! | both | safe | safe | safe |
 //!
-//! If a replica lags *and* the entry is evicted, the result is safe only if loads read the latest write, with
-//! quorums: the replicas of a read (R) and of a write (W) together exceed the replication factor (RF).
+//! If a replica lags *and* the entry is evicted, neither mechanism helps. To be safe in that case, loads must see
+//! the latest write, for example by using quorum reads and writes (R + W > RF).
 //!
 //! Times are in milliseconds on the clock of the store. The scripts in `redis/` implement the same rule on a
 //! server.
@@ -29,7 +29,7 @@ use crate::{Floor, Version};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot<V> {
     content: Option<Content<V>>,
-    /// Fills with this version or a lower one are refused until [`floor_until`](Self::floor_until).
+    /// Fills with this version or a lower one are rejected until [`floor_until`](Self::floor_until).
     floor: Version,
     floor_until: u64,
     lease: Option<LeaseToken>,
@@ -52,7 +52,7 @@ impl Admission {
         self.lease.filter(|_| now < self.leased_until)
     }
 
-    /// Returns the time at which both the lease and the floor have ended.
+    /// Returns the time at which both the lease and the floor have expired.
     #[inline]
     pub(crate) fn ends_at(&self) -> u64 {
         let lease_end = if self.lease.is_some() {
@@ -90,7 +90,7 @@ pub enum LeaseResponse<C> {
     Granted,
     /// Another caller holds the lease, and loads the row.
     Held {
-        /// The lease ends after at most this many milliseconds.
+        /// The maximum time until the lease expires, in milliseconds, unless its holder renews it.
         for_ms: u64,
     },
     /// Another caller has filled the entry.
@@ -118,7 +118,7 @@ pub enum FillResponse {
     Refused(Refusal),
 }
 
-/// The reason why a fill was refused.
+/// The reason why a fill was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// The lease was revoked by an invalidation, has expired or was evicted. The loaded row may be stale.
@@ -150,9 +150,8 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease for `ms` milliseconds. If the slot has content, that is returned instead, unless the
-    /// caller wants to replace it: a refresh passes the [`fresh_until`](Content::fresh_until) of that content
-    /// as `seen`.
+    /// Requests a lease for `ms` milliseconds. If the slot already has content, this returns the content instead.
+    /// To replace that content, a refresh passes its [`fresh_until`](Content::fresh_until) as `seen`.
     pub fn lease(
         &mut self,
         now: u64,
@@ -184,8 +183,8 @@ impl<V> Slot<V> {
         LeaseResponse::Granted
     }
 
-    /// Stores `content` if the lease is still valid, and the content is strictly newer than the floor and not
-    /// older than what is cached. This ends the lease.
+    /// Stores `content` if the lease is still valid, and the content is strictly newer than the floor and not older
+    /// than what is cached. This consumes the lease.
     pub fn fill(&mut self, now: u64, token: LeaseToken, content: Content<V>) -> FillResponse {
         if !self.is_leased_to(token, now) {
             return FillResponse::Refused(Refusal::Revoked);
@@ -288,7 +287,7 @@ impl<V> Slot<V> {
         };
     }
 
-    /// Returns the time at which the content, the lease and the floor have all ended. The slot can then be
+    /// Returns the time at which the content, the lease and the floor have all expired. After that, the slot can be
     /// dropped.
     pub fn ends_at(&self) -> u64 {
         let content_end = self.content.as_ref().map_or(0, |content| content.expires_at);

@@ -1,7 +1,7 @@
 //! [`Source`], the interface to the database behind a cache, and [`ReadOnly`], a source made from a function.
 //!
-//! A write returns a [`Floor`]: the highest version of the row that it has made stale. The cache refuses such
-//! versions for a while.
+//! A write returns a [`Floor`]: the highest version of the row that is now stale. For a few seconds by default, the
+//! cache rejects loaded rows with that version or a lower one.
 
 use std::{any::TypeId, fmt, sync::Arc};
 
@@ -10,31 +10,54 @@ use backends::{Error, ErrorKind, Result};
 use crate::{BoxFuture, Floor, Version};
 
 backends::contract! {
-    /// The source of truth for rows, usually a database. Use [`ReadOnly`] to create a source from a function
-    /// that loads rows.
+    /// The source of truth behind a cache, usually a database.
+    ///
+    /// Implement this trait to load and write your rows. If you only need to load them, [`ReadOnly`] creates a
+    /// source from a function.
+    ///
+    /// ```
+    /// use cache::{Reads, Result, Row, Source, Version};
+    ///
+    /// #[derive(Debug)]
+    /// struct Users;
+    ///
+    /// impl Source<u64, String> for Users {
+    ///     fn reads(&self) -> Reads {
+    ///         Reads::Latest
+    ///     }
+    ///
+    ///     async fn load(&self, id: &u64) -> Result<Row<String>> {
+    ///         // Query your database here.
+    ///         Ok(match id {
+    ///             7 => Row::new("Ann".to_owned(), Version::new(1).unwrap()),
+    ///             _ => Row::ABSENT,
+    ///         })
+    ///     }
+    /// }
+    /// ```
     pub trait Source<K, V>: fmt::Debug + Send + Sync + 'static {
-        /// Returns which writes a load sees.
+        /// Returns whether loads always see the latest write, or may read from a lagging replica.
         fn reads(&self) -> Reads;
 
         /// Loads the row of `key`.
         ///
         /// # Errors
         ///
-        /// Returns the errors of the database. An absent row is not an error.
+        /// Returns the database's error. A missing row is not an error: return `Row::ABSENT` for it.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call has changed nothing.
+        /// Cancel-safe, because a load changes nothing.
         fn load(&self, key: &K) -> impl Future<Output = Result<Row<V>>> + Send;
 
-        /// Writes the row of `key`, or deletes it if `value` is `None`. Returns which versions are now stale.
-        /// The default implementation returns [`Unsupported`](ErrorKind::Unsupported), for rows that are only
-        /// read.
+        /// Writes the row for `key`, or deletes it if `value` is `None`. Returns which versions are now stale.
+        ///
+        /// The default implementation returns [`Unsupported`](ErrorKind::Unsupported), so a read-only source can
+        /// omit this method.
         ///
         /// # Errors
         ///
-        /// Returns the errors of the database, together with the floor that applies if the write took effect
-        /// nevertheless.
+        /// Returns the database's error, together with the floor to use in case the write took effect anyway.
         ///
         /// # Cancel safety
         ///
@@ -45,29 +68,31 @@ backends::contract! {
             async move { Err(Error::new(ErrorKind::Unsupported, "source", "store", message).into()) }
         }
 
-        /// Returns the name of the table, if sources of this type can have different ones. This helps to
-        /// detect two caches that would read each other's entries.
+        /// Returns the table name, if different sources of this type can read different tables. The cache uses it
+        /// to detect two caches that would read each other's entries.
         fn table(&self) -> Option<String> {
             None
         }
 
-        /// Returns the key under which the row of `key` is cached, if that is another one. A database that
-        /// takes several spellings for one key, such as a UUID in either case, returns the same key for all
-        /// of them, so that a write under one spelling invalidates the entry for the others. This is called
-        /// for every read.
+        /// Returns the normalized form of `key`, or `None` to cache the row under `key` itself. This is called on
+        /// every read.
+        ///
+        /// Override it if your database accepts several spellings of one key, such as a UUID in upper or lower
+        /// case. Return the same key for all of them, so that a write with one spelling also invalidates reads with
+        /// the others.
         fn canonical_key(&self, key: &K) -> Option<K> {
             let _ = key;
             None
         }
 
-        /// Returns the type of the source, without smart pointers.
+        /// Returns the type of the underlying source, looking through smart pointers.
         #[doc(hidden)]
         fn source_type(&self) -> TypeId {
             TypeId::of::<Self>()
         }
 
-        /// Returns the address of the source, without smart pointers, or 0 if all sources of its type are the
-        /// same.
+        /// Returns the address of the underlying source, looking through smart pointers. Returns 0 if all sources
+        /// of this type are interchangeable.
         #[doc(hidden)]
         fn source_address(&self) -> usize {
             if size_of_val(self) == 0 { 0 } else { std::ptr::from_ref(self).addr() }
@@ -122,7 +147,7 @@ pub struct ReadOnly<F> {
 }
 
 impl<F> ReadOnly<F> {
-    /// Creates a source. `reads` states which writes `load` sees.
+    /// Creates a source from a `load` function. `reads` says whether that function always sees the latest write.
     pub const fn new(reads: Reads, load: F) -> Self {
         Self { reads, load }
     }
@@ -146,13 +171,14 @@ where
 
 backends::impl_debug!(<F> ReadOnly { reads });
 
-/// Which writes a load sees.
+/// Whether loads from a source always see the latest write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reads {
-    /// Every write that returned before the load began. This holds for quorums: the replicas of a read and of
-    /// a write together exceed the replication factor.
+    /// A load sees every write that completed before it started. This is true if you read from the primary, or use
+    /// quorum reads and writes (R + W > RF).
     Latest,
-    /// Possibly an older row, from a lagging replica. A stale row may be cached if its floor was evicted.
+    /// A load may return an older row from a lagging replica. That row can be cached if the write's floor has
+    /// already been evicted.
     MayLag,
 }
 
@@ -181,7 +207,7 @@ impl<V> Row<V> {
     }
 }
 
-/// A write that failed, or whose outcome is unknown.
+/// The error from a write that failed, or whose outcome is unknown.
 #[derive(Debug)]
 pub struct SourceError {
     /// The error of the database.

@@ -10,7 +10,7 @@ use crate::Refusal;
 /// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters since the cache was built.
+        /// A snapshot of a cache's counters, which start at zero when the cache is built.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Stats {
@@ -40,13 +40,13 @@ macro_rules! counters {
 counters! {
     /// Reads that the store served, with a fresh or a stale entry.
     hits,
-    /// Reads that returned a stale value: while it is refreshed, or because its load or the store failed.
+    /// Reads that returned a stale value, either during a refresh or because the load or the store failed.
     stale_hits,
-    /// Hits that reported the absence of a row.
+    /// Hits on a cached "not found" result.
     negative_hits,
-    /// Reads that the filter answered, because it denied the key.
+    /// Reads that skipped the store and the database, because the filter ruled out the key.
     filtered,
-    /// Failed calls of the filter. The key is then treated as possibly present.
+    /// Failed calls to the filter. The key is assumed to exist in that case.
     filter_errors,
     /// Reads that the store could not serve.
     misses,
@@ -56,18 +56,18 @@ counters! {
     loads,
     /// Failed loads.
     failed_loads,
-    /// Loads in the background, before or after an entry became stale. They are also counted as loads.
+    /// Background loads that refresh an entry, before or after it becomes stale. These also count as loads.
     refreshes,
     /// Refreshes that were skipped because too many were running.
     refreshes_skipped,
-    /// Fills that were refused because the lease was no longer valid.
+    /// Loaded rows that were not cached because the lease was no longer valid.
     refused_revoked,
-    /// Fills that were refused because a newer version is known. This happens if a replica lags.
+    /// Loaded rows that were not cached because a newer version is known. This happens when a replica lags.
     refused_older,
-    /// Fills that were refused because their version is in doubt.
+    /// Loaded rows that were not cached because their version does not show whether they predate the last write.
     refused_tie,
-    /// Values that the store refused because of their size or because their codec cannot restore them, and
-    /// loads that replaced an entry of another type; see [`Cache::last_rejection`](crate::Cache::last_rejection).
+    /// Values that were too large to cache or did not survive a round trip through their codec, plus loads that
+    /// replaced an entry of a different type. See [`Cache::last_rejection`](crate::Cache::last_rejection).
     #[doc(alias = "rejected")]
     not_kept,
     /// Writes that the database confirmed.
@@ -82,7 +82,7 @@ counters! {
     /// Invalidations that were less durable than requested.
     #[doc(alias = "under_replicated")]
     invalidations_under,
-    /// Failed calls of the store. A read that fails is a miss.
+    /// Failed calls to the store. A failed read counts as a miss.
     store_errors,
 }
 
@@ -154,7 +154,7 @@ impl Counters {
 }
 
 impl Stats {
-    /// Returns the share of reads that the store served, or zero without reads.
+    /// Returns the fraction of reads that were hits, or zero if there have been no reads.
     #[must_use]
     pub fn hit_rate(&self) -> f64 {
         let reads = self.hits + self.misses;

@@ -13,7 +13,7 @@ use crate::{
     slot::{FillResponse, LeaseResponse, LeaseToken},
 };
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of the object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 // `contract!` declares the trait as it is written, and a macro of the same name. `DynStore` below uses that
@@ -24,12 +24,12 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key
-    /// at any time, when it is full or during a restart, if it drops the content, the lease and the floor
-    /// together. When [`invalidate`](Self::invalidate) has returned, earlier content is no longer served, and
-    /// fills under earlier leases are not stored.
+    /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key at
+    /// any time, for example when it is full or restarts, but it must drop the key's content, lease and floor
+    /// together. Once [`invalidate`](Self::invalidate) returns, the store must not serve earlier content or accept
+    /// a fill with an earlier lease.
     ///
-    /// Implementors run the cases of `cache::conformance` (feature `conformance`).
+    /// Test your implementation with `cache::conformance`, which requires the `conformance` feature.
     pub trait Store<K, V>: fmt::Debug + Send + Sync + 'static {
         /// Returns the capabilities of this backend.
         fn capability(&self) -> Capability;
@@ -38,9 +38,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), otherwise the errors of the
-        /// connection. An entry that cannot be decoded is treated as missing, and counted in the statistics
-        /// of the store.
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close). An
+        /// entry that cannot be decoded is treated as missing, and counted in the store's statistics.
         ///
         /// # Cancel safety
         ///
@@ -52,7 +51,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Each key has its own result, with the errors of [`get`](Self::get).
+        /// Each key has its own result, which can fail for the same reasons as [`get`](Self::get).
         ///
         /// # Cancel safety
         ///
@@ -63,20 +62,19 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
-        /// connection.
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have been granted the lease, which then expires.
+        /// If you drop the future, the lease may still be granted. It stays unused until it expires.
         fn lease(&self, key: &K, request: LeaseRequest) -> impl Future<Output = Result<LeaseResponse<Entry<V>>>> + Send;
 
         /// Stores a loaded row, if the lease of `token` is still valid.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
-        /// [`Invalid`](crate::ErrorKind::Invalid) for a value above the size limit.
+        /// Returns connection errors, [`Closed`](crate::ErrorKind::Closed) if the store is closed, or
+        /// [`Invalid`](crate::ErrorKind::Invalid) if the value exceeds the size limit.
         ///
         /// # Cancel safety
         ///
@@ -86,14 +84,12 @@ backends::contract! {
         /// Extends the lease of `token` to at least `ttl` from now. Returns whether the lease was still
         /// valid. A revoked or expired lease cannot be extended.
         ///
-        /// The default implementation returns `false`, for stores without this feature. The result of a load
-        /// that takes longer than its lease is then not cached. A store that overrides this method declares
-        /// it in its [`Capability`].
+        /// The default implementation returns `false`, which means that a load that outlasts its lease is not
+        /// cached. If you override this method, set `renews` in the store's [`Capability`].
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
-        /// connection.
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
         ///
         /// # Cancel safety
         ///
@@ -103,30 +99,32 @@ backends::contract! {
             async { Ok(false) }
         }
 
-        /// Returns the token of the lease of `key`, whoever holds it. A caller that has waited too long for
-        /// the holder loads the row itself, and fills the entry with this token. That is as safe as a lease of
-        /// its own: if the token is valid before and after a load, there was no invalidation in between.
+        /// Returns the token of the current lease on `key`, no matter who holds it.
+        ///
+        /// A caller that has waited too long for the holder loads the row itself, and fills the entry with this
+        /// token. This is as safe as holding the lease: if the token is valid both before and after a load, no
+        /// invalidation happened in between.
         #[doc(hidden)]
         fn current_lease(&self, key: &K) -> impl Future<Output = Result<Option<LeaseToken>>> + Send {
             let _ = key;
             async { Ok(None) }
         }
 
-        /// Returns how often an entry that this store had filled was then a miss, because it could not be decoded.
+        /// Returns how many times this store could not decode an entry that it had filled itself.
         #[doc(hidden)]
         fn unreadable_entries(&self) -> u64 {
             0
         }
 
-        /// Identifies the server of entries with the default prefix, which helps to detect caches that share
-        /// it by mistake. `None` if the user has set a name, or if no other store can reach the entries.
+        /// Identifies the server if this store uses the default key prefix, so that caches that share it by mistake
+        /// can be detected. Returns `None` if the store has a name, or if no other store can reach its entries.
         #[doc(hidden)]
         fn unnamed(&self) -> Option<String> {
             None
         }
 
-        /// Returns the namespace of entries that other stores of this process can read as well: their server,
-        /// format and prefix. A namespace contains all others that begin with it.
+        /// Returns a string that identifies the server, format and prefix of the entries, if other stores in this
+        /// process can read them too. Two namespaces overlap if one is a prefix of the other.
         #[doc(hidden)]
         fn namespace(&self) -> Option<String> {
             None
@@ -136,21 +134,22 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
-        /// connection.
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
         ///
         /// # Cancel safety
         ///
         /// A dropped call may or may not have released the lease. If not, it expires.
         fn release(&self, key: &K, token: LeaseToken) -> impl Future<Output = Result<()>> + Send;
 
-        /// Drops the content of `key`, revokes its lease, and refuses fills up to `floor` for the duration
-        /// `keep`. Returns how durable the invalidation is. The caller compares this with `ack`.
+        /// Drops the content of `key` and revokes its lease. For the duration `keep`, the store rejects fills whose
+        /// version is at or below `floor`.
+        ///
+        /// Returns the durability that the invalidation reached. It is up to the caller to compare this with `ack`.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
-        /// [`Unsupported`](crate::ErrorKind::Unsupported) for an `ack` that the backend cannot provide.
+        /// Returns connection errors, [`Closed`](crate::ErrorKind::Closed) if the store is closed, or
+        /// [`Unsupported`](crate::ErrorKind::Unsupported) if the backend cannot provide `ack`.
         ///
         /// # Cancel safety
         ///
@@ -168,8 +167,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed), the errors of the connection, and
-        /// [`Invalid`](crate::ErrorKind::Invalid) for a value above the size limit.
+        /// Returns connection errors, [`Closed`](crate::ErrorKind::Closed) if the store is closed, or
+        /// [`Invalid`](crate::ErrorKind::Invalid) if the value exceeds the size limit.
         ///
         /// # Cancel safety
         ///
@@ -181,8 +180,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and the errors of the
-        /// connection.
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
         ///
         /// # Cancel safety
         ///
@@ -273,21 +271,21 @@ pub struct Fill<V> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Acks {
-    /// The number of replicas that have it: in memory for [`Ack::Replicas`], on disk for [`Ack::Fsync`].
+    /// The number of replicas that have the invalidation: in memory for [`Ack::Replicas`], or on disk for
+    /// [`Ack::Fsync`].
     pub replicas: u32,
-    /// Whether it is on the disk of the server itself, if that was requested.
+    /// Whether the primary has written the invalidation to disk, if that was requested.
     pub fsynced: bool,
 }
 
 impl Acks {
-    /// Creates a result for `replicas` acknowledgements of replicas. `fsynced` states whether it is on the
-    /// disk of the server itself.
+    /// Creates a value from the number of replicas that acknowledged, and whether the primary has synced to disk.
     #[must_use]
     pub const fn new(replicas: u32, fsynced: bool) -> Self {
         Self { replicas, fsynced }
     }
 
-    /// Returns whether this satisfies `want`.
+    /// Returns whether these acknowledgements meet the durability level `want`.
     #[must_use]
     pub const fn satisfy(self, want: Ack) -> bool {
         want.is_satisfied(self.replicas, self.fsynced)
@@ -295,7 +293,7 @@ impl Acks {
 }
 
 backends::capability! {
-    /// The features in which backends differ.
+    /// Describes what a store supports.
     pub struct Capability {
         /// The name of the backend in errors and metrics.
         pub backend: &'static str,
@@ -324,7 +322,7 @@ impl Capability {
     }
 }
 
-/// A store that reports the invalidations of all processes, so that copies can be kept.
+/// A store that reports invalidations from all processes, so that each process can keep local copies.
 pub trait InvalidationSource<K>: Send + Sync + 'static {
     /// Subscribes to the invalidations. The first event tells whether the subscription is active.
     ///

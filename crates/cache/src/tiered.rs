@@ -35,7 +35,7 @@ use crate::{
 
 mod builder;
 
-/// A store that keeps copies of a shared store's entries in memory.
+/// A two-level store that keeps local, in-memory copies of the entries in a shared store such as Redis.
 ///
 /// ```no_run
 /// # #[cfg(feature = "redis")]
@@ -98,19 +98,19 @@ const FLOOR_DURATION: Duration = Duration::from_secs(3);
 const LEASE_DURATION: Duration = Duration::from_secs(3);
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSource<K>> Tiered<K, V, T> {
-    /// Keeps up to `capacity` copies of the entries in `shared`, each for at most `ttl`. If an invalidation
-    /// is lost without being noticed, a copy may be stale for that time. Needs a Tokio runtime.
+    /// Creates a store that keeps up to `capacity` local copies of the entries in `shared`, each for at most `ttl`.
+    /// If an invalidation message is silently lost, a copy can be stale for up to `ttl`. Requires a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) for a capacity of zero, [`Closed`](ErrorKind::Closed), and
-    /// an error if `shared` cannot publish invalidations.
+    /// Returns [`Config`](ErrorKind::Config) if `capacity` is zero, and [`Closed`](ErrorKind::Closed) if `shared`
+    /// is closed. Also fails if `shared` cannot publish invalidations.
     pub fn new(shared: T, capacity: usize, ttl: Duration) -> Result<Self> {
         Self::builder(shared, capacity, ttl).build()
     }
 
-    /// Returns a builder with the settings of [`new`](Self::new), for copies that are limited by weight or
-    /// outlast an outage.
+    /// Returns a builder that takes the same arguments as [`new`](Self::new). Use it to limit the copies by weight,
+    /// or to serve them during an outage.
     pub fn builder(shared: T, capacity: usize, ttl: Duration) -> TieredBuilder<K, V, T> {
         TieredBuilder::new(shared, capacity, ttl)
     }
@@ -153,12 +153,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         self.copies.memory.stats()
     }
 
-    /// Returns whether copies are used, which requires an active subscription to invalidations.
+    /// Returns whether the subscription to invalidations is active. Local copies are not used while it is down.
     pub fn is_subscribed(&self) -> bool {
         self.copies.subscribed.load(Ordering::Acquire)
     }
 
-    /// Returns how often the subscription was lost, and with it all copies.
+    /// Returns how many times the subscription was lost. Each loss invalidates all local copies.
     pub fn subscriptions_lost(&self) -> u64 {
         self.copies.subscriptions_lost.load(Ordering::Relaxed)
     }

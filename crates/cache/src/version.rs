@@ -39,31 +39,42 @@ impl fmt::Display for Version {
     }
 }
 
-/// The highest version that a write has made stale or doubtful. The absence of the row is in doubt as well.
+/// The highest version of a row that may be stale after a write.
 ///
-/// An invalidation leaves the floor in place of the entry, for as long as an older load may be running. A
-/// loaded row is stored in the cache only if it is strictly newer than the floor.
+/// An invalidation replaces the entry with its floor for a limited time, so that a lagging replica cannot put an
+/// old row back. While the floor lasts, a loaded row is cached only if its version is strictly higher, and a "not
+/// found" result is not cached.
+///
+/// ```
+/// use cache::{Floor, Version};
+///
+/// // A write created version 8 of the row, so versions up to 7 are stale.
+/// let floor = Floor::below(Version::new(8).unwrap());
+/// assert_eq!(floor.version().get(), 7);
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Floor(Version);
 
 impl Floor {
-    /// The floor of a write with an unknown version. Only the absence of the row is in doubt.
+    /// The floor for a write whose version you do not know. It only prevents "not found" results from being cached.
     pub const UNKNOWN: Self = Self(Version::ABSENT);
 
-    /// Returns the floor of a write whose `version` is unique for the row. All older versions are stale.
+    /// Returns a floor that marks all versions below `version` as stale. Use it if each write of a row gets a
+    /// unique version.
     #[must_use]
     pub const fn below(version: Version) -> Self {
         Self(Version(version.0.saturating_sub(1)))
     }
 
-    /// Returns the floor of a write whose `version` another write of the row may share, such as a timestamp.
-    /// It is unknown which of the two won, so both are in doubt.
+    /// Returns a floor that marks `version` itself, and all lower versions, as possibly stale. Use it if two writes
+    /// of a row can have the same version, such as a timestamp, because the cache cannot tell which of them a load
+    /// saw.
     #[must_use]
     pub const fn at(version: Version) -> Self {
         Self(version)
     }
 
-    /// Returns the highest version in doubt.
+    /// Returns the highest version that may be stale.
     #[must_use]
     pub const fn version(self) -> Version {
         self.0

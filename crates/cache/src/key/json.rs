@@ -10,7 +10,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::Key;
 
-/// A [`Key`] that is encoded as the JSON of a value. Two keys are equal if their JSON is. Feature `json`.
+/// Turns any serde value into a [`Key`] by encoding it as JSON. Two keys are equal if their JSON is equal. Requires
+/// the `json` feature.
 ///
 /// ```
 /// use cache::{Backend, JsonKey, SimpleCache};
@@ -38,13 +39,15 @@ pub struct JsonKey<T> {
 }
 
 impl<T: Serialize + DeserializeOwned + Hash + PartialEq> JsonKey<T> {
-    /// Creates the key for `value`. `T` must implement `Hash`, which rules out a `HashMap`: equal maps write
-    /// their entries in different orders, and an invalidation would miss the entry.
+    /// Creates a key from `value`.
+    ///
+    /// `T` must implement `Hash`, which rules out `HashMap`. Equal hash maps can serialize their entries in
+    /// different orders, so an invalidation could miss the cached entry.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the JSON of `value` is not read back as the same value. Different
-    /// keys could then share an entry.
+    /// Returns [`Invalid`](ErrorKind::Invalid) if `value` does not survive a JSON round trip, because different
+    /// keys could otherwise share an entry.
     pub fn new(value: T) -> Result<Self> {
         let invalid = |cause: &dyn fmt::Display| {
             Error::new(

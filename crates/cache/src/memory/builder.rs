@@ -97,10 +97,11 @@ impl<C: Clock> MemoryBuilder<C> {
         Self { policy, ..self }
     }
 
-    /// Sets the number of shards, which must be a power of two. Each shard applies the policy to its own
-    /// entries. A single shard gives the exact order of the policy, but all threads share its lock. By
-    /// default there is one shard for every 512 entries, rounded down to a power of two. The upper limit is
-    /// about eight for each CPU, or 64 if that is more.
+    /// Sets the number of shards, which must be a power of two.
+    ///
+    /// Each shard applies the eviction policy to its own entries. With a single shard, the eviction order is exact,
+    /// but all threads contend for one lock. The default is one shard per 512 entries, rounded down to a power of
+    /// two, and capped at about eight per CPU or 64, whichever is higher.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
         Self {
@@ -109,7 +110,7 @@ impl<C: Clock> MemoryBuilder<C> {
         }
     }
 
-    /// Sets the clock.
+    /// Sets the clock used for expiry, for example a `TokioClock` in tests that pause time.
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> MemoryBuilder<D> {
         let Self {
@@ -131,9 +132,10 @@ impl<C: Clock> MemoryBuilder<C> {
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) if the capacity is zero or above 2^31, or if the number of shards is not
-    /// a power of two, above 4,096 or above the capacity. [`Unavailable`](ErrorKind::Unavailable) if the
-    /// clock cannot be started.
+    /// - [`Config`](ErrorKind::Config) if the capacity is zero or above 2^31.
+    /// - [`Config`](ErrorKind::Config) if the number of shards is not a power of two, or exceeds 4,096 or the
+    ///   capacity.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if the clock cannot be started.
     pub fn build<K, V>(self) -> Result<Memory<K, V, C>>
     where
         K: Clone + Eq + Hash,
@@ -145,8 +147,8 @@ impl<C: Clock> MemoryBuilder<C> {
     /// Also limits the total weight of all values to `max`. `weigh` returns the weight of a value, such as its
     /// length in bytes. Call this last, because it fixes the types of keys and values.
     ///
-    /// When the limit is exceeded, the policy selects values to evict. While a value is being stored, the total
-    /// may exceed the limit by that value. A value that is heavier than `max` is refused with
+    /// When the limit is exceeded, the policy selects values to evict. While a value is being stored, the total may
+    /// briefly exceed the limit by that value's weight. A value that is heavier than `max` is rejected with
     /// [`Invalid`](ErrorKind::Invalid).
     ///
     /// A value is weighed when it is stored, and counts with that weight until it is removed. If you change a
@@ -218,7 +220,8 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> WeightedBuilder<K, V, C> {
     ///
     /// # Errors
     ///
-    /// As [`MemoryBuilder::build`], and [`Config`](ErrorKind::Config) if the maximum weight is zero.
+    /// Fails for the same reasons as [`MemoryBuilder::build`], and with [`Config`](ErrorKind::Config) if the
+    /// maximum weight is zero.
     pub fn build(self) -> Result<Memory<K, V, C>> {
         if self.limit.limit() == 0 {
             let message = "the maximum weight must be above zero";

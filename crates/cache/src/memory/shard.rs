@@ -1,19 +1,19 @@
 //! One shard of the store in memory: a hash table of indices, the nodes that they refer to, and the eviction
 //! queues.
 //!
-//! LRU is a list in the order of use: a hit moves its entry to the front, and the last one is evicted.
-//! `examples/textbook_cache_aside.rs` has that form.
+//! LRU keeps a list in order of use: a hit moves its entry to the front, and the last entry is evicted.
+//! `examples/textbook_cache_aside.rs` shows the simplest version.
 //!
-//! A node holds a key and its content. Its lease (the right to fill the key) and its floor (the version that
-//! a fill must exceed) are in a second vector, so that more nodes fit in the CPU cache. Together they form a
-//! [`Slot`]. A node has *ended* when all three have expired. Nodes without content are in the queue `Bare`.
-//! The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
+//! A node holds a key and its content. Its lease (the right to fill the key) and its floor (the version that a fill
+//! must exceed) are in a second vector, so that more nodes fit in the CPU cache. Together they form a [`Slot`]. A
+//! node has expired (*ended*, in function names) once all three have expired. Nodes without content are in the
+//! `Bare` queue. The others are in `Small` or `Main` under S3-FIFO, and in `Main` under LRU.
 //!
 //! Under S3-FIFO, new content starts in `Small`, and moves to `Main` if it is used more than once there. The
 //! *ghost* remembers keys that were evicted from `Small`; if they return, they start in `Main`.
 //!
-//! Until the first eviction, content that finds `Small` full starts in `Main`. Otherwise the whole shard would
-//! be one small queue at first, and its first eviction would pass over none of the keys that were read once.
+//! Until the first eviction, new content starts in `Main` if `Small` is full. Otherwise `Small` would grow to fill
+//! the whole shard while it warms up, and the first eviction would spare none of the keys that were read only once.
 //!
 //! Times and durations are in milliseconds.
 
@@ -59,7 +59,8 @@ pub(super) struct Shard<K, V> {
     capacity: usize,
     policy: Policy,
     weight_limit: Option<Arc<WeightLimit<K, V>>>,
-    /// With a weight limit, when the node at the same index entered its queue, in the order of the whole store.
+    /// When the node at the same index entered its queue, as a store-wide sequence number. Used only with a weight
+    /// limit.
     places: Vec<u64>,
     /// With a weight limit, the weight that the value at the same index had when it was stored. It is recorded
     /// because a value with interior mutability may weigh something else by the time it is removed.
@@ -155,7 +156,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         Ok(entry)
     }
 
-    /// Counts a miss, and drops the node at `index` if it has ended.
+    /// Counts a miss, and drops the node at `index` if it has expired.
     #[cold]
     pub(super) fn record_miss(&mut self, lookup: Lookup<'_>, index: Option<u32>) -> Evicted<K, V> {
         self.stats.misses += 1;
@@ -181,7 +182,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
         match leased {
             LeaseResponse::Filled(_) => self.record_use(index),
-            // A new lease makes it the last of the bare nodes to be evicted.
+            // A new lease moves the node to the end of the eviction order for bare nodes.
             LeaseResponse::Granted if self.queues.queue(index) == Queue::Bare => {
                 self.queues.move_to_front(index, Queue::Bare);
             }
@@ -201,7 +202,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         weight: u64,
     ) -> (FillResponse, Evicted<K, V>) {
         let Some(index) = self.find(lookup.hash, key) else {
-            // Without a node there is no lease, so an empty slot refuses the fill.
+            // Without a node there is no lease, so an empty slot rejects the fill.
             return (Slot::default().fill(lookup.now, token, content), None);
         };
 
@@ -254,7 +255,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.set_weight(index, 0);
         self.queues.move_to_front(index, Queue::Bare);
 
-        // At most one of these is set: a new floor that displaced another entry has not ended.
+        // At most one of these is set, because a new floor that displaced another entry has not expired.
         self.remove_if_ended(lookup, index).or(evicted)
     }
 
@@ -304,7 +305,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    /// Checks about `nodes` further nodes, and removes those that have ended. The caller must drop them after
+    /// Checks roughly the next `nodes` nodes, and removes the expired ones. The caller must drop them after
     /// unlocking the shard.
     #[inline]
     pub(super) fn sweep(&mut self, lookup: Lookup<'_>, nodes: usize) -> Vec<Node<K, V>> {
@@ -483,7 +484,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.queues.move_to_front(index, queue);
     }
 
-    /// Returns whether a ghost remembers the key with this `hash`, and lets it forget the key.
+    /// Returns whether the ghost queue contains the key with this `hash`, and removes the key from it.
     fn was_evicted(&mut self, hash: u64) -> bool {
         let by_weight = self.weight_limit.as_ref();
         self.ghost.remove(hash) || by_weight.is_some_and(|limit| limit.forget_evicted(hash))
@@ -526,7 +527,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.remove_node(hash, index)
     }
 
-    /// Counts the eviction of the node at `index`. Returns `false` if the node had ended anyway.
+    /// Counts the eviction of the node at `index`. Returns `false` if the node had already expired.
     fn count_eviction(&mut self, now: u64, index: u32) -> bool {
         self.is_cold = false;
 
@@ -539,9 +540,9 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         !has_ended
     }
 
-    /// Selects the entry to evict. Leases and floors without content go first if they have ended, or if they
-    /// exceed their share. Otherwise, keys that are requested but never filled would displace all content.
-    /// They are not always first, because a running load needs its lease.
+    /// Selects the entry to evict. Leases and floors without content go first if they have expired or exceed their
+    /// share, because keys that are requested but never filled would otherwise displace all content. They do not
+    /// always go first, because a running load needs its lease.
     fn select_victim(&mut self, now: u64) -> Option<u32> {
         // The share of bare nodes is a tenth of the capacity. A small shard allows up to 16, but at most half
         // of its capacity.
@@ -565,7 +566,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
 
     /// Selects an entry by S3-FIFO. Entries that it passes over move to the front of the main queue.
     fn select_s3_fifo_victim(&mut self, now: u64) -> Option<u32> {
-        // An entry that has ended goes first.
+        // Evict an expired entry first.
         for queue in [Queue::Small, Queue::Main] {
             if let Some(oldest) = self.queues.back(queue)
                 && self.has_ended(now, oldest)
@@ -592,8 +593,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    /// Moves the oldest entry of a queue to the front of the main queue if it has earned that, which only happens
-    /// under S3-FIFO. Returns whether it has.
+    /// Gives the oldest entry of a queue a second chance if it was used enough, by moving it to the front of the
+    /// main queue. Returns whether it moved, which only happens under S3-FIFO.
     fn keep_if_used(&mut self, index: u32) -> bool {
         let uses = self.queues.uses(index);
 

@@ -82,13 +82,13 @@ where
     PostgresSource<K, V>: Source<K, V>,
     T: Store<K, V>,
 {
-    /// Invalidates the entries of rows that other programs write, some 100 ms after their commit, until the
-    /// cache is closed. This also finds the writes of a process that ended before it could invalidate. Run it
-    /// as a task beside the cache.
+    /// Watches the table, and invalidates the entries of rows that other programs write, about 100 ms after they
+    /// commit. This also catches writes from a process that died before it could invalidate. It runs until the
+    /// cache is closed, so spawn it as a task.
     ///
-    /// The table needs the triggers of [`PostgresSource::changes`]. Changes are handled in order, so those
-    /// after a bulk write wait for it. They are kept for an hour. If no process has called this for longer,
-    /// or the server lost writes in a failover, entries stay until they expire.
+    /// The table needs the triggers from [`PostgresSource::changes`]. Changes are processed in order, so a bulk
+    /// write delays later changes. The change log is kept for an hour. If no process follows it for longer than
+    /// that, or the server loses writes in a failover, the affected entries stay cached until they expire.
     ///
     /// ```no_run
     /// # use cache::{Cache, Memory, PostgresSource};
@@ -106,10 +106,13 @@ where
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) if the table lacks the trigger, has children by `INHERITS`, or the user
-    /// may not read the changes; [`Corrupt`](ErrorKind::Corrupt) if a key of the table is not a valid key of
-    /// the cache, unless it is an integer outside the range of `K`. It continues after errors of the
-    /// connection, of the store, and of deleting old changes. The feature `tracing` logs all of them.
+    /// - [`Config`](ErrorKind::Config) if the trigger is missing, if other tables inherit from this one with
+    ///   `INHERITS`, or if the database user is not allowed to read the change log.
+    /// - [`Corrupt`](ErrorKind::Corrupt) if a key in the table is not a valid cache key. Integers outside the range
+    ///   of `K` are skipped instead.
+    ///
+    /// It keeps running after connection errors, store errors and failures to delete old changes. The `tracing`
+    /// feature logs all of them.
     ///
     /// # Cancel safety
     ///

@@ -49,10 +49,11 @@ impl RedisBuilder<Raw> {
 }
 
 impl<C> RedisBuilder<C> {
-    /// Sets the prefix of keys, which are named `prefix:key`, and of the channel `prefix:invalidated`;
-    /// `cache` by default. Caches on the same servers need different prefixes, and none may begin with
-    /// another one followed by a colon. With braces in the prefix, all keys of the cache lie in one slot of a
-    /// cluster.
+    /// Sets the key prefix. The default is `cache`. Keys are named `prefix:key`, and invalidations are published on
+    /// the channel `prefix:invalidated`.
+    ///
+    /// Caches on the same servers need different prefixes, and no prefix may start with another one followed by a
+    /// colon. If the prefix contains a hash tag (`{...}`), all keys of the cache go to the same cluster slot.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self {
@@ -62,7 +63,7 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Sets the codec for values; [`Raw`] by default.
+    /// Sets the codec for values. The default is [`Raw`].
     #[must_use]
     pub fn codec<D>(self, codec: D) -> RedisBuilder<D> {
         RedisBuilder {
@@ -78,7 +79,7 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Sets the maximum size of a value in bytes; 8 MiB by default. Larger values are refused with
+    /// Sets the maximum size of a value in bytes. The default is 8 MiB. Larger values are rejected with
     /// [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_value(self, bytes: usize) -> Self {
@@ -88,16 +89,17 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Sets whether invalidations are published; they are by default. On a cluster, every node receives each
-    /// message. Without publishing, other processes cannot keep copies, and [`Tiered`](crate::Tiered) refuses
-    /// the store.
+    /// Sets whether invalidations are published to other processes. This is on by default.
+    ///
+    /// On a cluster, every node receives every message. If you turn publishing off, other processes cannot keep
+    /// local copies, and you cannot use this store with [`Tiered`](crate::Tiered).
     #[must_use]
     pub fn publish_invalidations(self, publishes: bool) -> Self {
         Self { publishes, ..self }
     }
 
-    /// Sets how long to wait for the acknowledgement of an invalidation; 1 s by default. A disk under
-    /// `appendfsync everysec` takes longer, so use 2 s then.
+    /// Sets how long to wait for replicas or disks to acknowledge an invalidation. The default is 1 s. If you wait
+    /// for the disk with `appendfsync everysec`, use 2 s, because a sync can take longer than the default.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
         Self {
@@ -106,9 +108,9 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Trusts the servers when they report that a write is on disk, without the probe of
-    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or
-    /// where trust is enough.
+    /// Trusts the servers when they report that a write is on disk, skipping the check in
+    /// [`build_with_fsync`](Self::build_with_fsync). Use this if the check is inconclusive for your servers, or you
+    /// do not need it.
     #[must_use]
     pub fn trust_fsync(self) -> Self {
         Self {
@@ -117,8 +119,8 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Sets the clock of the client, in milliseconds since 1970; the system clock by default. See
-    /// [Clocks](super#clocks).
+    /// Sets the client's clock, which returns milliseconds since the Unix epoch. The default is the system clock.
+    /// See [Clocks](super#clocks).
     #[must_use]
     pub fn clock(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
@@ -128,7 +130,8 @@ impl<C> RedisBuilder<C> {
         }
     }
 
-    /// Sets the clock of both the client and the server, in milliseconds and never 0, for tests.
+    /// Replaces both the client's and the server's clock, for tests. `now` returns milliseconds, and must never
+    /// return 0.
     #[doc(hidden)]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
@@ -142,18 +145,21 @@ impl<C> RedisBuilder<C> {
     /// confirms a write. [`Ack::Fsync`](crate::Ack::Fsync) is available only after this probe, or after
     /// [`trust_fsync`](Self::trust_fsync).
     ///
-    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster
-    /// it covers every master, but neither replicas nor servers that are promoted later.
+    /// The probe takes about 3 s with `appendfsync everysec`, and one round trip with `always`. On a cluster, it
+    /// checks every current primary, but not replicas, even if they are promoted later.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](ErrorKind::Unsupported) for a server that confirms a write before it is on disk (as
-    /// Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
-    /// older than 7.2. Otherwise the errors of the connection.
+    /// Returns connection errors, or [`Unsupported`](ErrorKind::Unsupported) if the probe is inconclusive or the
+    /// server:
+    ///
+    /// - confirms a write before it is on disk, as Valkey 9 does,
+    /// - has no append-only file, or never syncs it, or
+    /// - is older than 7.2.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: the keys of the probe expire.
+    /// Cancel-safe. Any keys that the probe has written expire on their own.
     pub async fn build_with_fsync<K, V>(self, redis: Redis) -> Result<RedisStore<K, V, C>>
     where
         C: Codec<V>,

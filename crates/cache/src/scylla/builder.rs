@@ -72,8 +72,8 @@ impl<V> CqlSourceBuilder<V> {
         )
     }
 
-    /// Sets how many replicas must respond to reads and writes; [`Quorum`](Consistency::Quorum) for both by
-    /// default. A load then sees every write that returned before it, with any number of datacentres.
+    /// Sets how many replicas must respond to reads and writes. The default for both is
+    /// [`Quorum`](Consistency::Quorum), with which a load sees every completed write, in any number of datacentres.
     ///
     /// [`LocalQuorum`](Consistency::LocalQuorum) for both avoids requests to other datacentres, and gives the
     /// same guarantee if the keyspace is in a single one. If it is in several, use
@@ -85,18 +85,18 @@ impl<V> CqlSourceBuilder<V> {
         self
     }
 
-    /// Sets the source of timestamps for writes; [`Timestamps::new`] by default. Several sources may share
-    /// it.
+    /// Sets the generator of write timestamps, which several sources can share. The default is [`Timestamps::new`].
     #[must_use]
     pub fn timestamps(mut self, timestamps: impl Into<Arc<Timestamps>>) -> Self {
         self.timestamps = timestamps.into();
         self
     }
 
-    /// Declares that every write of a row comes from this source, so that no two have the same timestamp; see
-    /// [`Timestamps::unique`]. A row can then be cached immediately after a write. Otherwise the cache cannot
-    /// tell two writes with one timestamp apart, and loads the row for each read during the time set by
-    /// [`Builder::floor`](crate::Builder::floor).
+    /// Declares that this source is the only writer of its rows, so no two writes have the same timestamp (see
+    /// [`Timestamps::unique`]). This lets a row be cached immediately after a write.
+    ///
+    /// Without it, the cache cannot tell two writes with the same timestamp apart. After a write, every read
+    /// therefore loads the row until [`Builder::floor`](crate::Builder::floor) has passed.
     #[must_use]
     pub fn unique_timestamps(self) -> Self {
         self.timestamps(Timestamps::unique())
@@ -106,9 +106,10 @@ impl<V> CqlSourceBuilder<V> {
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) if the connection names no keyspace, or if reads use
-    /// [`EachQuorum`](Consistency::EachQuorum). [`Invalid`](ErrorKind::Invalid) if the name of the table is
-    /// not valid, or the table has other columns. Otherwise the errors of the connection.
+    /// - [`Config`](ErrorKind::Config) if the connection has no keyspace, or reads use
+    ///   [`EachQuorum`](Consistency::EachQuorum).
+    /// - [`Invalid`](ErrorKind::Invalid) if the table name is invalid, or the table exists with different columns.
+    /// - Any connection error.
     ///
     /// # Cancel safety
     ///

@@ -10,8 +10,8 @@ use super::{BACKEND, CqlSource};
 use crate::{Key, Source};
 
 impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
-    /// Writes all `rows`, with up to `in_flight` writes at a time, and returns their number. 64 to 128 writes
-    /// at a time keep a server busy. Use this only for tables that no cache serves yet, because it does not
+    /// Writes all `rows`, with up to `in_flight` concurrent writes, and returns how many it wrote. An `in_flight`
+    /// of 64 to 128 keeps a server busy. Use this only for tables that are not cached yet, because it does not
     /// invalidate entries.
     ///
     /// # Errors
@@ -21,7 +21,7 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has written some of the rows, and cancels the running writes.
+    /// Dropping the future cancels the writes in flight. Some of the rows may already have been written.
     pub async fn store_many<I>(self: &Arc<Self>, rows: I, in_flight: usize) -> Result<u64>
     where
         I: IntoIterator<Item = (K, V)>,

@@ -26,8 +26,10 @@ use crate::{
 #[cfg(feature = "redis")]
 const SERVER_TTL: Duration = Duration::from_secs(3_600);
 
-/// Configures a [`SimpleCache`]. [`build`](Self::build) creates it in memory, and
-/// [`open_with`](Self::open_with) or, with the feature `json`, `open` on any [`Backend`].
+/// Configures a [`SimpleCache`].
+///
+/// Call [`build`](Self::build) for an in-memory cache. To create the cache on any [`Backend`], call `open`
+/// (requires the `json` feature) or [`open_with`](Self::open_with).
 ///
 /// ```
 /// use std::time::Duration;
@@ -66,8 +68,8 @@ where
         }
     }
 
-    /// Names a cache from [`build`](Self::build) in metrics, as the label `name`. An opened cache has its own
-    /// name there.
+    /// Sets the `name` label in the metrics of a cache created with [`build`](Self::build). A cache that you open
+    /// on a backend uses the name that you open it with.
     pub fn name(self, name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -75,8 +77,8 @@ where
         }
     }
 
-    /// Sets the maximum number of entries or copies in memory; 100,000 by default, and at most 2^31. With 0,
-    /// nothing is kept in memory. Entries on Redis are limited by the `maxmemory` of the server.
+    /// Sets the maximum number of entries or local copies in memory. The default is 100,000, and the maximum is
+    /// 2^31. With 0, nothing is kept in memory. Entries on Redis are limited by the server's `maxmemory` instead.
     pub fn max_capacity(self, entries: u64) -> Self {
         Self {
             max_capacity: entries.min(1 << 31) as usize,
@@ -101,8 +103,8 @@ where
         self
     }
 
-    /// Gives each entry a lifetime of its own, which `lifetime` computes when the value is stored. If a
-    /// [`time_to_live`](Self::time_to_live) is set, the shorter of the two applies.
+    /// Sets a separate lifetime for each entry, which `lifetime` computes when the value is stored. If you also set
+    /// a [`time_to_live`](Self::time_to_live), the shorter of the two applies.
     ///
     /// ```
     /// use std::time::Duration;
@@ -117,33 +119,34 @@ where
         self
     }
 
-    /// Sets how long an entry is kept after it was last stored or read, within its time to live. On Redis,
-    /// not every read is recorded, so an entry may expire up to a fifth of this time earlier.
+    /// Expires an entry that has not been stored or read for `duration`. The time to live still applies. On Redis,
+    /// an entry may expire up to 20% of `duration` early, because not every read is recorded.
     pub fn time_to_idle(mut self, duration: Duration) -> Self {
         self.expiry.time_to_idle = Some(duration);
         self
     }
 
-    /// Serves old values during an outage, for up to `duration` after their end. By default, none is served.
-    /// Such reads are counted in [`Stats::stale_hits`](crate::Stats::stale_hits).
+    /// Serves stale values during an outage, for up to `duration` after they expire. This is off by default.
+    /// [`Stats::stale_hits`](crate::Stats::stale_hits) counts these reads.
     ///
-    /// - If a load fails, its callers get the value whose lifetime has ended, in place of the error. A value that
-    ///   was invalidated or has been idle is never returned. On Redis, a call that is already running notices only
-    ///   the invalidations of this cache and its clones.
-    /// - If Redis fails, reads get the [local copy](Self::local_copies), without a load. It may have missed the
-    ///   changes of other processes.
+    /// - If a load fails, its callers get the expired value instead of the error. A value that was invalidated or
+    ///   exceeded its time to idle is never returned. On Redis, however, a call that is already running only
+    ///   notices invalidations made through this cache and its clones.
+    /// - If Redis fails, reads return the [local copy](Self::local_copies) without running a load. The copy may be
+    ///   missing changes made by other processes.
     ///
-    /// All caches of one name need the same `duration`. One without it takes the old values for valid ones.
+    /// Use the same `duration` for all caches with the same name. A cache without this setting would treat the
+    /// expired values as fresh.
     pub fn stale_if_error(mut self, duration: Duration) -> Self {
         self.expiry.stale_if_error = duration.min(MAX_DURATION);
         self
     }
 
-    /// Keeps copies of entries on Redis in the memory of this process, each for at most `max_age`. It has no
-    /// effect on a cache in memory.
+    /// Keeps local copies of Redis entries in this process's memory, each for at most `max_age`. This has no effect
+    /// on an in-memory cache.
     ///
-    /// A change in this process drops the copy at once, and a change in another process when its message
-    /// arrives. While the connection for these messages is down, no copy is used.
+    /// A change made by this process drops the copy immediately. A change made by another process drops it when the
+    /// invalidation message arrives. Copies are not used while the subscription to these messages is down.
     pub fn local_copies(self, max_age: Duration) -> Self {
         Self {
             local_copies: Some(max_age),
@@ -151,11 +154,11 @@ where
         }
     }
 
-    /// Sets how long a load runs alone; 30 seconds by default. One of the waiting callers then runs its own load
-    /// beside it. The first that succeeds is cached, unless the key was invalidated.
+    /// Sets how long callers wait for a load before one of them starts its own. The default is 30 seconds.
     ///
-    /// A caller in another process waits for half of this time, and for 3 seconds at most, before it does the
-    /// same.
+    /// The slow load is not cancelled. The first load to succeed is cached, unless the key was invalidated.
+    ///
+    /// A caller in another process waits half as long, and at most 3 seconds, before it starts its own load.
     pub fn load_timeout(self, timeout: Duration) -> Self {
         Self {
             load_timeout: timeout.min(MAX_DURATION),
@@ -163,8 +166,8 @@ where
         }
     }
 
-    /// Sets the clock by which the entries of a cache in memory expire. The default is the clock of Tokio,
-    /// which tests can pause. A [`CoarseClock`](crate::CoarseClock) makes hits faster.
+    /// Sets the clock that an in-memory cache uses for expiry. The default is Tokio's clock, which you can pause in
+    /// tests. A [`CoarseClock`](crate::CoarseClock) makes hits faster.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
             clock: Some(Box::new(clock)),
@@ -186,15 +189,15 @@ where
         self.build_in_memory(shared, &self.name)
     }
 
-    /// Opens the cache `name` on `backend`: in memory, or on Redis with values as JSON. Feature
-    /// `json`, which `redis` includes.
+    /// Opens the cache called `name` on `backend`, either in memory or on Redis, where values are stored as JSON.
+    /// Requires the `json` feature, which `redis` enables.
     ///
-    /// Caches of the same name and types have the same entries, so each kind of value needs a name of its
-    /// own. In memory, the limits and the clock are those of the first one. On Redis, keys are named
+    /// Caches with the same name and types share their entries, so give each kind of value its own name. In memory,
+    /// the first cache that you open determines the limits and the clock. On Redis, keys have the form
     /// `NAME/cache:KEY`.
     ///
-    /// Entries of a type with another path are misses. If a type keeps its path but changes its meaning, use
-    /// [`open_with`](Self::open_with) and [`Json::named`](crate::Json::named).
+    /// An entry is a miss if it was written for a value type with a different Rust path. If a type keeps its path
+    /// but changes its meaning, use [`open_with`](Self::open_with) and [`Json::named`](crate::Json::named).
     ///
     /// ```
     /// use cache::{Backend, SimpleCache};
@@ -210,10 +213,11 @@ where
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
-    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and
-    /// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`]. On Redis,
-    /// [`Config`](crate::ErrorKind::Config) if this process has a cache of this name with another type of keys.
+    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports caching.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+    /// - [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
+    /// - [`Config`](crate::ErrorKind::Config) if this process already uses `name` on Redis with a different key
+    ///   type.
     ///
     /// # Cancel safety
     ///
@@ -227,15 +231,16 @@ where
         self.open_with(backend, name, crate::Json::new()).await
     }
 
-    /// Opens the cache `name` on `backend`, with a codec for the values on a server, such as
-    /// [`Raw`](crate::Raw).
+    /// Opens the cache called `name` on `backend`. On Redis, values are encoded with the codec that you pass, for
+    /// example [`Raw`](crate::Raw).
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold entries,
-    /// [`Invalid`](crate::ErrorKind::Invalid) for an invalid [`Name`], and
-    /// [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`]. On Redis,
-    /// [`Config`](crate::ErrorKind::Config) for a name that this process uses with another type of keys.
+    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports caching.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+    /// - [`Closed`](crate::ErrorKind::Closed) after [`Backend::close`].
+    /// - [`Config`](crate::ErrorKind::Config) if this process already uses `name` on Redis with a different key
+    ///   type.
     ///
     /// # Cancel safety
     ///
@@ -345,8 +350,8 @@ where
 }
 
 impl<K: 'static, V: 'static> SimpleBuilder<K, Option<V>> {
-    /// Sets how long a `None` is kept, which says that something was not found. By default, it is kept as long as
-    /// other values, and never longer.
+    /// Sets how long a `None` ("not found") is cached. By default, it is cached as long as other values. This
+    /// setting can only shorten that time.
     ///
     /// ```
     /// use std::time::Duration;

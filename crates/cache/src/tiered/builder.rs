@@ -56,11 +56,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         Self { weight_limit, ..self }
     }
 
-    /// Keeps each copy for `duration` beyond its end, and serves it if a read of the shared store fails. By
-    /// default, such a read is a miss.
+    /// Keeps each local copy for `duration` after it expires, and serves it if a read from the shared store fails.
+    /// By default, such a read is a miss.
     ///
-    /// The copy may have missed the writes of other processes, but never one of this store. A cache counts it in
-    /// [`Stats::stale_hits`](crate::Stats::stale_hits).
+    /// The copy may be missing writes made by other processes, but never a write made through this store. The cache
+    /// counts these reads in [`Stats::stale_hits`](crate::Stats::stale_hits).
     pub fn stale_if_error(self, duration: Duration) -> Self {
         Self {
             stale_if_error: duration.min(MAX_DURATION),
@@ -72,7 +72,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     ///
     /// # Errors
     ///
-    /// As [`Tiered::new`].
+    /// Fails for the same reasons as [`Tiered::new`].
     pub fn build(self) -> Result<Tiered<K, V, T>> {
         let weight_limit = self
             .weight_limit
