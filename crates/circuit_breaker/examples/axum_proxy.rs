@@ -1,9 +1,10 @@
-//! A service that depends on another one, which fails now and then. It uses a fallback during an outage, and
-//! reports the state of the circuit.
+//! A service that depends on an unreliable upstream service. It uses a fallback during an outage, and reports the
+//! state of the circuit.
 //!
-//! `cargo run -p circuit_breaker --features tower --example axum_proxy -- 8090`, then several times `curl -i
-//! http://127.0.0.1:8090/price`. `curl -X POST
-//! http://127.0.0.1:8090/upstream/down` breaks the service behind it, `../up` repairs it.
+//! 1. Start it with `cargo run -p circuit_breaker --features tower --example axum_proxy -- 8090`.
+//! 2. Run `curl -i http://127.0.0.1:8090/price` a few times.
+//! 3. Take the upstream service down with `curl -X POST http://127.0.0.1:8090/upstream/down`, and request the price
+//!    again. Post to `/upstream/up` to bring it back.
 
 use std::{
     error::Error,

@@ -1,7 +1,7 @@
-//! What the author of a backend for shared circuits needs.
+//! Types for implementing your own store of shared circuits.
 //!
 //! A backend implements [`Store`]: it applies a [`SyncRequest`] atomically, and returns the [`SharedState`].
-//! The module `conformance` (feature `conformance`) has the cases that it must pass.
+//! The `conformance` module, which requires the feature of the same name, has the tests that it must pass.
 
 #[doc(inline)]
 pub use crate::{

@@ -12,9 +12,9 @@ use crate::{
     atomic_circuit::AtomicCircuit, settings::Settings,
 };
 
-/// Stops calls to a service that fails, and detects when it has recovered.
+/// Rejects calls to a failing service, and resumes them once it has recovered.
 ///
-/// Clones share one circuit: give one to each user of an endpoint.
+/// Clones share one circuit, so give a clone to everything that calls the same endpoint.
 ///
 /// ```
 /// use circuit_breaker::{CallError, CircuitBreaker};
@@ -28,7 +28,7 @@ use crate::{
 /// }
 /// let price = match breaker.call(quote) {
 ///     Ok(price) => price,
-///     // Not called: fall back at once.
+///     // The service was not called, so use a fallback.
 ///     Err(CallError::Open(rejection)) => {
 ///         assert!(rejection.retry_after <= Duration::from_secs(30));
 ///         42
@@ -42,8 +42,8 @@ pub struct CircuitBreaker<C = PreciseClock> {
 }
 
 impl CircuitBreaker {
-    /// Opens after this many `failures` in a row, and lets a probe through after `open_for`. 0 failures are
-    /// treated as 1.
+    /// Creates a breaker that opens after `failures` consecutive failures, and lets a trial call (a *probe*)
+    /// through after `open_for`. If `failures` is 0, it is treated as 1.
     #[must_use]
     pub fn new(failures: u32, open_for: Duration) -> Self {
         let builder = Builder::default()
@@ -52,7 +52,7 @@ impl CircuitBreaker {
         Self::with_settings(builder.settings(), PreciseClock::new())
     }
 
-    /// A builder for all settings.
+    /// Returns a builder, which lets you configure failure rates, backoff and all other settings.
     pub fn builder() -> Builder {
         Builder::default()
     }
@@ -65,29 +65,32 @@ impl<C: Clock> CircuitBreaker<C> {
         }
     }
 
-    /// Makes a call, unless the circuit is open. An `Err` counts as a failure.
+    /// Runs `call` unless the circuit is open. An `Err` counts as a failure.
     ///
     /// # Errors
     ///
-    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
+    /// Returns [`CallError::Open`] if the circuit rejected the call, or [`CallError::Failed`] with the error from
+    /// `call`.
     ///
     /// # Panics
     ///
-    /// If `call` panics. [`on_panic`](Builder::on_panic) determines how that is counted.
+    /// Panics if `call` panics. [`on_panic`](Builder::on_panic) determines how the panic is counted.
     #[inline]
     pub fn call<T, E>(&self, call: impl FnOnce() -> Result<T, E>) -> Result<T, CallError<E>> {
         self.call_with(Outcome::of, call)
     }
 
-    /// Makes a call, unless the circuit is open. `classify` determines how its result counts.
+    /// Runs `call` unless the circuit is open, and lets `classify` decide how its result counts. Use this if some
+    /// errors, such as "not found", should not count as failures.
     ///
     /// # Errors
     ///
-    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
+    /// Returns [`CallError::Open`] if the circuit rejected the call, or [`CallError::Failed`] with the error from
+    /// `call`.
     ///
     /// # Panics
     ///
-    /// If `call` or `classify` panics.
+    /// Panics if `call` or `classify` panics.
     #[inline]
     pub fn call_with<T, E>(
         &self,
@@ -100,16 +103,18 @@ impl<C: Clock> CircuitBreaker<C> {
         result.map_err(CallError::Failed)
     }
 
-    /// Makes an asynchronous call, unless the circuit is open. In that case `call` is not invoked.
+    /// Runs an async `call` unless the circuit is open. An `Err` counts as a failure. If the circuit is open,
+    /// `call` is never invoked.
     ///
     /// # Errors
     ///
-    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
+    /// Returns [`CallError::Open`] if the circuit rejected the call, or [`CallError::Failed`] with the error from
+    /// `call`.
     ///
     /// # Cancel safety
     ///
-    /// That of the call. [`on_drop`](Builder::on_drop) determines how a dropped call is counted; by default,
-    /// a timeout around this call is a failure.
+    /// This is cancel-safe if the future from `call` is. By default, a dropped call counts as a failure, so a
+    /// timeout around this method does too. Use [`on_drop`](Builder::on_drop) to change that.
     ///
     /// ```
     /// # use circuit_breaker::{CallError, CircuitBreaker};
@@ -128,15 +133,16 @@ impl<C: Clock> CircuitBreaker<C> {
         self.call_async_with(Outcome::of, call).await
     }
 
-    /// Makes an asynchronous call, unless the circuit is open. `classify` determines how its result counts.
+    /// Runs an async `call` unless the circuit is open, and lets `classify` decide how its result counts.
     ///
     /// # Errors
     ///
-    /// [`CallError::Open`] if the call was not made, otherwise [`CallError::Failed`] with its own error.
+    /// Returns [`CallError::Open`] if the circuit rejected the call, or [`CallError::Failed`] with the error from
+    /// `call`.
     ///
     /// # Cancel safety
     ///
-    /// That of [`call_async`](CircuitBreaker::call_async).
+    /// Same as [`call_async`](CircuitBreaker::call_async).
     pub async fn call_async_with<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         classify: impl FnOnce(&Result<T, E>) -> Outcome,
@@ -148,70 +154,73 @@ impl<C: Clock> CircuitBreaker<C> {
         result.map_err(CallError::Failed)
     }
 
-    /// Requests permission for one call, whose outcome you report yourself.
+    /// Acquires a permit for one call. Make the call yourself, and then report its outcome on the permit.
     ///
     /// # Errors
     ///
-    /// If the circuit lets no call through now.
+    /// Returns a `Rejection` if the circuit does not allow a call right now.
     #[inline]
     pub fn try_acquire(&self) -> Result<Permit<'_, C>, Rejection> {
         Ok(Permit::new(&self.circuit, self.circuit.admit()?))
     }
 
-    /// Requests permission for a call that continues elsewhere, for example in another task.
+    /// Acquires a permit that does not borrow the breaker, so that you can move it to another task.
     ///
     /// # Errors
     ///
-    /// If the circuit lets no call through now.
+    /// Returns a `Rejection` if the circuit does not allow a call right now.
     #[inline]
     pub fn try_acquire_owned(&self) -> Result<OwnedPermit<C>, Rejection> {
         Ok(OwnedPermit::new(self.clone(), self.circuit.admit()?))
     }
 
-    /// The current state. An open circuit stays open until the first call after its interval.
+    /// Returns the current state. An open circuit becomes half-open on the first call after its open interval, not
+    /// on a timer.
     #[must_use]
     pub fn state(&self) -> State {
         self.circuit.state()
     }
 
-    /// The number of the current epoch, which grows with each change of the circuit. If two calls return the
-    /// same number, nothing changed in between.
+    /// Returns the current epoch, a number that increases with each state change. If you read the same epoch twice,
+    /// the state did not change in between.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.circuit.epoch()
     }
 
-    /// The mode that was set manually.
+    /// Returns the current mode, which you can change with `set_mode`.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.circuit.mode()
     }
 
-    /// Forces the circuit open, disables it, or returns it to automatic operation. A change of the mode also
-    /// resets the circuit: automatic operation starts closed and without recorded calls.
+    /// Forces the circuit open, disables it, or returns it to automatic operation. Changing the mode also resets
+    /// the circuit, so automatic operation resumes with a closed circuit and no recorded calls.
     pub fn set_mode(&self, mode: Mode) {
         self.circuit.set_mode(mode);
     }
 
-    /// Closes the circuit and clears the recorded calls. The mode is kept.
+    /// Closes the circuit and clears the recorded calls, without changing the mode.
     pub fn reset(&self) {
         self.circuit.reset();
     }
 
-    /// The calls in the current window, from which rates are computed.
+    /// Returns the call counts in the sliding window, which the failure and slow-call rates are computed from.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.circuit.counts()
     }
 
-    /// Counters since the circuit was built.
+    /// Returns the totals since the circuit was built.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.circuit.stats()
     }
 
-    /// The changes after the event with this number, oldest first; 0 returns all. The last 64 are stored: a
-    /// gap in the numbers shows how many were missed.
+    /// Returns the state changes whose event number is greater than `after`, oldest first. Pass 0 to get all of
+    /// them.
+    ///
+    /// Only the last 64 events are kept. A gap in the numbers tells you how many you missed.
     #[must_use]
     pub fn events(&self, after: u64) -> Vec<Event> {
         self.circuit.events(after)

@@ -1,8 +1,7 @@
-//! The settings of a circuit, and their validation.
+//! The builder of a circuit breaker, and the validation of its settings.
 //!
-//! An open circuit rejects calls. After its *open interval*, it is half-open, and lets trial calls through,
-//! called *probes*. The *window* is the recent calls from which the rates of failed and slow calls are
-//! computed.
+//! An open circuit rejects calls. After its *open interval*, it becomes half-open and lets trial calls, or
+//! *probes*, through. The rates of failed and slow calls are computed over a sliding *window* of recent calls.
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -16,25 +15,25 @@ use crate::{
     settings::{Settings, SharedClock, WindowSize, micros},
 };
 
-/// Settings of a circuit. Its opening rules can be combined: the first one that applies opens it.
+/// Configures a circuit breaker. If you set several rules, any one of them can open the circuit.
 ///
 /// ```
 /// use circuit_breaker::CircuitBreaker;
 /// use std::time::Duration;
 ///
 /// let breaker = CircuitBreaker::builder()
-///     // Half of the calls of the last 10 seconds failed, or 80 % took longer than a second, if there were at least 20 ..
+///     // Look at the last 10 seconds, once they hold at least 20 calls.
 ///     .over_time(Duration::from_secs(10))
 ///     .min_calls(20)
+///     // Open if half of them failed, if 80% took longer than a second, or if 10 failed in a row.
 ///     .failure_percent(50)
 ///     .slow_calls(Duration::from_secs(1), 80)
-///     // .. or 10 failed in a row.
 ///     .consecutive_failures(10)
-///     // Open for 5 s, then 10, 20, up to 60 s. Each interval is up to a fifth shorter, so that processes do not probe all at once.
+///     // Stay open for 5 s, then 10 s, and so on up to 60 s. The jitter spreads out the probes of different processes.
 ///     .open_for(Duration::from_secs(5))
 ///     .open_at_most(Duration::from_secs(60))
 ///     .jitter_percent(20)
-///     // Three calls have to succeed; then a growing part of the calls goes through, for 10 s.
+///     // Close after three successful probes, and then restore traffic gradually over 10 s.
 ///     .probes(3)
 ///     .ramp_up(Duration::from_secs(10))
 ///     .build()?;
@@ -100,8 +99,8 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Names the circuit in metrics and logs, as the label `name` and the field `circuit`. All circuits of a
-    /// [`Registry`](crate::Registry) have the same name, so use
+    /// Sets the name of the circuit, which appears as the `name` label in metrics and the `circuit` field in logs.
+    /// All circuits in a [`Registry`](crate::Registry) have the same name, so use
     /// [`log_keys`](crate::Registry::log_keys) to tell them apart in the log.
     pub fn name(self, name: &str) -> Self {
         Self {
@@ -110,7 +109,7 @@ impl Builder {
         }
     }
 
-    /// Opens after this many failures without a success in between. If no rule is set, 5 applies.
+    /// Opens the circuit after this many failures in a row. If you set no rule at all, it opens after 5.
     pub fn consecutive_failures(self, failures: u32) -> Self {
         Self {
             consecutive_failures: Some(failures),
@@ -118,7 +117,7 @@ impl Builder {
         }
     }
 
-    /// Opens when this percentage of the calls in the window failed: 1 to 100.
+    /// Opens the circuit when at least this percentage (1 to 100) of the calls in the window have failed.
     pub fn failure_percent(self, percent: u32) -> Self {
         Self {
             failure_percent: Some(percent),
@@ -126,8 +125,8 @@ impl Builder {
         }
     }
 
-    /// Opens when this percentage of the calls in the window took longer than `longer_than`, whether they
-    /// failed or not. A slow probe keeps the circuit open. This rule reads the clock twice per call.
+    /// Opens the circuit when at least this percentage of the calls in the window took longer than `longer_than`,
+    /// whether or not they failed. A slow probe reopens the circuit. This rule reads the clock twice per call.
     pub fn slow_calls(self, longer_than: Duration, percent: u32) -> Self {
         Self {
             slow_calls: Some(SlowCallRule { longer_than, percent }),
@@ -135,7 +134,7 @@ impl Builder {
         }
     }
 
-    /// Computes rates over this many calls: 100 by default, at most 1,000,000.
+    /// Computes rates over a window of the last `calls` calls. The default is 100, and the maximum is 1,000,000.
     pub fn over_calls(self, calls: u64) -> Self {
         Self {
             window_size: WindowSize::Calls(calls),
@@ -143,8 +142,10 @@ impl Builder {
         }
     }
 
-    /// Computes rates over the calls within this time, with a resolution of a tenth. The time is rounded up
-    /// to a multiple of 10 µs. Reads the clock once per call.
+    /// Computes rates over a time window instead of a fixed number of calls.
+    ///
+    /// The window slides in steps of a tenth of its length, and that length is rounded up to a multiple of 10 µs. A
+    /// time window reads the clock once per call.
     pub fn over_time(self, window: Duration) -> Self {
         Self {
             window_size: WindowSize::time(window),
@@ -152,8 +153,8 @@ impl Builder {
         }
     }
 
-    /// Minimum number of calls in the window before rates apply: 10 by default, or the size of a smaller
-    /// window.
+    /// Sets how many calls the window must hold before a rate can open the circuit. The default is 10, or the size
+    /// of the window if that is smaller.
     pub fn min_calls(self, calls: u64) -> Self {
         Self {
             min_calls: Some(calls),
@@ -161,7 +162,7 @@ impl Builder {
         }
     }
 
-    /// How long the circuit stays open before a probe goes through: 30 s by default.
+    /// Sets the open interval: how long the circuit stays open before it lets a probe through. The default is 30 s.
     pub fn open_for(self, interval: Duration) -> Self {
         Self {
             open_for: interval,
@@ -169,8 +170,10 @@ impl Builder {
         }
     }
 
-    /// Enables doubling of the open interval, up to this maximum. It doubles each time a probe fails, or the
-    /// circuit opens again within the previous interval after it closed.
+    /// Enables exponential backoff of the open interval, up to this maximum.
+    ///
+    /// The interval doubles each time a probe fails. It also doubles if the circuit reopens after being closed for
+    /// less time than the previous interval.
     pub fn open_at_most(self, interval: Duration) -> Self {
         Self {
             open_at_most: Some(interval),
@@ -178,7 +181,8 @@ impl Builder {
         }
     }
 
-    /// Shortens each interval by a random part of up to this percentage: 0 to 100.
+    /// Shortens each open interval by a random amount of up to this percentage (0 to 100), so that processes do not
+    /// all probe at the same time.
     pub fn jitter_percent(self, percent: u32) -> Self {
         Self {
             jitter_percent: percent,
@@ -186,14 +190,14 @@ impl Builder {
         }
     }
 
-    /// Number of concurrent probes while the circuit is half-open; 1 by default. All of them have to succeed
-    /// to close it, and the first failure opens it.
+    /// Sets how many concurrent probes a half-open circuit allows. The default is 1. The circuit closes once all of
+    /// them succeed, and reopens on the first failure.
     pub fn probes(self, probes: u32) -> Self {
         Self { probes, ..self }
     }
 
-    /// How long a probe may take before another call replaces it. A later result of the probe has no effect.
-    /// The default is the first open interval.
+    /// Sets how long a probe may run before another call takes its place. The result of a replaced probe is
+    /// ignored. The default is the initial open interval.
     pub fn probe_lease(self, lease: Duration) -> Self {
         Self {
             probe_lease: Some(lease),
@@ -201,8 +205,8 @@ impl Builder {
         }
     }
 
-    /// After closing, lets a tenth of the calls through, and a growing part until all go through after
-    /// `length`. Disabled by default.
+    /// Restores traffic gradually after the circuit closes. The share of calls that go through grows from 10% to
+    /// 100% over `length`. This is off by default.
     pub fn ramp_up(self, length: Duration) -> Self {
         Self {
             ramp_up: length,
@@ -210,7 +214,7 @@ impl Builder {
         }
     }
 
-    /// How a call that panicked is counted: as a failure by default.
+    /// Sets how a call that panics is counted. The default is a failure.
     pub fn on_panic(self, outcome: Outcome) -> Self {
         Self {
             on_panic: outcome,
@@ -218,9 +222,9 @@ impl Builder {
         }
     }
 
-    /// How a call is counted if its `tower` service never becomes ready: the service returns an error
-    /// instead, or the caller stops waiting. The default is a failure. As an exception, nothing is counted by
-    /// default if a client of a server disconnects.
+    /// Sets how a call is counted if its `tower` service never becomes ready, either because `poll_ready` fails or
+    /// because the caller stops waiting. By default, this is a failure, except that a server
+    /// (`CircuitBreakerLayer::http`) ignores clients that disconnect.
     pub fn on_not_ready(self, outcome: Outcome) -> Self {
         Self {
             on_not_ready: Some(outcome),
@@ -228,12 +232,14 @@ impl Builder {
         }
     }
 
-    /// How a call that was dropped before its end is counted. The default depends on the side of the circuit.
-    /// Calls that this process makes are dropped by its own timeouts, so they count as failures. Calls to a
-    /// server (`CircuitBreakerLayer::http`) are dropped by clients that disconnect, so they are ignored.
+    /// Sets how a call is counted if it is dropped before it completes.
     ///
-    /// For calls that a server makes on behalf of its clients, set [`Dropped::Ignored`] and put the timeout
-    /// inside of the call: a client that disconnects drops these calls, too.
+    /// The default depends on what the circuit protects. Outgoing calls are usually dropped by your own timeouts,
+    /// so they count as failures. Incoming requests (`CircuitBreakerLayer::http`) are usually dropped because the
+    /// client disconnected, so they are ignored.
+    ///
+    /// A client that disconnects also drops the outgoing calls of its request handler. For those calls, set
+    /// [`Dropped::Ignored`] and put the timeout inside the call.
     ///
     /// ```
     /// # use circuit_breaker::{CircuitBreaker, Dropped};

@@ -3,8 +3,9 @@
 //! A case gets a [`Fixture`]: a store with unused circuits, and a way to let time pass. It panics if the
 //! backend breaks the contract.
 //!
-//! A fleet is the group of processes that share circuits. Each votes for opening with the epoch that it
-//! knows, which changes with each change of the circuit. A probe is a trial call through a half-open circuit.
+//! A fleet is a group of processes that share circuits. A process votes to open a circuit, and includes the last
+//! epoch that it saw. The epoch changes with every state change. A probe is a trial call through a half-open
+//! circuit.
 //!
 //! In `FleetRules`, `open` is the first open interval, `memory` how long a vote is valid, and `lease` how
 //! long a probe may take. These and `SharedState::rest`, the remaining time of a state, are microseconds.
@@ -17,7 +18,7 @@ use crate::{
     BoxFuture, Capability, DynStore, ErrorKind, FleetRules, Outcome, SharedState, State, SyncRequest,
 };
 
-/// The environment of a case.
+/// The store that a test case runs on, and a way to advance its time.
 pub struct Fixture {
     store: Arc<dyn DynStore>,
     pass: Box<dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync>,
@@ -30,7 +31,8 @@ struct Process(u64);
 backends::conformance_case!(Fixture, Capability);
 
 impl Fixture {
-    /// A fixture on `store`. `pass` lets time pass for the store, by a clock or by waiting.
+    /// Creates a fixture for `store`. `pass` advances the store's time, either by moving a test clock or by
+    /// sleeping.
     pub fn new(
         store: Arc<dyn DynStore>,
         pass: impl Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync + 'static,
@@ -101,7 +103,7 @@ impl Fixture {
 
 backends::impl_debug!(Fixture { store });
 
-/// Every case.
+/// Returns all test cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     backends::cases![

@@ -6,11 +6,11 @@ use clock::Time;
 
 use crate::{State, rule::window::Counts};
 
-/// The manually set mode of a circuit.
+/// Whether a circuit operates automatically or is manually overridden.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Mode {
-    /// The circuit opens and closes by itself.
+    /// The circuit opens and closes based on the outcomes of calls.
     #[default]
     Automatic,
     /// No call goes through until the mode is changed.
@@ -33,7 +33,7 @@ impl fmt::Display for Mode {
     }
 }
 
-/// Why a circuit changed.
+/// The reason for a state change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
@@ -43,9 +43,9 @@ pub enum Cause {
     FailureRate(Counts),
     /// Too many of the calls in the window were slow.
     SlowCalls(Counts),
-    /// The open interval is over, and a call goes through as a probe.
+    /// The open interval has elapsed, so a call went through as a probe.
     IntervalOver,
-    /// The probes did not finish within their lease, and are replaced.
+    /// The probes did not finish within the `probe_lease` time, so new calls replace them.
     LeaseOver,
     /// A probe failed.
     ProbeFailed,
@@ -53,9 +53,9 @@ pub enum Cause {
     ProbesPassed,
     /// The ramp-up is over, and all calls go through again.
     RampedUp,
-    /// A call of [`reset`](crate::CircuitBreaker::reset) or [`set_mode`](crate::CircuitBreaker::set_mode).
+    /// You called [`reset`](crate::CircuitBreaker::reset) or [`set_mode`](crate::CircuitBreaker::set_mode).
     ByHand,
-    /// A decision of the fleet; see `FleetMember`.
+    /// The circuit followed the state that it shares with other processes. See `FleetMember`.
     Fleet,
 }
 
@@ -78,19 +78,19 @@ impl fmt::Display for Cause {
     }
 }
 
-/// A change of a circuit.
+/// A state change of a circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
-    /// The number of the event, counted from 1 without gaps, so that a reader can detect missed events.
+    /// The sequence number of the event. Numbers start at 1 and are consecutive, so you can detect missed events.
     pub number: u64,
-    /// The time of the change, by the clock of the circuit.
+    /// The time of the change, according to the circuit's clock.
     pub at: Time,
     /// The new [`epoch`](crate::CircuitBreaker::epoch).
     pub epoch: u64,
     /// The previous state.
     pub from: State,
-    /// The new state. It is the same as `from` if a lease or the ramp-up is over.
+    /// The new state. This can equal `from`, for example when a probe is replaced or the ramp-up finishes.
     pub to: State,
     /// The current mode.
     pub mode: Mode,
@@ -134,7 +134,8 @@ impl EventLog {
     }
 }
 
-/// Counters of a circuit since it was built. Each call is counted in one of the first five.
+/// Totals since the circuit was built. Each call is counted in exactly one of `successes`, `failures`, `ignored`,
+/// `late` and `rejected`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -144,7 +145,7 @@ pub struct Stats {
     pub failures: u64,
     /// Calls whose outcome does not count; see [`Outcome::Ignored`](crate::Outcome::Ignored).
     pub ignored: u64,
-    /// Calls that ended after the circuit had changed, so their outcome had no effect.
+    /// Calls whose outcome was ignored because the circuit changed state while they were running.
     pub late: u64,
     /// Calls that were rejected.
     pub rejected: u64,

@@ -1,11 +1,11 @@
-//! The common decisions of a fleet of processes: a pure function of the stored state, the time, and the
-//! request of one process.
+//! The state machine of a circuit that a *fleet* of processes shares. It is a pure function of the stored state,
+//! the time, and one process's request.
 //!
-//! Each process evaluates its own window of calls. They share only the votes for opening the circuit, and the
-//! circuit itself.
+//! Each process computes failure rates from its own calls. The processes share only their votes to open the
+//! circuit, and the circuit's state.
 //!
-//! A *probe* is a trial call through the half-open circuit. The *epoch* identifies the state between two
-//! changes of the circuit, so that a late vote or result can be ignored.
+//! A *probe* is a trial call through the half-open circuit. The *epoch* changes with every state change, so that a
+//! late vote or result can be recognized and ignored.
 
 use std::time::Duration;
 
@@ -15,31 +15,43 @@ use crate::{
     settings::micros,
 };
 
-/// When a circuit opens and closes for a whole fleet. Times are whole microseconds, which scripts on a server
-/// count exactly.
+/// The rules for opening and closing a circuit that several processes share.
+///
+/// The duration fields are in whole microseconds, so that Lua scripts on the server can compute with them exactly.
+///
+/// ```
+/// use circuit_breaker::FleetRules;
+/// use std::time::Duration;
+///
+/// // Open for 10 s once three processes agree, and back off to at most a minute.
+/// let rules = FleetRules::new(3, Duration::from_secs(10)).open_at_most(Duration::from_secs(60));
+/// assert_eq!(rules.processes, 3);
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FleetRules {
-    /// How many processes have to vote for opening. With more than one, a process with a bad network cannot
-    /// open the circuit for the others.
+    /// How many processes must vote to open the circuit. If this is more than one, a single process with a bad
+    /// network connection cannot open it for the others.
     pub processes: u32,
-    /// How long a vote is valid.
+    /// How long a vote is valid, in microseconds.
     #[doc(alias = "vote_ttl")]
     pub memory: u64,
-    /// The first open interval.
+    /// The initial open interval, in microseconds.
     pub open: u64,
-    /// The longest open interval. It doubles each time up to this.
+    /// The maximum open interval, in microseconds. After each failed recovery, the interval doubles up to this
+    /// limit.
     #[doc(alias = "max_open")]
     pub open_most: u64,
-    /// Number of concurrent probes in the whole fleet, all of which have to succeed.
+    /// The number of concurrent probes across the whole fleet. All of them must succeed to close the circuit.
     pub probes: u32,
-    /// How long a probe may take before it is replaced.
+    /// How long a probe may run before it is replaced, in microseconds.
     pub lease: u64,
 }
 
 impl FleetRules {
-    /// Opens for `open_for` when this many `processes` vote for it within the same time, and then allows one
-    /// probe. Zeros are replaced by the smallest valid value.
+    /// Creates rules that open the circuit for `open_for` once `processes` processes have voted for it, and then
+    /// allow one probe. Votes and the probe's lease also last for `open_for`. An argument of zero is raised to the
+    /// smallest valid value.
     #[must_use]
     pub fn new(processes: u32, open_for: Duration) -> Self {
         let open = micros(open_for).max(1);
@@ -62,7 +74,7 @@ impl FleetRules {
         }
     }
 
-    /// Enables doubling of the open interval, up to this maximum.
+    /// Enables exponential backoff: the open interval doubles after each failed recovery, up to this maximum.
     #[must_use]
     pub fn open_at_most(self, interval: Duration) -> Self {
         Self {
@@ -71,7 +83,7 @@ impl FleetRules {
         }
     }
 
-    /// Sets the number of probes, and how long one may take.
+    /// Sets the number of concurrent probes across the fleet, and how long each may run before it is replaced.
     #[must_use]
     pub fn probes(self, probes: u32, lease: Duration) -> Self {
         Self {
@@ -94,21 +106,21 @@ impl FleetRules {
     }
 }
 
-/// A request of a process to the fleet.
+/// A request from one process to the store that holds the shared circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SyncRequest {
     /// Reads the state.
     #[doc(alias = "Read")]
     Look,
-    /// Votes for opening the circuit, because of its own calls.
+    /// Votes to open the circuit, because this process's own calls are failing.
     Open {
         /// The latest [`SharedState::epoch`] that the process knows. A vote for an earlier epoch is ignored.
         epoch: u64,
     },
     /// Requests permission to make a call as a probe.
     Probe,
-    /// Reports the end of its probe.
+    /// Reports the outcome of this process's probe.
     Ended {
         /// The [`SharedState::epoch`] in which the probe began.
         epoch: u64,
@@ -123,11 +135,11 @@ pub enum SyncRequest {
 pub struct SharedState {
     /// The state that applies to all processes.
     pub state: State,
-    /// Changes with each change of the circuit.
+    /// Identifies the current state. It changes with every state change.
     pub epoch: u64,
     /// Whether the process may make the probe that it requested.
     pub is_probe: bool,
-    /// Microseconds until the state may end by itself; 0 while it is closed.
+    /// The microseconds left in the open interval or the probe lease, or 0 if the circuit is closed.
     #[doc(alias = "remaining")]
     pub rest: u64,
 }
@@ -212,7 +224,7 @@ impl FleetCircuit {
         }
     }
 
-    /// Whether it may be deleted, because a new circuit would give the same responses.
+    /// Returns whether the circuit can be deleted, because a new one would respond in the same way.
     pub(crate) fn is_idle(&self, now: u64, rules: &FleetRules) -> bool {
         let has_votes = self.votes.iter().any(|vote| vote.is_valid(now, rules));
         !has_votes && self.circuit.is_idle(now, &rules.timing())

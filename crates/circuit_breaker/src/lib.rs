@@ -15,15 +15,15 @@
 //!
 //! ## How a call travels
 //!
-//! [`CircuitBreaker::call`] reads one atomic word, which contains the state and its epoch. A successful call
-//! increments a counter of its own thread, unless the epoch has changed. Failures, slow calls and calls that
-//! may change the circuit take a lock. Under it, the rates of the window are computed, and a pure function
-//! determines the next state.
+//! [`CircuitBreaker::call`] reads one atomic word, which holds the state and its epoch (a number that grows with
+//! each state change). A successful call increments a per-thread counter, unless the epoch has changed since the
+//! call started. Failures, slow calls and calls that may change the state take a lock. While holding it, the
+//! breaker computes the rates over the sliding window, and a pure function determines the next state.
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/circuit_breaker/`. The README there links to each.
+//! The pages in `docs/` are in the repository, not in this documentation. The examples, Lua scripts and SQL files
+//! are under `crates/circuit_breaker/`, whose README links to them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod atomic_circuit;

@@ -25,14 +25,16 @@ mod state;
 
 use state::{Instruction, MemberState};
 
-/// Synchronizes a circuit with the circuits of the same name in other processes.
+/// Shares a circuit with other processes, which together form a *fleet*.
 ///
-/// Each process evaluates its own calls. When the number of processes that [`FleetRules`] requires detect a
-/// failure, the circuit opens for all of them. Later, one of them sends the probe for all. Calls never wait
-/// for the store: a background task reports changes of the circuit, and reads the state five times a second
-/// while there are calls. If the store is down, the circuit works on its own.
+/// Each process tracks its own calls, and votes to open the shared circuit when its own circuit opens. Once as many
+/// processes have voted as the [`FleetRules`] require, the circuit opens for all of them. After the open interval,
+/// one process probes on behalf of the fleet.
 ///
-/// Dropping this leaves the fleet.
+/// Calls never wait for the store. A background task reports local state changes, and polls the shared state five
+/// times per second while there is traffic. If the store is down, each circuit works on its own.
+///
+/// Keep this value alive, because dropping it leaves the fleet.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, Memory};
@@ -65,11 +67,11 @@ const MAX_POLL_MICROS: u64 = 200_000;
 const PROCESS_ID_BITS: u32 = 53;
 
 impl FleetMember {
-    /// Connects `breaker` to the fleet's circuit of this name. All processes must pass the same rules. Needs
-    /// a Tokio runtime with time.
+    /// Connects `breaker` to the shared circuit with the given name. All processes must pass the same rules.
+    /// Requires a Tokio runtime with time enabled.
     ///
-    /// The rules of the fleet determine how long its circuit stays open. All other settings of `breaker`
-    /// still apply.
+    /// The fleet's rules determine how long the shared circuit stays open. All other settings of `breaker` still
+    /// apply.
     pub fn join<C: Clock>(
         breaker: &CircuitBreaker<C>,
         store: impl Store + 'static,
@@ -94,7 +96,7 @@ impl FleetMember {
         }
     }
 
-    /// Whether the store responded to the last request. If not, the circuit works on its own.
+    /// Returns whether the store responded to the last request. While it does not, the circuit works on its own.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)

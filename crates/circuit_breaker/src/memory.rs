@@ -11,9 +11,9 @@ use clock::{Clock, PreciseClock};
 
 use crate::{Capability, FleetRules, SharedState, Store, SyncRequest, fleet::FleetCircuit, sync::Mutex};
 
-/// Keeps the circuits of a fleet within one process. Clones share them. It is the reference for all other
-/// backends.
-/// Only circuits with recent failures are stored.
+/// An in-memory store of shared circuits, for breakers within one process. Clones share the same circuits.
+///
+/// It stores only circuits with recent failures, and is the reference implementation for all other backends.
 ///
 /// ```
 /// use circuit_breaker::{FleetRules, Memory, State, backend::SyncRequest};
@@ -38,7 +38,7 @@ struct Inner<C> {
 const MAX_CIRCUITS: usize = 100_000;
 
 impl Memory {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::with_clock(PreciseClock::new())
@@ -52,7 +52,7 @@ impl Default for Memory {
 }
 
 impl<C: Clock> Memory<C> {
-    /// An empty store on another clock.
+    /// Creates an empty store that uses `clock`.
     pub fn with_clock(clock: C) -> Self {
         Self {
             shared: Arc::new(Inner {
@@ -62,11 +62,11 @@ impl<C: Clock> Memory<C> {
         }
     }
 
-    /// Sends a request as [`Store::ask`] does, without `await`.
+    /// A synchronous version of [`Store::ask`].
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::ask`].
+    /// Fails for the same reasons as [`Store::ask`].
     pub fn sync_now(
         &self,
         circuit: &str,

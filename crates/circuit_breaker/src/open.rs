@@ -8,11 +8,11 @@ use backends::{Backend, Name, Result, Storage};
 use crate::RedisStore;
 use crate::{DynStore, Memory};
 
-/// Opens the shared circuits `name` where `backend` says: in memory or on Redis. `FleetMember::join` connects
-/// a circuit to them.
+/// Opens the store of shared circuits called `name` on `backend`, either in memory or on Redis. Pass the result to
+/// `FleetMember::join` to connect a breaker to it.
 ///
-/// In memory, there are no other processes, so each one decides by its own calls. The same applies to a
-/// directory, if `backend` names nothing else.
+/// An in-memory store is not shared between processes, so each process decides based on its own calls. The same
+/// applies if `backend` is only a directory.
 #[cfg_attr(
     feature = "fleet",
     doc = r#"
@@ -36,8 +36,9 @@ let member = FleetMember::join(&breaker, shared, "payments", FleetRules::new(2, 
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold circuits, or its feature of this
-/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`].
+/// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports circuits, or this
+///   crate's feature for that storage is disabled.
+/// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
 ///
 /// # Cancel safety
 ///

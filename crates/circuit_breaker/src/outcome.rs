@@ -1,4 +1,4 @@
-//! How calls end: their outcomes, and the errors that callers get.
+//! The outcomes of calls, and the errors that callers get.
 
 use std::{error::Error, fmt, time::Duration};
 
@@ -6,19 +6,32 @@ use backends::RetryAfter;
 
 use crate::State;
 
-/// What the result of a call shows about the called service.
+/// How the result of a call counts toward opening or closing the circuit.
+///
+/// ```
+/// use circuit_breaker::{CircuitBreaker, Outcome, State};
+/// use std::time::Duration;
+///
+/// let breaker = CircuitBreaker::new(1, Duration::from_secs(30));
+/// let classify = |result: &Result<(), u16>| match result {
+///     Err(404) => Outcome::Ignored,
+///     other => Outcome::of(other),
+/// };
+/// assert!(breaker.call_with(classify, || Err(404)).is_err());
+/// assert_eq!(breaker.state(), State::Closed);
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The service works.
+    /// The call shows that the service is healthy.
     Success,
-    /// The service fails.
+    /// The call shows that the service is failing.
     Failure,
-    /// Nothing: the caller made a mistake, or no longer wanted the result.
+    /// The call says nothing about the service, for example because the request was invalid or was cancelled.
     Ignored,
 }
 
 impl Outcome {
-    /// `Ok` is a success, `Err` a failure.
+    /// Returns `Success` for `Ok`, and `Failure` for `Err`.
     #[inline]
     #[must_use]
     pub const fn of<T, E>(result: &Result<T, E>) -> Self {
@@ -30,34 +43,38 @@ impl Outcome {
     }
 }
 
-/// How a call that was dropped before its end is counted. Calls are dropped by a timeout around them, a
-/// client that disconnects, or a faster concurrent call. See [`Builder::on_drop`](crate::Builder::on_drop)
-/// for how to choose.
+/// How to count a call that is dropped before it completes.
+///
+/// This happens when a timeout around the call fires, a client disconnects, or a concurrent call wins a race. See
+/// [`Builder::on_drop`](crate::Builder::on_drop) for how to choose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
-    /// It counts as a failure. If callers give up by a timeout, this is the only sign of an outage.
+    /// Count it as a failure. If the service hangs and callers time out, dropped calls are the only sign of the
+    /// outage.
     #[default]
     Failure,
-    /// It counts as a failure if it took longer than [`Builder::slow_calls`](crate::Builder::slow_calls)
-    /// allows; otherwise it is ignored.
+    /// Count it as a failure if it ran longer than the [`Builder::slow_calls`](crate::Builder::slow_calls)
+    /// threshold, and ignore it otherwise.
     FailureIfSlow,
-    /// It is ignored.
+    /// Ignore it.
     Ignored,
 }
 
-/// The rejection of a call. Its [source](Error::source) is a [`RetryAfter`], so a handler that returns it waits
-/// for the circuit without using an attempt. A saga also learns that the call was
+/// The error returned when the circuit rejects a call. It tells you when to retry.
+///
+/// Its [source](Error::source) is a [`RetryAfter`]. If a stream, saga or reactor handler returns this error, the
+/// work therefore waits for the circuit without using up an attempt. A saga also learns that the call was
 /// [not sent](backends::HandlerError::not_sent), and so needs no compensation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
-    /// The state of the circuit: open; half-open, with the maximum number of probes in progress; or closed,
-    /// but still ramping up.
+    /// The state of the circuit when it rejected the call. A half-open circuit rejects calls if it is already
+    /// running all its probes, and a closed one rejects some calls while it ramps up.
     pub state: State,
-    /// The time after which calls are no longer rejected for this reason. Unless the circuit is open, an
-    /// earlier call may go through as well. For a circuit that is forced open, the end is unknown, and this
-    /// is its usual open interval.
+    /// How long to wait before you retry. If the circuit is half-open or ramping up, an earlier call may also get
+    /// through. If it was forced open, there is no way to know how long that will last, so this is its usual open
+    /// interval.
     pub retry_after: Duration,
     /// A copy of `retry_after`, because a source is borrowed from its error.
     delay: RetryAfter,
@@ -103,17 +120,30 @@ impl Error for Rejection {
     }
 }
 
-/// Why a call returned no value.
+/// The error from a call through a circuit breaker: either the circuit rejected the call, or the call itself
+/// failed.
+///
+/// ```
+/// use circuit_breaker::{CallError, CircuitBreaker};
+/// use std::time::Duration;
+///
+/// let breaker = CircuitBreaker::new(1, Duration::from_secs(30));
+/// let fetch = || Err::<u32, _>("timed out");
+/// assert_eq!(breaker.call(fetch), Err(CallError::Failed("timed out")));
+///
+/// // That failure opened the circuit, so `fetch` does not run again.
+/// assert!(matches!(breaker.call(fetch), Err(CallError::Open(_))));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallError<E> {
-    /// The call was not made. Use a fallback here.
+    /// The circuit rejected the call without running it. This is the place to use a fallback.
     Open(Rejection),
     /// The call was made and returned this error.
     Failed(E),
 }
 
 impl<E> CallError<E> {
-    /// The error of the call, if it was made.
+    /// Returns the call's own error, or `None` if the call was rejected.
     pub fn into_inner(self) -> Option<E> {
         match self {
             Self::Open(_) => None,
@@ -121,7 +151,7 @@ impl<E> CallError<E> {
         }
     }
 
-    /// The rejection, if the call was not made.
+    /// Returns the rejection, or `None` if the call ran and failed.
     pub const fn rejection(&self) -> Option<Rejection> {
         match self {
             Self::Open(rejection) => Some(*rejection),
@@ -149,10 +179,10 @@ impl<E: Error + 'static> Error for CallError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             Self::Open(rejection) => rejection.source(),
-            // The outcome of a handler follows the kind and the delay of this error.
+            // Expose this error as the source, because its kind and delay determine how a handler is retried.
             Self::Failed(error) if (error as &dyn Error).is::<backends::Error>() => Some(error),
-            // `Display` already shows the text of `error`. Returning `error` here would repeat it in a chain
-            // of sources.
+            // `Display` already shows the message of `error`, so returning it here would print it twice in an error
+            // chain.
             Self::Failed(error) => error.source(),
         }
     }

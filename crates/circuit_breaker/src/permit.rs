@@ -12,11 +12,11 @@ use crate::{
     atomic_circuit::{AtomicCircuit, Ticket},
 };
 
-/// Permission to make one call. Report its outcome by [`record`](Permit::record), which has no effect if the
-/// circuit has changed meanwhile.
+/// Permission to make one call. Report its outcome with [`record`](Permit::record). The outcome is ignored if the
+/// circuit has changed state since you acquired the permit.
 ///
-/// If a permit is dropped instead, [`on_drop`](crate::Builder::on_drop) determines how the call is counted,
-/// or [`on_panic`](crate::Builder::on_panic) during a panic.
+/// If you drop the permit without reporting an outcome, [`on_drop`](crate::Builder::on_drop) determines how the
+/// call is counted. During a panic, [`on_panic`](crate::Builder::on_panic) applies instead.
 ///
 /// ```
 /// let breaker = circuit_breaker::CircuitBreaker::new(1, std::time::Duration::from_secs(30));
@@ -60,13 +60,13 @@ impl<'a, C: Clock> Permit<'a, C> {
         self.record(Outcome::Failure);
     }
 
-    /// Whether this call is a probe, whose outcome decides if the circuit closes.
+    /// Returns whether this call is a probe, whose outcome decides whether the circuit closes.
     #[must_use]
     pub fn is_probe(&self) -> bool {
         self.ticket.is_some_and(|ticket| ticket.is_probe())
     }
 
-    /// The [`epoch`](CircuitBreaker::epoch) in which the circuit admitted this call.
+    /// Returns the [`epoch`](CircuitBreaker::epoch) in which the circuit admitted this call.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.ticket.map_or(0, |ticket| ticket.epoch())
@@ -90,7 +90,7 @@ impl<C: Clock> fmt::Debug for Permit<'_, C> {
     }
 }
 
-/// A [`Permit`] that borrows nothing, for calls that continue in another task.
+/// An owned version of [`Permit`], which you can move to another task.
 #[must_use = "a dropped permit counts as a dropped call"]
 pub struct OwnedPermit<C: Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
@@ -121,13 +121,13 @@ impl<C: Clock> OwnedPermit<C> {
         }
     }
 
-    /// Whether this call is a probe, whose outcome decides if the circuit closes.
+    /// Returns whether this call is a probe, whose outcome decides whether the circuit closes.
     #[must_use]
     pub fn is_probe(&self) -> bool {
         self.ticket.is_some_and(|ticket| ticket.is_probe())
     }
 
-    /// The [`epoch`](CircuitBreaker::epoch) in which the circuit admitted this call.
+    /// Returns the [`epoch`](CircuitBreaker::epoch) in which the circuit admitted this call.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.ticket.map_or(0, |ticket| ticket.epoch())

@@ -18,9 +18,9 @@ use clock::Clock;
 
 use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequest};
 
-/// Keeps shared circuits on a Redis server. Clones share them.
+/// Stores shared circuits on Redis. Clones share the same circuits.
 ///
-/// Each request runs one script in one round trip. The time is that of the server.
+/// Each request runs one script in one round trip, and uses the server's clock.
 #[derive(Clone)]
 pub struct RedisStore {
     inner: Arc<Inner>,
@@ -36,7 +36,7 @@ struct Inner {
 }
 
 impl RedisStore {
-    /// A store with this name. Services that should not share circuits use different names.
+    /// Creates a store called `name`. Use different names for services that should not share circuits.
     ///
     /// # Errors
     ///
@@ -46,11 +46,11 @@ impl RedisStore {
         Self::build(redis.into(), name, None)
     }
 
-    /// A store whose `clock` replaces that of the server, for tests.
+    /// Creates a store that uses `clock` instead of the server's clock, for tests.
     ///
     /// # Errors
     ///
-    /// The errors of [`new`](Self::new).
+    /// Fails for the same reasons as [`new`](Self::new).
     pub fn with_clock(redis: impl Into<Arc<Redis>>, name: &str, clock: impl Clock) -> Result<Self> {
         Self::build(redis.into(), name, Some(Box::new(clock)))
     }

@@ -16,14 +16,15 @@ use clock::{Clock, PreciseClock};
 
 use crate::{Builder, CircuitBreaker, settings::Settings, sync::Mutex};
 
-/// A circuit for each endpoint, with a bound on the number of circuits.
+/// A bounded collection of circuit breakers, with one for each endpoint.
 ///
-/// When the registry is full, a new circuit replaces one that is unused and has no relevant state: it is
-/// closed, its mode is automatic, and no call in its window failed or was slow. So a flood of made-up
-/// endpoints does not remove the circuit of a failing endpoint. If every circuit has relevant state, the new
-/// one is not stored, and protects its endpoint only while the caller keeps it;
-/// [`not_kept`](Registry::not_kept) counts these. In a window of time, failures expire by themselves: use
-/// [`over_time`](Builder::over_time) if endpoints come from requests.
+/// When the registry is full, a new circuit evicts an idle one. A circuit is idle if you hold no clone of it, it is
+/// closed and in automatic mode, and its window has no failed or slow calls. A flood of bogus endpoints therefore
+/// cannot evict the circuit of a failing one.
+///
+/// If no idle circuit is found, the new circuit is not stored, and protects its endpoint only for as long as you
+/// keep it. [`not_kept`](Registry::not_kept) counts how often this happens. If your endpoints come from requests,
+/// use [`over_time`](Builder::over_time), so that failures expire even when no more calls follow.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, Registry};
@@ -53,22 +54,23 @@ struct Table<K, C> {
 }
 
 impl<K> Registry<K> {
-    /// A registry for up to `capacity` circuits, all built by `builder`.
+    /// Creates a registry of up to `capacity` circuits, which all use the settings in `builder`.
     ///
     /// # Errors
     ///
-    /// The errors of [`Builder::build`], and [`Config`](crate::ErrorKind::Config) if `capacity` is zero.
+    /// Returns [`Config`](crate::ErrorKind::Config) if `capacity` is zero, or if [`Builder::build`] would reject
+    /// the settings.
     pub fn new(capacity: usize, builder: Builder) -> Result<Self> {
         Self::with_clock(capacity, builder, PreciseClock::new())
     }
 }
 
 impl<K, C> Registry<K, C> {
-    /// A registry whose clock is part of its type. For tests, prefer [`Builder::clock`].
+    /// Creates a registry whose clock is part of its type. For tests, prefer [`Builder::clock`].
     ///
     /// # Errors
     ///
-    /// The errors of [`new`](Registry::new).
+    /// Fails for the same reasons as [`new`](Registry::new).
     #[expect(
         clippy::needless_pass_by_value,
         reason = "it consumes the builder, as `build` does"
@@ -111,19 +113,19 @@ impl<K, C> Registry<K, C> {
         }
     }
 
-    /// How many new circuits were not stored because all others had relevant state.
+    /// Returns how many new circuits were not stored because the registry was full and found none to evict.
     #[must_use]
     pub fn not_kept(&self) -> u64 {
         self.not_kept.load(Ordering::Relaxed)
     }
 
-    /// The number of stored circuits.
+    /// Returns the number of stored circuits.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.lock().circuits.len()
     }
 
-    /// Whether the registry is empty.
+    /// Returns whether the registry is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -131,7 +133,8 @@ impl<K, C> Registry<K, C> {
 }
 
 impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
-    /// The circuit of `endpoint`. The look-up takes a lock: keep the circuit if you call an endpoint often.
+    /// Returns the circuit for `endpoint`, creating it if necessary. This takes a lock, so keep the circuit if you
+    /// call the endpoint often.
     pub fn get<Q>(&self, endpoint: &Q) -> CircuitBreaker<C>
     where
         K: Borrow<Q>,
@@ -160,7 +163,7 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
         breaker
     }
 
-    /// All stored circuits, for example to display them.
+    /// Returns all stored circuits with their endpoints, for example for a status page.
     #[must_use]
     pub fn circuits(&self) -> Vec<(K, CircuitBreaker<C>)> {
         let table = self.table.lock();

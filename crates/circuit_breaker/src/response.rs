@@ -6,7 +6,7 @@ use backends::http::{IntoResponse, Response, StatusCode, error_response};
 
 use crate::{CallError, Error, Rejection};
 
-/// 503 with `Retry-After`.
+/// Responds with 503 and a `Retry-After` header.
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         Error::transient(self)
@@ -15,8 +15,8 @@ impl IntoResponse for Rejection {
     }
 }
 
-/// A rejected call is 503 with `Retry-After`, and a failed one 502. The text of the failure is not in the
-/// body, but in an `Arc<Error>` among the extensions.
+/// Responds with 503 and `Retry-After` if the call was rejected, and with 502 if it failed. The failure's message
+/// is kept out of the body. You can read it from the `Arc<Error>` in the response's extensions.
 impl<E: Display> IntoResponse for CallError<E> {
     fn into_response(self) -> Response {
         match self {

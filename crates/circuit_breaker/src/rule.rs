@@ -1,14 +1,14 @@
 //! The state machine of a circuit: a pure function of its state, the time, and the event.
 //!
-//! `examples/textbook_breaker.rs` has the three states without leases, ramp-up and fleets.
+//! `examples/textbook_breaker.rs` shows the three states without probe leases, ramp-up or fleets.
 //!
-//! Times are whole microseconds, which a Lua script counts exactly as well.
+//! Times are whole microseconds, so that the Lua version of this logic computes exactly the same results.
 //!
-//! A closed circuit lets calls through. Its caller decides when it opens. After the *open interval*, the next
-//! call makes it half-open, and goes through as a *probe*, a trial call. If enough probes succeed, the
-//! circuit closes; if one fails, it opens again. Probes that do not end within their *lease* are replaced.
-//! After closing, an optional *ramp-up* lets a growing share of the calls through. A *fleet* is a group of
-//! processes that share a circuit.
+//! A closed circuit lets calls through until the code that counts failures opens it. After the *open interval*, the
+//! next call makes it half-open and goes through as a *probe*, or trial call. The circuit closes if enough probes
+//! succeed, and reopens if one fails. Probes that do not finish within their *lease* are replaced. After closing,
+//! an optional *ramp-up* lets a growing share of the calls through. A *fleet* is a group of processes that share a
+//! circuit.
 
 use std::fmt;
 
@@ -22,7 +22,7 @@ pub enum State {
     /// Calls go through.
     #[default]
     Closed,
-    /// No call goes through.
+    /// Calls are rejected.
     Open,
     /// Some calls go through as probes, which determine the next state.
     HalfOpen,
@@ -43,9 +43,9 @@ impl fmt::Display for State {
 pub(crate) struct Timing {
     /// The first open interval.
     pub(crate) first_interval: u64,
-    /// The longest open interval. It doubles each time up to this.
+    /// The maximum open interval. The interval doubles after each failed recovery, up to this limit.
     pub(crate) max_interval: u64,
-    /// An interval is shortened by a random part of up to this percentage.
+    /// Each interval is shortened by a random amount of up to this percentage.
     pub(crate) jitter_percent: u32,
     /// Number of concurrent probes, all of which have to succeed.
     pub(crate) probes: u32,
@@ -73,13 +73,13 @@ pub(crate) struct Circuit {
 
     /// Half-open: the probes that have succeeded.
     probes_passed: u32,
-    /// How often it has opened without a lasting recovery.
+    /// How many times the circuit has opened since it last recovered for good.
     openings: u32,
     /// During the ramp-up: the accumulated fraction of a call, in thousandths.
     ramp_credit: u64,
 }
 
-/// The decision on a call.
+/// Whether a call may go through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// It goes through.
@@ -90,13 +90,13 @@ pub(crate) enum Admission {
     Reject(u64),
 }
 
-/// The part of the calls that goes through right after closing, in thousandths.
+/// The share of calls that go through right after closing, in thousandths.
 const INITIAL_SHARE: u64 = 100;
 /// A whole call, in thousandths.
 const ONE_CALL: u64 = 1_000;
 
 impl Circuit {
-    /// Decides whether a call may be made. Also returns the cause if this has changed the circuit.
+    /// Decides whether a call may go through. If that changes the state, also returns the cause.
     pub(crate) fn admit(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
         match self.state {
             State::Closed if self.is_ramping_up() => self.admit_ramping(now, timing),
@@ -113,8 +113,8 @@ impl Circuit {
             State::HalfOpen if self.can_probe(timing) => (self.start_probe(now, timing), None),
             State::HalfOpen => match self.clamp_remaining(now, timing.probe_lease) {
                 0 => {
-                    // The lease counts from the start of the latest probe, so all probes in progress have
-                    // expired. The new epoch makes their results late.
+                    // The lease runs from the start of the latest probe, so all running probes have expired.
+                    // Starting a new epoch ensures that their results are ignored.
                     self.enter(State::HalfOpen);
                     self.probes_in_flight = 0;
                     (self.start_probe(now, timing), Some(Cause::LeaseOver))
@@ -124,7 +124,7 @@ impl Circuit {
         }
     }
 
-    /// Lets an evenly spread, growing part of the calls through.
+    /// Lets a growing share of the calls through, evenly spaced.
     fn admit_ramping(&mut self, now: u64, timing: &Timing) -> (Admission, Option<Cause>) {
         let remaining = self.clamp_remaining(now, timing.ramp_up);
         if remaining == 0 {
@@ -160,8 +160,8 @@ impl Circuit {
         Admission::Probe
     }
 
-    /// Records the end of a probe of the current epoch. Returns the cause if the circuit opens or closes.
-    /// `random` chooses the jitter.
+    /// Records the outcome of a probe from the current epoch. Returns the cause if the circuit opens or closes.
+    /// `random` determines the jitter.
     pub(crate) fn end_probe(
         &mut self,
         outcome: Outcome,
@@ -172,7 +172,7 @@ impl Circuit {
         self.probes_in_flight = self.probes_in_flight.saturating_sub(1);
 
         match outcome {
-            // The probe decides nothing, and only frees its place for another one.
+            // An ignored probe only frees its slot for another one.
             Outcome::Ignored => None,
             Outcome::Failure => {
                 self.open(now, random, timing);
@@ -206,7 +206,7 @@ impl Circuit {
         self.deadline = now.saturating_add(interval);
     }
 
-    /// Whether the circuit closed at least as long ago as its last open interval took.
+    /// Whether the circuit has stayed closed for at least as long as its last open interval.
     fn has_recovery_lasted(&self, now: u64, timing: &Timing) -> bool {
         now.saturating_sub(self.closed_at) >= timing.interval(self.openings)
     }
@@ -236,8 +236,7 @@ impl Circuit {
         self.state == State::Closed && !self.is_ramping_up() && has_recovered
     }
 
-    /// Holds the circuit open for `remaining`, because the fleet has opened it. Returns whether that is a
-    /// change.
+    /// Keeps the circuit open for `remaining`, because the fleet has opened it. Returns whether the state changed.
     #[cfg(feature = "fleet")]
     pub(crate) fn hold_open(&mut self, now: u64, remaining: u64) -> bool {
         let has_changed = self.state != State::Open;
@@ -248,7 +247,7 @@ impl Circuit {
         has_changed
     }
 
-    /// Makes the circuit half-open for one probe, whose outcome decides.
+    /// Makes the circuit half-open for a single probe, whose outcome decides the next state.
     #[cfg(feature = "fleet")]
     pub(crate) fn admit_probe(&mut self, now: u64, timing: &Timing) {
         self.enter(State::HalfOpen);
@@ -258,7 +257,7 @@ impl Circuit {
         self.deadline = now.saturating_add(timing.probe_lease);
     }
 
-    /// Closes the circuit, because the fleet has closed it. Returns whether that is a change.
+    /// Closes the circuit, because the fleet has closed it. Returns whether the state changed.
     #[cfg(feature = "fleet")]
     pub(crate) fn close_with_fleet(&mut self, now: u64, timing: &Timing) -> bool {
         let has_changed = self.state != State::Closed;
@@ -273,8 +272,8 @@ impl Circuit {
         self.epoch += 1;
     }
 
-    /// Returns the time until `deadline`. If that is above `max`, the clock was set back: `deadline` is then
-    /// moved to `max` from now.
+    /// Returns the time until `deadline`. If that exceeds `max`, the clock must have been set back, so this moves
+    /// `deadline` to `max` from now.
     fn clamp_remaining(&mut self, now: u64, max: u64) -> u64 {
         if self.deadline.saturating_sub(now) > max {
             self.deadline = now.saturating_add(max);
@@ -293,7 +292,7 @@ impl Timing {
             .min(self.max_interval)
     }
 
-    /// The longest duration of any state that ends by itself.
+    /// The longest that the circuit can wait for an open interval or a probe lease to expire.
     pub(crate) const fn longest(&self) -> u64 {
         if self.max_interval > self.probe_lease {
             self.max_interval
@@ -302,7 +301,7 @@ impl Timing {
         }
     }
 
-    /// Applies the jitter to `interval`. `random` chooses how much of it.
+    /// Shortens `interval` by a jitter that `random` determines.
     fn apply_jitter(&self, interval: u64, random: u64) -> u64 {
         const STEPS: u64 = 1_024;
 

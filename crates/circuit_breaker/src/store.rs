@@ -6,21 +6,22 @@ use backends::Result;
 
 use crate::{FleetRules, SharedState, SyncRequest};
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of the object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// The contract of a backend that keeps the shared circuits of a fleet of processes.
+    /// A backend that stores the circuits that a fleet of processes shares.
     ///
     /// # Contract
     ///
-    /// [`ask`](Store::ask) is one atomic step, and one round trip if there is a server: concurrent calls get
-    /// the results of some serial order. All values are whole numbers below 2^53, so that a script can mirror
-    /// the rule. An unknown circuit is closed, at epoch 0. A circuit that would give the same responses may
-    /// be deleted. Implementors run the cases of `circuit_breaker::conformance` (feature `conformance`).
+    /// [`ask`](Store::ask) must be atomic, so that concurrent calls behave as if they ran one at a time. On a
+    /// server, it takes one round trip. All values are integers below 2^53, so that a Lua script can implement the
+    /// same rule exactly. An unknown circuit is closed and has epoch 0. You may delete a circuit once it behaves
+    /// like an unknown one. Test your implementation with `circuit_breaker::conformance`, which requires the
+    /// `conformance` feature.
     ///
-    /// Calls of a service never wait for a store. A process evaluates its own circuit, informs the store when
-    /// that one opens, and regularly reads the state of the fleet.
+    /// Calls through a breaker never wait for the store. Each process runs its own circuit, tells the store when
+    /// that circuit opens, and polls the shared state.
     ///
     /// ```
     /// use circuit_breaker::{FleetRules, Memory, State, Store, backend::SyncRequest};
@@ -39,21 +40,21 @@ backends::contract! {
     /// # }
     /// ```
     pub trait Store: fmt::Debug + Send + Sync {
-        /// Properties that differ between backends.
+        /// Returns the capabilities of this backend.
         fn capability(&self) -> Capability;
 
-        /// Sends a request about `circuit` for `process`, a number that is unique in the fleet.
+        /// Applies a request to `circuit`, and returns its shared state. `process` identifies the sender, and must
+        /// be unique within the fleet.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Store::close),
-        /// [`Overloaded`](crate::ErrorKind::Overloaded) if the store cannot hold another circuit, otherwise
-        /// the errors of the connection.
+        /// Returns connection errors, [`Closed`](crate::ErrorKind::Closed) after [`close`](Store::close), or
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if the store cannot hold another circuit.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may or may not have taken effect. If it was granted a probe, that one is replaced
-        /// after its lease.
+        /// A dropped call may or may not have taken effect. If it was granted a probe, another process can take
+        /// over once the probe's lease expires.
         #[doc(alias = "sync")]
         fn ask(
             &self,
@@ -67,7 +68,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If it cannot serve requests now.
+        /// Returns an error if the backend is unavailable.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
         /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
@@ -75,13 +76,13 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If requests in progress could not be completed in time.
+        /// Returns an error if requests in progress did not complete in time.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }
 
-/// The object-safe twin of [`Store`], for a backend that is chosen at run time. Every `Store` implements it,
-/// and an `Arc<dyn DynStore>` is a `Store` again.
+/// An object-safe version of [`Store`], for a backend that is chosen at run time. Every `Store` implements it, and
+/// `Arc<dyn DynStore>` implements `Store`.
 // `backends::contract!` defines the macro `Store!`, which repeats the methods of the trait: `declared` with
 // boxed futures, `boxed` as calls of `Store`, and `forwarded` as calls of `DynStore`.
 pub trait DynStore: fmt::Debug + Send + Sync {
@@ -98,13 +99,13 @@ impl Store for Arc<dyn DynStore + '_> {
 }
 
 backends::capability! {
-    /// Properties that differ between backends.
+    /// Describes what a store supports.
     pub struct Capability {
         /// The name of the backend, as used in errors and metrics.
         pub backend: &'static str,
-        /// The time is that of the server, not of each process.
+        /// Whether the store uses the server's clock, rather than each process's own.
         pub server_clock: bool = false,
-        /// Other processes share the circuits.
+        /// Whether other processes share the circuits.
         pub shared: bool = false,
     }
 }

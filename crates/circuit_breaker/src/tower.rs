@@ -32,25 +32,26 @@
 //! | `.classify_with(`[`ByStatus`]`)` | `Err`, and responses with a status of 500 or above: for HTTP clients | [`CallError::Open`](crate::CallError::Open) |
 //! | [`CircuitBreakerLayer::http`] | `Err`, and a status of 500 or above | a 503 response with `Retry-After`: for HTTP servers and proxies, such as axum's |
 //!
-//! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller
-//! waits for it. Callers that are waiting when the circuit opens are woken.
-//! [`Builder::on_not_ready`](crate::Builder::on_not_ready) determines how an error instead of readiness is
-//! counted, and a caller that stopped waiting. A probe is reserved only by the call itself, so a load
-//! balancer may hold services that are ready.
+//! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller waits for
+//! it. Callers that are already waiting are woken when the circuit opens.
+//! [`Builder::on_not_ready`](crate::Builder::on_not_ready) determines how a call is counted if `poll_ready` fails
+//! or the caller stops waiting. Only `call` reserves a probe, so a load balancer can hold on to ready services
+//! without blocking recovery.
 //!
-//! **Dropped calls.** How a dropped future is counted depends on the side of the circuit, unless
-//! [`Builder::on_drop`](crate::Builder::on_drop) is set:
+//! **Dropped calls.** Unless you set [`Builder::on_drop`](crate::Builder::on_drop), the way a dropped future is
+//! counted depends on the layer:
 //!
 //! | layer | the future is dropped by | counts as |
 //! |---|---|---|
 //! | [`CircuitBreakerLayer::new`], in a client | a timeout around it: the dependency hangs | a failure |
 //! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing |
 //!
-//! A server that hangs is then detected only by its own timeout. Put the timeout inside of the circuit,
-//! with a status of 500 or above: in axum, add the layer with the timeout before the one with the circuit.
+//! Because a server ignores dropped calls, it needs its own timeout to detect a handler that hangs. Put the timeout
+//! inside the circuit breaker, and have it respond with a 5xx status. In axum, this means adding the timeout layer
+//! before the circuit breaker layer.
 //!
-//! **Retries.** [`RetryLayer`] goes outside of the circuit. It repeats failed calls, never rejected ones, and
-//! no more than its [`Budget`] allows.
+//! **Retries.** Put [`RetryLayer`] outside the circuit breaker. It retries failed calls as far as its [`Budget`]
+//! allows, and by default never retries rejected ones.
 
 use clock::PreciseClock;
 use tower_layer::Layer;
@@ -79,8 +80,8 @@ mod waiting;
 
 /// Adds a circuit breaker to services. All services that it wraps share the circuit.
 ///
-/// `Classifier` is the [`Classify`] that decides which results are failures. `OpenPolicy` is the [`OnOpen`]
-/// that decides what callers get while the circuit is open.
+/// `Classifier` implements [`Classify`], and decides which results are failures. `OpenPolicy` implements
+/// [`OnOpen`], and decides what callers get while the circuit is open.
 #[derive(Clone, Debug)]
 pub struct CircuitBreakerLayer<Classifier = ByResult, OpenPolicy = AsError, C: clock::Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
@@ -90,7 +91,8 @@ pub struct CircuitBreakerLayer<Classifier = ByResult, OpenPolicy = AsError, C: c
 }
 
 impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
-    /// For clients: an `Err` of the service and a dropped call are failures, and an open circuit is an error.
+    /// Creates a layer for clients. Errors and dropped calls count as failures. While the circuit is open, calls
+    /// return an error.
     #[must_use]
     pub const fn new(breaker: CircuitBreaker<C>) -> Self {
         Self {
@@ -103,8 +105,8 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
 }
 
 impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
-    /// For servers: a response with a status of 500 or above is also a failure, and a client that disconnects
-    /// is ignored. While the circuit is open, the response is 503.
+    /// Creates a layer for HTTP servers. Errors and responses with a status of 500 or above count as failures, and
+    /// clients that disconnect are ignored. While the circuit is open, the layer responds with 503.
     #[must_use]
     pub const fn http(breaker: CircuitBreaker<C>) -> Self {
         Self {
@@ -117,7 +119,8 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
 }
 
 impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, OpenPolicy, C> {
-    /// Sets how results are classified: by a [`Classify`], or a closure over `Result<&Response, &Error>`.
+    /// Sets which results count as failures. Pass a [`Classify`], or a closure that takes a
+    /// `Result<&Response, &Error>` and returns an `Outcome`.
     #[must_use]
     pub fn classify_with<NewClassifier>(
         self,

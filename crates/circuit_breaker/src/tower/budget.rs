@@ -7,9 +7,8 @@ use std::sync::{
 
 /// Limits retries to a percentage of the calls. Clones share the budget.
 ///
-/// Each call adds a fraction of a retry to the balance, and each retry takes a whole one. The additional load
-/// on a failing service is therefore limited to that percentage, however many attempts each caller would
-/// make.
+/// Each call adds a fraction of a retry to the balance, and each retry withdraws a whole one. This caps the extra
+/// load on a failing service at that percentage, no matter how many attempts each caller is allowed.
 #[derive(Clone, Debug)]
 pub struct Budget {
     shared: Arc<Inner>,
@@ -28,8 +27,8 @@ struct Inner {
 const ONE_RETRY: u64 = 100;
 
 impl Budget {
-    /// Allows `percent` retries for 100 calls. Up to `reserve` retries can accumulate. They are available
-    /// from the start, which helps clients with few calls.
+    /// Creates a budget that allows `percent` retries per 100 calls. Up to `reserve` unused retries can accumulate.
+    /// The reserve starts full, so that clients with little traffic can retry too.
     #[must_use]
     pub fn new(percent: u32, reserve: u32) -> Self {
         let max_balance = u64::from(reserve) * ONE_RETRY;
@@ -42,7 +41,7 @@ impl Budget {
         }
     }
 
-    /// Number of retries that are available now.
+    /// Returns the number of retries that are currently available.
     #[must_use]
     pub fn remaining(&self) -> u64 {
         self.shared.balance.load(Ordering::Relaxed) / ONE_RETRY
@@ -76,7 +75,7 @@ impl Budget {
 }
 
 impl Default for Budget {
-    /// A retry for every 5 calls, and up to 10 at once.
+    /// Allows one retry per 5 calls, with a reserve of 10.
     fn default() -> Self {
         Self::new(20, 10)
     }

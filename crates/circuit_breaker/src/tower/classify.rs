@@ -7,7 +7,7 @@ use crate::{CallError, Outcome};
 /// Classifies the result of a call, which is a response `R` or an error `E`. Implemented for closures
 /// `Fn(Result<&R, &E>) -> Outcome`.
 pub trait Classify<R, E> {
-    /// Classifies `result`: what it shows about the service.
+    /// Returns whether `result` counts as a success or a failure, or is ignored.
     #[doc(alias = "classify")]
     fn judge(&self, result: Result<&R, &E>) -> Outcome;
 
@@ -34,7 +34,7 @@ impl<R, E> Classify<R, E> for ByResult {
     }
 }
 
-/// Treats `Err` as a failure, and responses with a status of 500 or above.
+/// Treats `Err` and responses with a status of 500 or above as failures.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByStatus;
 
@@ -48,7 +48,7 @@ impl<Body, E> Classify<Response<Body>, E> for ByStatus {
     }
 }
 
-/// Applies another classifier to calls that were made. Rejections are ignored.
+/// Wraps another classifier, and ignores calls that the circuit rejected.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IgnoreRejections<Classifier>(pub Classifier);
 

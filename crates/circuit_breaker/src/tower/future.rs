@@ -12,8 +12,8 @@ use super::{classify::Classify, open::OnOpen};
 use crate::OwnedPermit;
 
 pin_project! {
-    /// The future of [`CircuitBreakerService`](super::CircuitBreakerService). It contains that of the inner
-    /// service without boxing it.
+    /// The future returned by [`CircuitBreakerService`](super::CircuitBreakerService). It wraps the inner service's
+    /// future without boxing it.
     ///
     /// - `InnerFuture` is the future of the inner service.
     /// - `Response` and `Error` make up the output, `Result<Response, Error>`.

@@ -12,14 +12,14 @@ pub trait OnOpen<R, E> {
     /// The error type of the guarded service.
     type Error;
 
-    /// The result of a rejected call.
+    /// Returns the response or error for a rejected call.
     ///
     /// # Errors
     ///
-    /// If the rejection is reported as an error.
+    /// Returns an error if this policy reports rejections as errors.
     fn reject(&self, rejection: Rejection) -> Result<R, Self::Error>;
 
-    /// Converts the error of a call that was made.
+    /// Converts an error from the inner service.
     fn failed(&self, error: E) -> Self::Error;
 }
 
@@ -60,7 +60,7 @@ impl<Body: Default, E> OnOpen<Response<Body>, E> for Unavailable {
     }
 }
 
-/// Returns a response made by a function.
+/// Calls the function to build the response for a rejected call.
 impl<R, E, F: Fn(Rejection) -> R> OnOpen<R, E> for F {
     type Error = E;
 

@@ -1,4 +1,4 @@
-//! A layer that repeats failed calls, with exponential backoff and a budget.
+//! A layer that retries failed calls, with exponential backoff and a budget.
 //!
 //! Each call adds to the budget, and each retry takes from it. That limits how much load the retries add
 //! while a service is failing.
@@ -22,9 +22,9 @@ use super::{
 };
 use crate::{Outcome, atomic_circuit::seed};
 
-/// Repeats failed calls as long as the [`Budget`] allows. Put it outside of a
-/// [`CircuitBreakerLayer`](super::CircuitBreakerLayer): each attempt passes the circuit, and a rejection ends
-/// the call at once.
+/// Retries failed calls as long as the [`Budget`] allows. Put it outside a
+/// [`CircuitBreakerLayer`](super::CircuitBreakerLayer), so that each attempt goes through the circuit. If the
+/// circuit rejects an attempt, the rejection is returned immediately.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, tower::{Budget, CircuitBreakerLayer, RetryLayer}};
@@ -37,8 +37,8 @@ use crate::{Outcome, atomic_circuit::seed};
 /// let service = retry.layer(breaker.layer(Client));
 /// ```
 ///
-/// Requests are cloned before each attempt except the last. A call must be safe to repeat: it may have taken
-/// effect even if it returned an error.
+/// The request is cloned before each attempt except the last. Use this layer only for idempotent calls, because a
+/// call may have taken effect even if it returned an error.
 #[derive(Clone, Debug)]
 pub struct RetryLayer<Classifier = IgnoreRejections<ByResult>> {
     policy: Arc<RetryPolicy>,
@@ -55,8 +55,8 @@ struct RetryPolicy {
 }
 
 impl RetryLayer {
-    /// Up to 3 attempts, with a pause of up to 100 ms before the second one. It doubles with each further
-    /// one, up to 5 s.
+    /// Creates a layer that makes up to 3 attempts. It waits up to 100 ms before the first retry, and doubles that
+    /// delay for each further retry, up to 5 s.
     #[must_use]
     pub fn new(budget: Budget) -> Self {
         let first_pause = Duration::from_millis(100);
@@ -85,8 +85,8 @@ impl<Classifier> RetryLayer<Classifier> {
         self
     }
 
-    /// Sets the pause before the second attempt: a random time between half of `first` and all of it. It
-    /// doubles with each further attempt, up to `max`.
+    /// Sets the backoff, which starts at `first` and doubles with each retry, up to `max`. Each actual delay is a
+    /// random value between 50% and 100% of the current backoff.
     #[must_use]
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         let policy = Arc::make_mut(&mut self.policy);
@@ -95,8 +95,9 @@ impl<Classifier> RetryLayer<Classifier> {
         self
     }
 
-    /// Repeats calls whose results `classifier` classifies as failures: `IgnoreRejections(ByStatus)` for HTTP
-    /// clients behind a circuit, `ByResult` for services without one.
+    /// Sets which results are retried: those that `classifier` counts as failures. For example, use
+    /// `IgnoreRejections(ByStatus)` for an HTTP client with a circuit breaker, or `ByResult` for a service without
+    /// one.
     #[must_use]
     pub fn classify_with<NewClassifier>(self, classifier: NewClassifier) -> RetryLayer<NewClassifier> {
         RetryLayer {
@@ -118,7 +119,7 @@ impl<S, Classifier: Clone> Layer<S> for RetryLayer<Classifier> {
     }
 }
 
-/// A service that repeats failed calls, created by [`RetryLayer`]. Clones share the budget.
+/// A service that retries failed calls, created by [`RetryLayer`]. Clones share the budget.
 #[derive(Clone)]
 pub struct Retry<S, Classifier = IgnoreRejections<ByResult>> {
     inner: S,

@@ -22,8 +22,8 @@ use crate::{CircuitBreaker, Dropped, Outcome};
 /// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones
 /// share the circuit.
 ///
-/// `Classifier` is the [`Classify`] that decides which results are failures. `OpenPolicy` is the [`OnOpen`]
-/// that decides what callers get while the circuit is open.
+/// `Classifier` implements [`Classify`], and decides which results are failures. `OpenPolicy` implements
+/// [`OnOpen`], and decides what callers get while the circuit is open.
 pub struct CircuitBreakerService<S, Classifier = ByResult, OpenPolicy = AsError, C: Clock = PreciseClock> {
     inner: S,
     breaker: CircuitBreaker<C>,
@@ -64,7 +64,7 @@ impl<S, Classifier, OpenPolicy, C: Clock> CircuitBreakerService<S, Classifier, O
         }
     }
 
-    /// The circuit breaker.
+    /// Returns the circuit breaker.
     pub const fn breaker(&self) -> &CircuitBreaker<C> {
         &self.breaker
     }
