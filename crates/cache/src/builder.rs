@@ -272,7 +272,7 @@ impl<S, T> Builder<S, T> {
                 Ack::Fsync { .. } => "; use a RedisStore from RedisBuilder::build_with_fsync",
                 _ => "",
             };
-            let message = format!("this store cannot give {:?}{hint}", self.settings.ack);
+            let message = format!("this store does not support {:?}{hint}", self.settings.ack);
             return fail(ErrorKind::Unsupported, &message);
         }
 
@@ -318,9 +318,9 @@ impl<S, T> Builder<S, T> {
 }
 
 /// The message for a cache whose keys overlap those of another one.
-const NAME_CONFLICT: &str = "another cache would read the rows of this one: it has another source and the same name, or one name \
-                      is the other with a colon and more. Give each its own name in cache::open or RedisBuilder::prefix, \
-                      or, if they have the same rows, the same Builder::table";
+const NAME_CONFLICT: &str = "another cache would read the rows of this one: it has a different source but the same name, or one name \
+                      starts with the other followed by a colon; give each its own name in cache::open or \
+                      RedisBuilder::prefix, or set the same Builder::table if they cache the same rows";
 
 /// The longest time for a lease, a floor or a load.
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);
@@ -338,17 +338,17 @@ impl Settings {
         if self.ttl < min || self.negative_ttl.is_some_and(|ttl| ttl < min) {
             Some("a lifetime must be at least a millisecond")
         } else if !(0.0..1.0).contains(&self.jitter) {
-            Some("the jitter must be at least 0, and below 1")
+            Some("the jitter must be at least 0 and less than 1")
         } else if !self.early_refresh.is_finite() || self.early_refresh < 0.0 {
-            Some("early_refresh must be a number, at least 0")
+            Some("early_refresh must be finite and at least 0")
         } else if self.lease < min || self.floor < min {
             Some("leases and floors must last at least a millisecond")
         } else if self.lease > MAX_DURATION || self.floor > MAX_DURATION {
             Some("leases and floors must last at most a year")
         } else if self.load_timeout() < min {
-            Some("the timeout of loads must be at least a millisecond")
+            Some("load_timeout must be at least a millisecond")
         } else if self.max_batch_loads == 0 {
-            Some("a batch must load at least one row at once")
+            Some("max_batch_loads must be at least 1")
         } else {
             None
         }

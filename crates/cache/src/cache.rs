@@ -564,7 +564,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 }
 
 const CLOSED: &str = "the cache was closed";
-pub(crate) const RUNTIME_ENDED: &str = "the runtime has ended";
+pub(crate) const RUNTIME_ENDED: &str = "the runtime has shut down";
 
 impl<K: Key, V, S, T> Clone for Cache<K, V, S, T> {
     fn clone(&self) -> Self {

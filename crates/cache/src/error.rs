@@ -50,7 +50,7 @@ impl fmt::Display for WriteError {
             Self::NotAnnounced(error) => {
                 write!(
                     f,
-                    "nothing was written, since the filter in front did not accept the key: {error}"
+                    "nothing was written, because the key could not be added to the filter: {error}"
                 )
             }
             Self::Under { got, want } => {

@@ -407,7 +407,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             ErrorKind::Unavailable,
             self.backend(),
             "get",
-            "the load that this one waited for panicked",
+            "the shared load that this read was waiting for panicked",
         )
     }
 }

@@ -659,7 +659,7 @@ where
     async fn invalidate(&self, key: &K, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         self.check_open("invalidate")?;
         if !Store::capability(self).supports(ack) {
-            let message = format!("there is no {ack:?} in the memory of a process");
+            let message = format!("an in-memory store does not support {ack:?}");
             return Err(Error::new(ErrorKind::Unsupported, BACKEND, "invalidate", message));
         }
 

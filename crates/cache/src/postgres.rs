@@ -241,7 +241,7 @@ END $changes$;
         let Json::Object(all_fields) = value else {
             return Err(invalid(
                 "store",
-                "a row is a struct with a field for each column".into(),
+                "a row must be a struct whose fields match the columns".into(),
             ));
         };
 
@@ -259,7 +259,7 @@ END $changes$;
                     let type_mismatch = || {
                         invalid(
                             "store",
-                            format!("the field {name} does not suit the type of its column"),
+                            format!("the field {name} does not match the type of its column"),
                         )
                     };
 
@@ -302,7 +302,7 @@ END $changes$;
 
         let Some(row) = rows.first() else {
             let message = format!(
-                "{} took no row: the key does not fit its column, or a trigger skipped it",
+                "no row was written to {}: the key does not fit its column, or a trigger skipped it",
                 self.name
             );
             return Err(invalid("store", message).into());
@@ -370,11 +370,17 @@ where
                 // The columns are the version, and the row as JSON.
                 let value = row::decode(column("load", row, 1)?, &self.table.columns);
                 let value = value.map_err(|error| {
-                    corrupt(format!("a row of {} does not suit the type: {error}", self.name))
+                    corrupt(format!(
+                        "a row of {} does not match the value type: {error}",
+                        self.name
+                    ))
                 })?;
                 Ok(Row::new(value, to_version(column("load", row, 0)?)?))
             }
-            _ => Err(corrupt(format!("{} has several rows with one key", self.name))),
+            _ => Err(corrupt(format!(
+                "{} has several rows with the same key",
+                self.name
+            ))),
         }
     }
 

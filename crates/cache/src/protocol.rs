@@ -49,7 +49,7 @@ pub struct UnknownProtocol;
 
 impl fmt::Display for UnknownProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a protocol: lease, delete-after or delete-first")
+        f.write_str("unknown protocol: use lease, delete-after or delete-first")
     }
 }
 
@@ -88,7 +88,7 @@ impl fmt::Display for StaleRisk {
                 "loads may read from a replica that lags, and an evicted or expired floor does not detect that",
             ),
             Self::Failover => f.write_str(
-                "no replica was waited for: a failover may bring back what an invalidation removed",
+                "no replica was waited for, so a failover may bring back an invalidated entry",
             ),
         }
     }

@@ -336,7 +336,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 
         if payload.len() > self.max_value_len {
             let message = format!(
-                "a value of {} bytes: at most {}",
+                "a value of {} bytes is too large: at most {} are allowed",
                 payload.len(),
                 self.max_value_len
             );

@@ -21,8 +21,8 @@ const UNHEALTHY_STREAK: u64 = 10;
 /// a process that gets no requests while it is unhealthy would never recover.
 const PERIOD: Duration = Duration::from_secs(10);
 
-const UNREADABLE: &str = "an entry was written for another type of values or by another codec, and is replaced. \
-                          Programs that share JSON values need the same fields, and the same Json::named";
+const UNREADABLE: &str = "replacing an entry that was written for another type or by another codec; \
+                          programs that share JSON values need the same fields and the same Json::named";
 
 #[derive(Debug)]
 pub(crate) struct Rejections {
@@ -128,7 +128,7 @@ impl Rejections {
         }
 
         let Rejection { error, streak, .. } = last;
-        let message = format!("{streak} values were not cached, and none was served: {error}");
+        let message = format!("{streak} values were not cached, with no hit in between: {error}");
         Err(Error::new(error.kind(), error.backend(), "health", message))
     }
 }

@@ -163,8 +163,8 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
                     ))
                 })?;
 
-                let value =
-                    (self.codec.decode)(value).ok_or_else(|| corrupt("the value of a row is damaged"))?;
+                let value = (self.codec.decode)(value)
+                    .ok_or_else(|| corrupt("the value of a row is corrupt and cannot be decoded"))?;
                 Ok(Row::new(value, version))
             }
             // There is no row, or another program has set its value to null.

@@ -134,7 +134,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         });
 
         let runtime = Handle::try_current().map_err(|error| {
-            let message = "keeping copies needs a Tokio runtime";
+            let message = "local copies require a Tokio runtime";
             crate::Error::new(ErrorKind::Config, "tiered", "build", message).with_source(error)
         })?;
         let subscriber = runtime.spawn(apply_invalidations(Arc::clone(&copies), events));

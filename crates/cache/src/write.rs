@@ -185,7 +185,7 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
     fn record_queued(&self, reason: &dyn std::fmt::Display) {
         self.counters.invalidations_queued.increment();
         #[cfg(feature = "tracing")]
-        tracing::warn!(cache = &*self.name, %reason, "an invalidation failed, and is tried again");
+        tracing::warn!(cache = &*self.name, %reason, "an invalidation failed and will be retried");
     }
 
     /// Counts and logs an invalidation that is given up.
@@ -290,8 +290,11 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 {
     fn drop(&mut self) {
         if self.is_armed {
-            self.inner
-                .queue_invalidation(self.key, Floor::UNKNOWN, &"the write ended without a result");
+            self.inner.queue_invalidation(
+                self.key,
+                Floor::UNKNOWN,
+                &"the write was interrupted, so its outcome is unknown",
+            );
         }
     }
 }

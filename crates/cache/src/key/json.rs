@@ -60,7 +60,7 @@ impl<T: Serialize + DeserializeOwned + Hash + PartialEq> JsonKey<T> {
 
         let json = json::to_vec(&value).map_err(|error| invalid(&error))?;
         if json::from_slice::<T>(&json).map_err(|error| invalid(&error))? != value {
-            return Err(invalid(&"it is read back as another key"));
+            return Err(invalid(&"it deserializes to a different key"));
         }
         Ok(Self { value, json })
     }

@@ -72,7 +72,7 @@ fn shared_clock() -> Result<CoarseClock> {
             ErrorKind::Unavailable,
             BACKEND,
             "build",
-            "the thread of the clock did not start",
+            "cannot start the clock thread",
         )
         .with_source(error)
     })?;

@@ -130,7 +130,7 @@ where
                     return Err(error);
                 }
                 Err(error) => {
-                    self.warn("changes cannot be followed now", &error);
+                    self.warn("cannot follow changes, retrying", &error);
                     sleep(backoff.pause()).await;
                 }
             }
@@ -187,7 +187,7 @@ where
         while let Some(joined) = tasks.join_next().await {
             // A task panicked, or was cancelled.
             let Ok(result) = joined else {
-                let message = "an invalidation did not end";
+                let message = "an invalidation task panicked or was cancelled";
                 return Err(Error::new(ErrorKind::Unavailable, BACKEND, OP, message));
             };
             result?;
@@ -245,7 +245,10 @@ where
 
             // Warn only once.
             if !triggers.logs_truncation && previous.is_none() {
-                self.warn("entries outlive a TRUNCATE", &source.missing_trigger("TRUNCATE"));
+                self.warn(
+                    "a TRUNCATE will not invalidate cached entries",
+                    &source.missing_trigger("TRUNCATE"),
+                );
             }
 
             // Delete only changes that this follower had handled at the previous maintenance. Other followers
@@ -265,7 +268,7 @@ where
             match source.trim(below).await {
                 Ok(0) => {}
                 Ok(_) => progress.trim_below = Some(below),
-                Err(error) => self.warn("old changes are not deleted", &error),
+                Err(error) => self.warn("cannot delete old changes", &error),
             }
         }
 
@@ -411,7 +414,7 @@ impl<K, V> PostgresSource<K, V> {
     fn missing_trigger(&self, event: &str) -> Error {
         let remedy = Self::changes(&self.table.function_schema, &self.name, &self.table.key);
         let remedy = remedy.lines().map(str::trim).collect::<Vec<_>>().join(" ");
-        let text = format!("no trigger notes {event} in {}; run: {remedy}", self.name);
+        let text = format!("no trigger records {event} in {}; run: {remedy}", self.name);
         Error::new(ErrorKind::Config, BACKEND, OP, text)
     }
 

@@ -33,7 +33,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> InvalidationSource<K> for Re
         }
 
         let channel = str::from_utf8(&self.channel).map_err(|error| {
-            let message = "a subscription needs a prefix that is UTF-8";
+            let message = "the key prefix must be valid UTF-8 to subscribe to invalidations";
             Error::new(ErrorKind::Config, self.redis.backend(), "listen", message).with_source(error)
         })?;
         let subscription = self.redis.subscribe(&[channel], QUEUE_CAPACITY)?;

@@ -117,7 +117,9 @@ impl<V> CqlSourceBuilder<V> {
     pub async fn create<K: Key>(self, table: &str) -> Result<CqlSource<K, V>> {
         let config_error = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         if self.read_consistency == Consistency::EachQuorum {
-            return config_error("each_quorum is for writes: not every server supports it for reads");
+            return config_error(
+                "each_quorum is for writes only, because not every server supports it for reads",
+            );
         }
 
         let session = self.cql.connected("create").await?;

@@ -63,7 +63,7 @@ impl Timestamps {
     /// [`Config`](ErrorKind::Config) if `index` is not below `writers`.
     pub fn of_writer(index: u16, writers: u16) -> Result<Self> {
         if index >= writers {
-            let message = "the index of a writer is not below the number of writers";
+            let message = "the writer index must be less than the number of writers";
             return Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         }
 
@@ -100,7 +100,7 @@ impl Timestamps {
                     ErrorKind::Invalid,
                     BACKEND,
                     "store",
-                    "the clock is beyond the highest version",
+                    "the clock's timestamp exceeds Version::MAX",
                 )
             })?;
 
