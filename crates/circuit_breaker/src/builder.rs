@@ -313,45 +313,47 @@ impl Builder {
         let window_calls = self.window_calls();
 
         if self.consecutive_failures == Some(0) || self.min_calls == Some(0) || self.probes == 0 {
-            return invalid("zero failures, calls or probes; use at least 1");
+            return invalid("consecutive_failures, min_calls and probes must be at least 1");
         }
 
         let rates = [self.failure_percent, self.slow_calls.map(|rule| rule.percent)];
         if !rates.into_iter().flatten().all(is_percent) {
-            return invalid("a rate that opens a circuit must be from 1 to 100 percent");
+            return invalid("the failure and slow call rates must be from 1 to 100 percent");
         }
 
         if self.jitter_percent > 100 {
-            return invalid("an interval can be shortened by at most 100 percent");
+            return invalid("the jitter must be at most 100 percent");
         }
 
         if self.window_size == WindowSize::time(Duration::ZERO) {
-            return invalid("the duration of a window must be above zero");
+            return invalid("the duration of a window (over_time) must be above zero");
         }
 
         if matches!(self.window_size, WindowSize::Calls(_)) && !(1..=MAX_WINDOW_CALLS).contains(&window_calls)
         {
-            return invalid("a window has from 1 to 1,000,000 calls; for more use a window of time");
+            return invalid(
+                "over_calls must be from 1 to 1,000,000; for more calls, use a window of time (over_time)",
+            );
         }
 
         if self.min_calls.is_some_and(|calls| calls > window_calls) {
-            return invalid("the window has fewer calls than a rate needs");
+            return invalid("the window holds fewer calls than min_calls requires");
         }
 
         if self.probes > MAX_PROBES {
-            return invalid("at most 1,000,000 probes");
+            return invalid("probes must be at most 1,000,000");
         }
 
         if self.open_for.is_zero() || self.probe_lease.is_some_and(|lease| lease.is_zero()) {
-            return invalid("the open interval and the lease must be above zero");
+            return invalid("open_for and probe_lease must be above zero");
         }
 
         if self.open_at_most.is_some_and(|max| max < self.open_for) {
-            return invalid("the longest open interval is shorter than the first");
+            return invalid("open_at_most must not be shorter than the first open interval (open_for)");
         }
 
         if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow_calls.is_none() {
-            return invalid("a dropped call cannot be slow without `slow_calls`");
+            return invalid("`Dropped::FailureIfSlow` requires `slow_calls`");
         }
         Ok(self.settings())
     }

@@ -67,13 +67,13 @@ impl fmt::Display for Cause {
                 write!(f, "{failures} of {calls} calls failed")
             }
             Self::SlowCalls(Counts { calls, slow, .. }) => write!(f, "{slow} of {calls} calls were slow"),
-            Self::IntervalOver => f.write_str("it was open long enough"),
-            Self::LeaseOver => f.write_str("probes did not answer in time"),
+            Self::IntervalOver => f.write_str("the open interval elapsed"),
+            Self::LeaseOver => f.write_str("the probes timed out"),
             Self::ProbeFailed => f.write_str("a probe failed"),
             Self::ProbesPassed => f.write_str("the probes succeeded"),
-            Self::RampedUp => f.write_str("all calls go through again"),
-            Self::ByHand => f.write_str("by hand"),
-            Self::Fleet => f.write_str("the fleet decided it"),
+            Self::RampedUp => f.write_str("the ramp-up finished"),
+            Self::ByHand => f.write_str("changed manually"),
+            Self::Fleet => f.write_str("following the shared circuit"),
         }
     }
 }

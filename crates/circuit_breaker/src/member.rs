@@ -53,7 +53,7 @@ use state::{Instruction, MemberState};
 /// # drop(member);
 /// # }
 /// ```
-#[must_use = "a member that is dropped has left the fleet"]
+#[must_use = "dropping a member leaves the fleet"]
 pub struct FleetMember {
     circuit: Arc<str>,
     /// Whether the store responded to the last request.

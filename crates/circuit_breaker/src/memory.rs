@@ -97,7 +97,7 @@ impl<C: Clock> Memory<C> {
         }
 
         if circuits.len() >= MAX_CIRCUITS {
-            let text = "too many circuits are not closed";
+            let text = "the store is full: too many circuits have recent failures";
             return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
         }
         circuits.insert(circuit.into(), new_circuit);
