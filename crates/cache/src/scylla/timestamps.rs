@@ -32,7 +32,7 @@ struct Reserved {
 }
 
 impl Timestamps {
-    /// Creates timestamps that other writers may also use for the same row. A write leaves the floor
+    /// Creates a generator for rows that other writers may write with the same timestamp. A write leaves the floor
     /// [`Floor::at`] its timestamp.
     #[must_use]
     pub fn new() -> Self {
@@ -43,8 +43,8 @@ impl Timestamps {
         }
     }
 
-    /// Creates timestamps that are unique for each row. This requires that all writes of a row use them, and
-    /// that the clock is not set back during a restart of the process. A write leaves the floor
+    /// Creates a generator whose timestamps are unique for each row. All writes of a row must use this
+    /// generator, and the clock must not be set back while the process restarts. A write leaves the floor
     /// [`Floor::below`] its timestamp.
     #[must_use]
     pub fn unique() -> Self {
