@@ -29,7 +29,7 @@ use crate::{
 ///     .failure_percent(50)
 ///     .slow_calls(Duration::from_secs(1), 80)
 ///     .consecutive_failures(10)
-///     // Stay open for 5 s, then 10 s, and so on up to 60 s. The jitter spreads out the probes of different processes.
+///     // Stay open for 5 s, then 10 s, and so on up to 60 s. Jitter keeps processes from probing together.
 ///     .open_for(Duration::from_secs(5))
 ///     .open_at_most(Duration::from_secs(60))
 ///     .jitter_percent(20)
