@@ -1,5 +1,5 @@
-//! An HTTP API with a quota for each caller, by tier: anonymous callers by their address, others by their
-//! key.
+//! An HTTP API with a quota per caller, by tier. Anonymous callers are identified by their IP address, and
+//! the others by their API key.
 //!
 //! `cargo run -p rate_limiter --features tower --example axum_api -- 8090`, then
 //! `curl -i http://127.0.0.1:8090/` more than five times.
@@ -34,8 +34,8 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
         .peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()));
 
     let caller = move |request: &Request<Body>| match tier(request) {
-        // Only a known key identifies the caller. With unknown ones, a client could get a new quota at any
-        // time.
+        // Only a known API key identifies the caller. Otherwise a client could get a fresh quota by inventing
+        // a key.
         Some(_) => Some(format!(
             "key:{}",
             request.headers().get("x-api-key")?.to_str().ok()?

@@ -1,5 +1,4 @@
-//! The fixed window of one key: a counter that starts again in each window of the clock. Times are in
-//! seconds.
+//! A fixed window for one key: a counter that resets at the start of each period. Times are in seconds.
 //!
 //! Run it with `cargo run -p rate_limiter --example textbook_fixed_window`.
 #![expect(clippy::print_stdout, reason = "an example")]

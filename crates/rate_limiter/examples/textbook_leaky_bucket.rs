@@ -1,5 +1,5 @@
-//! The leaky bucket of one key, as a queue: requests wait in the bucket, and leave it at the rate. A caller
-//! that ignores the delays has the leaky bucket as a meter. Times are in seconds.
+//! A leaky bucket for one key, used as a queue: requests wait in the bucket, and leave it at a steady rate.
+//! If you ignore the delays, you get the leaky bucket as a meter. Times are in seconds.
 //!
 //! Run it with `cargo run -p rate_limiter --example textbook_leaky_bucket`.
 #![expect(clippy::print_stdout, reason = "an example")]

@@ -40,7 +40,7 @@ pub(crate) fn allow_by_counter(counts: &mut Counts, limit: u32, period: f64, now
         };
     }
 
-    // The last period still covers a part of the previous window, whose requests are taken as evenly spread.
+    // The last period still covers part of the previous window. Assume that its requests were evenly spread.
     let covered = 1.0 - (now / period).fract();
     let from_previous = f64::from(counts.previous) * covered;
 

@@ -2,25 +2,36 @@
 
 use std::{error, fmt, str::FromStr};
 
-/// The rule that decides on requests.
+/// The algorithm that enforces a quota.
+///
+/// ```
+/// use rate_limiter::{Algorithm, Limit, Quota};
+///
+/// // Never more than five requests in any minute.
+/// let limit = Limit::new(Algorithm::SlidingWindowLog, Quota::per_minute(5)?)?;
+/// assert_eq!(limit.parts().len(), 1);
+/// # Ok::<(), rate_limiter::QuotaError>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Algorithm {
-    /// Tokens flow into a bucket at the rate; a request takes its cost. See
+    /// A bucket refills with tokens at a steady rate, and each request takes its cost from it. See
     /// [`token_bucket`](crate::token_bucket).
     TokenBucket,
     /// The generic cell rate algorithm. See [`gcra`](crate::gcra).
     Gcra,
-    /// A bucket that fills with requests and leaks at the rate. See [`leaky_bucket`](crate::leaky_bucket).
+    /// Requests fill a bucket that drains at a steady rate. See [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucket,
     /// A leaky bucket as a queue, which delays requests instead of denying them. See
     /// [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucketQueue,
-    /// Each window of the clock has the whole quota. See [`fixed_window`](crate::fixed_window).
+    /// The quota resets at the start of each period. See [`fixed_window`](crate::fixed_window).
     FixedWindow,
-    /// Two windows, the earlier one weighted. See [`sliding_window_counter`](crate::sliding_window_counter).
+    /// Estimates a sliding window from the counts of the current and the previous fixed window. See
+    /// [`sliding_window_counter`](crate::sliding_window_counter).
     SlidingWindowCounter,
-    /// The time of every request. See [`sliding_window_log`](crate::sliding_window_log).
+    /// Records the time of every allowed request, for an exact sliding window. See
+    /// [`sliding_window_log`](crate::sliding_window_log).
     SlidingWindowLog,
 }
 
@@ -36,7 +47,7 @@ impl Algorithm {
         Self::SlidingWindowLog,
     ];
 
-    /// The name in kebab case, as used in flags and keys.
+    /// Returns the name in kebab case, as used in command-line flags and keys.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -50,7 +61,7 @@ impl Algorithm {
         }
     }
 
-    /// Whether the quota is counted in windows. The burst is then always the tokens of a period.
+    /// Returns whether the algorithm counts in windows. If so, the burst always equals the tokens per period.
     #[must_use]
     pub const fn is_windowed(self) -> bool {
         matches!(
@@ -77,7 +88,7 @@ impl FromStr for Algorithm {
     }
 }
 
-/// The error for an unknown name of an algorithm.
+/// The error returned when parsing an unknown algorithm name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownAlgorithm {
     name: Box<str>,

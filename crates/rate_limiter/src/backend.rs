@@ -1,8 +1,8 @@
-//! What the author of a backend needs: the contract to implement, and the pure rules to apply or mirror.
+//! The traits and rules that you need to write your own backend.
 //!
-//! A backend implements [`Store`], and [`BatchStore`] if many requests can share a round trip. One that only
-//! keeps bytes applies [`Limit`](crate::Limit), which is a [`Rule`], to a [`LimitState`]. The module
-//! `conformance` (feature `conformance`) has the cases that it must pass.
+//! Implement [`Store`], and also [`BatchStore`] if many requests can share a round trip. If your backend only
+//! stores bytes, apply the [`Limit`](crate::Limit), which is a [`Rule`], to a [`LimitState`]. Test it with
+//! the `conformance` module (feature `conformance`).
 
 #[doc(inline)]
 pub use crate::{

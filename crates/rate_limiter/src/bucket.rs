@@ -1,8 +1,8 @@
 //! The arithmetic shared by token bucket, GCRA and leaky bucket, which are three descriptions of one rule.
 //!
-//! Read `examples/textbook_token_bucket.rs` first, which counts tokens. The same number follows from one
-//! time: `tokens = burst - rate * (full_at - now)`. So taking a token moves `full_at` later by `1 / rate`,
-//! and a request is denied if the tokens would fall below 0.
+//! Read `examples/textbook_token_bucket.rs` first, which counts tokens. This module stores a single timestamp
+//! instead, because `tokens = burst - rate * (full_at - now)`. Taking a token moves `full_at` later by
+//! `1 / rate`, and a request is denied if the tokens would fall below 0.
 //!
 //! The state is the instant at which the bucket is full again, as in virtual scheduling (ITU-T I.371).
 //!
@@ -13,8 +13,8 @@
 //!
 //! A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 //!
-//! A state is *ahead* if it is full later than a bucket that is emptied now would be. That happens if a
-//! thread with a later reading of the clock came first, the clock was set back, or the quota has changed.
+//! A state is *ahead* if it becomes full later than a bucket that is emptied right now would. This happens if
+//! another thread read the clock later but wrote first, the clock was set back, or the quota has changed.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -46,8 +46,8 @@ pub(crate) struct Bucket {
     /// Whether exactly one unit flows in per microsecond. That holds for most rates, and allows the fast
     /// paths.
     is_one_unit_per_micro: bool,
-    /// Ticks in the period of the quota. If a reading of the clock is further back than this, the clock was
-    /// set back; a smaller difference comes from concurrent threads.
+    /// Ticks in the quota's period. If the clock jumps back by more than this, it was set back. Smaller jumps
+    /// come from concurrent threads.
     period_ticks: u64,
 }
 
@@ -56,8 +56,8 @@ pub(crate) struct Bucket {
 pub struct BucketState {
     /// The first tick at which the bucket is full, in microseconds on the clock of the store.
     pub whole_at: u64,
-    /// The units that overflow in the last tick before `whole_at`, because that tick brings more than the
-    /// bucket lacks. It is less than the inflow of one tick.
+    /// The units that overflow in the last tick before `whole_at`, because that tick adds more than the
+    /// bucket has room for. This is always less than one tick's refill.
     pub spare: u64,
 }
 

@@ -2,21 +2,33 @@
 
 use std::time::Duration;
 
-/// The decision on a request.
+/// A limiter's answer to a request: allowed, denied for now, or too large to ever be allowed.
+///
+/// ```
+/// use rate_limiter::{Decision, KeyedLimiter, RateLimiter};
+///
+/// let limiter: KeyedLimiter = RateLimiter::keyed("10/min")?;
+/// match limiter.try_acquire("ann", 3)? {
+///     Decision::Allowed { remaining, .. } => println!("{remaining} tokens left"),
+///     Decision::Denied { retry_after } => println!("retry in {retry_after:?}"),
+///     Decision::NeverFits { burst } => println!("a request may cost at most {burst}"),
+/// }
+/// # Ok::<(), rate_limiter::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The request may go ahead, and its cost has been taken.
     Allowed {
-        /// How long to wait before going ahead. Zero except for a leaky bucket as a queue.
+        /// How long to wait before going ahead. It is zero unless the algorithm is `leaky-bucket-queue`.
         delay: Duration,
         /// How many further requests of cost 1 would be allowed now.
         remaining: u64,
         /// The time until the quota is full again if there are no further requests.
         reset_after: Duration,
     },
-    /// The request is denied for now; nothing was taken.
+    /// The request is denied for now. No tokens were taken.
     Denied {
-        /// The time after which the same request succeeds, if there are no other requests meanwhile.
+        /// How long until the same request would be allowed, unless other requests take the tokens first.
         retry_after: Duration,
     },
     /// The cost exceeds the burst, so the request can never be allowed. Nothing was taken.
@@ -36,13 +48,13 @@ impl Decision {
         }
     }
 
-    /// Whether the request may go ahead.
+    /// Returns whether the request may go ahead.
     #[must_use]
     pub const fn is_allowed(&self) -> bool {
         matches!(self, Self::Allowed { .. })
     }
 
-    /// How long to wait before going ahead. Zero except for a leaky bucket as a queue.
+    /// How long to wait before going ahead. It is zero unless the algorithm is `leaky-bucket-queue`.
     #[must_use]
     pub const fn delay(&self) -> Duration {
         match self {
@@ -51,7 +63,8 @@ impl Decision {
         }
     }
 
-    /// How long to wait before trying again. `None` if the request is allowed, or waiting does not help.
+    /// Returns how long to wait before retrying, or `None` if the request was allowed or can never be
+    /// allowed.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {

@@ -16,10 +16,11 @@ use crate::{
     sync::{AtomicU64, Mutex, Ordering},
 };
 
-/// A limiter without keys: one limit for everything, in the memory of this process.
+/// An in-memory limiter without keys: all requests share one quota.
 ///
-/// Token bucket, GCRA and leaky bucket are kept in one word and updated by compare-and-swap. Rates that do
-/// not reduce to few tokens per tick, and all other algorithms, use a lock.
+/// Token bucket, GCRA and leaky bucket are lock-free, because their state fits in one atomic word. The other
+/// algorithms use a lock, and so do rates whose fraction, in lowest terms, has too many tokens per clock
+/// tick.
 ///
 /// ```
 /// use rate_limiter::{Direct, Limit};
@@ -45,7 +46,7 @@ enum StateCell {
 }
 
 impl Direct {
-    /// Enforces `limit` on a [`PreciseClock`].
+    /// Creates a limiter that enforces `limit`, using a [`PreciseClock`].
     #[must_use]
     pub fn new(limit: Limit) -> Self {
         Self::with_clock(limit, PreciseClock::new())
@@ -53,7 +54,7 @@ impl Direct {
 }
 
 impl<C: Clock> Direct<C> {
-    /// Enforces `limit` on `clock`.
+    /// Creates a limiter that enforces `limit`, using `clock`.
     pub fn with_clock(limit: Limit, clock: C) -> Self {
         let cell = match limit.word_bucket() {
             Some(bucket) => StateCell::Word(bucket, AtomicU64::new(0)),
@@ -68,8 +69,10 @@ impl<C: Clock> Direct<C> {
         }
     }
 
-    /// Whether a request of cost 1 may go ahead. Under a leaky bucket as a queue it may have to wait first:
-    /// use [`try_acquire`](Self::try_acquire), which returns the delay.
+    /// Takes one token, and returns whether the request is allowed.
+    ///
+    /// With `leaky-bucket-queue`, an allowed request may still have to wait. Use
+    /// [`try_acquire`](Self::try_acquire) to get the delay.
     #[inline]
     pub fn try_allow(&self) -> bool {
         match &self.cell {
@@ -88,7 +91,7 @@ impl<C: Clock> Direct<C> {
         }
     }
 
-    /// Takes `cost` tokens, or nothing.
+    /// Takes `cost` tokens if they are all available, and otherwise takes none.
     ///
     /// # Errors
     ///
@@ -105,7 +108,7 @@ impl<C: Clock> Direct<C> {
         })
     }
 
-    /// The limit.
+    /// Returns the limit that this limiter enforces.
     pub const fn limit(&self) -> &Limit {
         &self.limit
     }

@@ -1,11 +1,11 @@
-//! Decisions while the store does not respond.
+//! Keeps rate limiting working while the store is down.
 //!
-//! A store that is down, frozen or unresponsive must not stop the service that uses it. When a request
-//! exceeds its deadline, the decision is made locally. Later requests are decided locally at once, except for
-//! one in a while, which probes the store.
+//! A store that is down or frozen should not take your service down with it. When a request exceeds its
+//! deadline, it is decided locally. Later requests are decided locally without waiting, except for an
+//! occasional one that probes the store.
 //!
-//! The *share* of a limit is the fraction of it that this process enforces by itself meanwhile. A *part* of a
-//! limit is one of its quotas.
+//! During an outage, each process enforces a fraction of the limit by itself, called its *local share*. A
+//! *part* of a limit is one of its quotas.
 
 use std::{
     fmt,
@@ -38,13 +38,14 @@ const UNHEALTHY_FOR: u64 = 5_000_000;
 /// How requests are decided while the store does not respond.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum OnStoreError {
-    /// They are allowed. Suits limits that control costs rather than protect a service.
+    /// Allow every request. This suits limits that control costs rather than protect a service.
     Allow,
-    /// They are denied.
+    /// Deny every request.
     Deny,
-    /// This process enforces a part of the quota itself, for example one divided by the number of processes.
+    /// Enforce a fraction of the quota in this process, for example one divided by the number of processes.
     Local {
-        /// Above 0 and at most 1. The result is rounded down to whole tokens, with at least one.
+        /// The fraction, above 0 and at most 1. The local quota is rounded down to whole tokens, but is at
+        /// least one.
         fraction: f64,
     },
 }
@@ -60,24 +61,26 @@ impl OnStoreError {
     }
 }
 
-/// A store that responds even while the store behind it does not.
+/// A store that wraps another one, and decides requests locally while that store is down.
 ///
-/// With [`OnStoreError::Local`], what this process has granted during an outage still counts here when the store
-/// is back, even if the store has lost its state. Each part of a limit holds back exactly the tokens that were
-/// granted, until they no longer count against the local share. Other keys have their whole quota.
+/// With [`OnStoreError::Local`], tokens that this process grants during an outage still count in this process
+/// after the store recovers, even if the store has lost its state. Each part of the limit withholds exactly
+/// those tokens, until they no longer count against the local share. Other keys keep their whole quota.
 ///
-/// If the store does not [report each part](Store::ask_by_part), only the part with the smallest burst counts.
+/// If the store does not [report each part](Store::ask_by_part), only the part with the smallest burst
+/// withholds them.
 ///
-/// **Tolerance.** While the store responds and no outage counts any more, the decisions are those of the store.
-/// An outage can add at most the local share to what a key gets in each process, because neither the store
-/// nor other processes learn what was granted. During it, refunds fail, and a reset refills only the local
-/// share and returns an error.
+/// **Accuracy.** While the store responds and no tokens are withheld, you get exactly the store's decisions.
+/// An outage can give a key up to one extra local share per process, because neither the store nor other
+/// processes learn what was granted. During an outage, refunds fail, and a reset refills only the local share
+/// and returns an error.
 ///
-/// Only timeouts and a store that is unavailable or overloaded are an outage. Other errors are returned, for
-/// example [`Config`](crate::ErrorKind::Config) for a missing permission.
+/// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
+/// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
 ///
 /// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s.
-/// [`health`](Store::health) fails until the store decides again, or until 5 s after the last of them.
+/// [`health`](Store::health) fails until the store answers a request again, or until 5 s after the last local
+/// decision.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter, Store, fallback::{Fallback, OnStoreError}};
@@ -137,7 +140,7 @@ impl Held {
     }
 }
 
-/// Settings of a [`Fallback`].
+/// A builder for a [`Fallback`].
 #[derive(Clone, Debug)]
 pub struct FallbackBuilder<C = PreciseClock> {
     on_error: OnStoreError,
@@ -154,15 +157,15 @@ pub struct FallbackStats {
     pub failures: u64,
     /// Requests that were decided locally.
     pub decided_here: u64,
-    /// Whether the store is down, as far as is known.
+    /// Whether the store is currently considered down.
     pub is_down: bool,
-    /// How long a decision waits for the store at present.
+    /// How long a request currently waits for the store.
     pub deadline: Duration,
 }
 
 impl Fallback<()> {
-    /// A builder with the defaults: a [deadline](FallbackBuilder::deadline) that follows the latency of the
-    /// store, and a capacity of 1,048,576 keys while it is down.
+    /// Returns a builder. By default, the [deadline](FallbackBuilder::deadline) adapts to the store's
+    /// latency, and up to 1,048,576 keys are tracked during an outage.
     #[must_use]
     pub fn builder(on_error: OnStoreError) -> FallbackBuilder {
         FallbackBuilder {
@@ -175,11 +178,12 @@ impl Fallback<()> {
 }
 
 impl<C: Clock + Clone> FallbackBuilder<C> {
-    /// Sets how long to wait for a response of the store. A store that always takes longer is never used.
+    /// Sets how long to wait for the store before deciding locally. If the store always takes longer, its
+    /// decisions are never used.
     ///
-    /// The default is four times the mean latency of the store, but at least 40 ms and at most 500 ms. During an
-    /// outage, one decision in 5 s then waits for 500 ms, which finds a store that is merely far away. So do
-    /// the first four probes of a store that has never responded.
+    /// The default is four times the store's mean latency, but at least 40 ms and at most 500 ms. With the
+    /// default, one request every 5 s waits for up to 500 ms during an outage, in case the store is only far
+    /// away. The first four probes of a store that has never responded also wait that long.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self {
@@ -247,7 +251,7 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
 }
 
 impl<S: Store, C: Clock> Fallback<S, C> {
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     pub fn stats(&self) -> FallbackStats {
         FallbackStats {
             failures: self.failures.load(Ordering::Relaxed),
@@ -257,7 +261,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         }
     }
 
-    /// The store that is tried first.
+    /// Returns the wrapped store.
     pub const fn store(&self) -> &S {
         &self.store
     }

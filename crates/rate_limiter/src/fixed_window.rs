@@ -1,12 +1,13 @@
-//! The fixed window: each window of the clock has the full quota.
+//! The fixed window: the quota resets at the start of each period.
 //!
-//! A counter starts again whenever `now / period` changes. `examples/textbook_fixed_window.rs` has the plain
-//! form.
+//! The counter resets whenever `now / period` changes. See `examples/textbook_fixed_window.rs` for the
+//! textbook form.
 //!
-//! This is the simplest rule and the loosest one: the windows of all keys begin at the same time.
+//! This is the simplest algorithm, and the least strict. The windows of all keys start at the same time.
 //!
-//! **Bound.** At most `tokens` in each window, so up to `2 * tokens` in a trailing window of one period: at
-//! the end of one window and the beginning of the next. Greedy demand gets all `tokens` of every window.
+//! **Bound.** A key gets at most `tokens` in each window. By sending at the end of one window and the start
+//! of the next, it can get `2 * tokens` within one period. A client that sends constantly gets all `tokens`
+//! in every window.
 //!
 //! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 
@@ -35,11 +36,11 @@ pub struct WindowState {
 }
 
 impl FixedWindow {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period: a window has no other.
+    /// [`QuotaError::BurstInWindow`] if the burst differs from the number of tokens per period.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, period) = quota.window()?;
         Ok(Self {
@@ -68,10 +69,12 @@ impl FixedWindow {
         debug_assert!(now <= MAX_TIME, "callers check the range");
         let end = self.period.end(now);
         if now < state.end {
-            // The stored window has not ended, so its tokens still count. It is one of these:
-            // - The window of `now`.
-            // - The next one: a concurrent thread read the clock later, but came first. Its end stays.
-            // - One further ahead: the clock was set back. Its end becomes that of the window of `now`.
+            // The stored window is not over, so its tokens still count. There are three cases:
+            // - It is the window that contains `now`.
+            // - It is the next window, because another thread read the clock later but wrote first. Keep its
+            //   end.
+            // - It is further ahead, because the clock was set back. Move its end to the end of the current
+            //   window.
             let is_next_window = state.end > end && state.end - end <= self.period.micros();
             let end = if is_next_window { state.end } else { end };
             return WindowState { end, ..state };

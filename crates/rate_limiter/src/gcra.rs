@@ -1,10 +1,10 @@
 //! The generic cell rate algorithm: a request conforms if it does not come too long before its theoretical
 //! arrival time.
 //!
-//! ITU-T I.371 (03/2004), annex A, virtual scheduling: the emission interval is `period / tokens`, the
-//! tolerance `burst - 1` emission intervals. It admits exactly the same requests as a [token
-//! bucket](crate::token_bucket), with the same bound. The theoretical arrival time is the time at which that
-//! bucket is full again. The algorithm is offered under this name for readers who know it by it.
+//! This is the virtual scheduling form of ITU-T I.371 (03/2004), annex A. The emission interval is
+//! `period / tokens`, and the tolerance is `burst - 1` emission intervals. It admits exactly the same
+//! requests as a [token bucket](crate::token_bucket), and the theoretical arrival time is when that bucket is
+//! full again. It has its own name here so that you can find it if you know it as GCRA.
 
 use crate::{
     Quota, QuotaError,
@@ -16,11 +16,12 @@ use crate::{
 pub struct Gcra(TokenBucket);
 
 impl Gcra {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if rate and burst cannot be counted within 1 ppm below 2^53.
+    /// [`QuotaError::Uncountable`] if the rate and burst cannot be represented to within 1 ppm by integers
+    /// below 2^53.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         TokenBucket::new(quota).map(Self)
     }

@@ -1,4 +1,4 @@
-//! Limiters from a text, in one call.
+//! Constructors that create a limiter from a string such as `100/s`.
 
 use std::sync::Arc;
 
@@ -7,16 +7,38 @@ use clock::{Clock, PreciseClock};
 
 use crate::{DynStore, Limit, Memory, ParseQuotaError, RateLimiter, telemetry};
 
-/// A limiter in the memory of this process, as [`RateLimiter::keyed`] returns it.
+/// A limiter that keeps its state in this process. Create one with [`RateLimiter::keyed`].
+///
+/// ```
+/// use rate_limiter::{KeyedLimiter, RateLimiter};
+///
+/// let limiter: KeyedLimiter<u64> = RateLimiter::keyed("1/h")?;
+/// assert!(limiter.try_allow(&42)?);
+/// assert!(!limiter.try_allow(&42)?);
+/// assert!(limiter.try_allow(&43)?); // each key has its own quota
+/// # Ok::<(), rate_limiter::Error>(())
+/// ```
 pub type KeyedLimiter<K = String, C = PreciseClock> = RateLimiter<Memory<K, Limit, C>>;
 
-/// A limiter on a backend that is chosen at run time, as [`RateLimiter::open`] returns it.
+/// A limiter whose backend you choose at run time. Create one with [`RateLimiter::open`].
+///
+/// ```
+/// use rate_limiter::{Backend, RateLimiter, SharedLimiter};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> rate_limiter::Result<()> {
+/// let backend = Backend::open("memory:").await?;
+/// let limiter: SharedLimiter = RateLimiter::open(&backend, "logins", "5/min").await?;
+/// assert!(limiter.allow("ann").await?);
+/// # Ok(())
+/// # }
+/// ```
 pub type SharedLimiter = RateLimiter<Arc<dyn DynStore>>;
 
 impl<K> KeyedLimiter<K> {
-    /// Enforces `limit` on each key, in the memory of this process. It is
-    /// [written](Limit#impl-FromStr-for-Limit) like `100/s`, `5/min burst 20`, `10/s and 1000/month` or
-    /// `1000/day fixed-window`.
+    /// Creates a limiter that enforces `limit` on each key within this process.
+    /// [Write the limit](Limit#impl-FromStr-for-Limit) like `100/s`, `5/min burst 20`, `10/s and 1000/month`
+    /// or `1000/day fixed-window`.
     ///
     /// ```
     /// let limiter = rate_limiter::RateLimiter::keyed("1/h")?;
@@ -28,27 +50,28 @@ impl<K> KeyedLimiter<K> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit.
+    /// [`Config`](crate::ErrorKind::Config) if `limit` is not a valid limit.
     pub fn keyed(limit: &str) -> Result<Self> {
         Ok(Self::in_memory(parse(limit)?))
     }
 }
 
 impl<K, C: Clock> KeyedLimiter<K, C> {
-    /// Enforces `limit` as [`keyed`](RateLimiter::keyed) does, on another clock, such as a
+    /// Like [`keyed`](RateLimiter::keyed), but uses `clock`, for example a
     /// [`ManualClock`](crate::ManualClock) in a test.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit.
+    /// [`Config`](crate::ErrorKind::Config) if `limit` is not a valid limit.
     pub fn keyed_with_clock(limit: &str, clock: C) -> Result<Self> {
         Ok(Self::new(Memory::builder().clock(clock).build()?, parse(limit)?))
     }
 }
 
 impl SharedLimiter {
-    /// Enforces `limit` on each key, together with all processes that open `name` on the same server. The
-    /// limit is [named](Limit::named), so keys keep their state when a release changes it.
+    /// Opens a limiter that enforces `limit` on each key. All processes that open `name` on the same server
+    /// share the quota. The limit is [named](Limit::named), so keys keep their state when you deploy a
+    /// different limit.
     ///
     /// ```
     /// use rate_limiter::{Backend, RateLimiter};
@@ -65,12 +88,12 @@ impl SharedLimiter {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the text is not a valid limit, and the errors of
+    /// [`Config`](crate::ErrorKind::Config) if `limit` is not a valid limit, or any error of
     /// [`open`](crate::open()).
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have created the table.
+    /// If you drop the future, it may have created the table.
     pub async fn open(backend: &Backend, name: &str, limit: &str) -> Result<Self> {
         let limit = parse(limit)?.named(name);
         let limiter = Self::new(crate::open(backend, name).await?, limit);

@@ -1,7 +1,7 @@
 //! The leaky bucket: requests leave at a constant rate.
 //!
-//! Its level is what a token bucket lacks, so the code here forwards to that.
-//! `examples/textbook_leaky_bucket.rs` has the plain form.
+//! The bucket's level equals the tokens that are missing from a token bucket, so this module delegates to the
+//! token bucket. See `examples/textbook_leaky_bucket.rs` for the textbook form.
 //!
 //! J. Turner, "New directions in communications", 1986. Two variants are in use:
 //!
@@ -10,8 +10,8 @@
 //! - As a **queue**, requests wait in the bucket and leave it one after the other, which smooths a burst to
 //!   the rate. The decision says *when* an admitted request may go ahead. The bucket holds `burst` tokens.
 //!
-//! **Bound.** The meter has the bound of the token bucket, `burst + rate * t` in any window of length t. From
-//! the queue, at most `rate * t` and one more request leave, if callers observe their delays.
+//! **Bound.** Like the token bucket, the meter admits at most `burst + rate * t` in any window of length t.
+//! The queue releases at most `rate * t` plus one request, as long as callers wait out their delays.
 
 use crate::{
     BucketState, Decision, Quota, QuotaError, Rule,
@@ -27,22 +27,24 @@ pub struct LeakyBucketMeter(TokenBucket);
 pub struct LeakyBucketQueue(TokenBucket);
 
 impl LeakyBucketMeter {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if rate and burst cannot be counted within 1 ppm below 2^53.
+    /// [`QuotaError::Uncountable`] if the rate and burst cannot be represented to within 1 ppm by integers
+    /// below 2^53.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         TokenBucket::new(quota).map(Self)
     }
 }
 
 impl LeakyBucketQueue {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if rate and burst cannot be counted within 1 ppm below 2^53.
+    /// [`QuotaError::Uncountable`] if the rate and burst cannot be represented to within 1 ppm by integers
+    /// below 2^53.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         TokenBucket::new(quota).map(Self)
     }
@@ -55,7 +57,8 @@ impl LeakyBucketQueue {
 
 forward_rule_to_token_bucket!(LeakyBucketMeter);
 
-/// A token bucket whose grants have a delay. The tokens that the bucket lacks are the contents of the queue.
+/// A token bucket that delays the requests it allows. The tokens missing from the bucket are the queue's
+/// contents.
 impl Rule for LeakyBucketQueue {
     type State = BucketState;
 

@@ -1,10 +1,11 @@
-//! Leases: permits are taken from a remote store in batches, and granted locally in nanoseconds.
+//! Takes tokens from a remote store in batches, so that most requests are decided without I/O.
 //!
-//! A *permit* is one token of a quota. A batch of permits is taken from the key's quota before any of it is
-//! granted, so all processes together never admit more than the quota. Permits that a process holds and does
-//! not use are unavailable to the others. After the lease has ended, they are given back with the next batch
-//! request for the key, or when the store is closed; a full store may evict the lease first. This affects at
-//! most one batch for each process and key. The size of a batch adapts to the demand.
+//! A *permit* is one token of a quota. A process takes a whole batch from the key's quota before it grants
+//! any of it, so all processes together never exceed the quota. The size of a batch adapts to demand.
+//!
+//! Other processes cannot use the permits that one process holds, which is at most one batch per key. Once a
+//! lease has expired, its unused permits are returned with the next batch request for that key, or when you
+//! close the store. A full store may evict the lease before that.
 //!
 //! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by
 //! demand, but approximately and by gossip. Here the store always decides.
@@ -32,15 +33,15 @@ const LIMIT_ID_LEN: usize = size_of::<u64>();
 
 /// A source of permits. Every [`Store`] is one.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
-    /// Takes as many permits from the quota of `key` as are available, at most `max`.
+    /// Takes as many permits from the quota of `key` as are available, up to `max`.
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Fails if the store cannot be reached, or returns an error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have taken permits. They are replaced as the quota refills.
+    /// If you drop the future, it may have taken permits. They are replaced as the quota refills.
     fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> impl Future<Output = Result<Response>> + Send;
 
     /// Leases as [`lease`](PermitSource::lease) does. `parts` is that of [`Store::ask_by_part`].
@@ -56,15 +57,15 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
         self.lease(key, limit, max)
     }
 
-    /// Gives back `permits` that were taken at `taken_at`, which is [`Response::at`].
+    /// Returns `permits` to the source. Pass the [`Response::at`] of their lease as `taken_at`.
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Fails if the store cannot be reached, or returns an error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has given back all or nothing.
+    /// If you drop the future, it has refunded either everything or nothing.
     fn give_back(
         &self,
         key: &[u8],
@@ -95,17 +96,18 @@ impl<S: Store> PermitSource for S {
     }
 }
 
-/// A store that leases permits from another store and grants them itself.
+/// A store that takes permits from another store in batches, and grants them locally.
 ///
-/// Needs a Tokio runtime: requests to the source run in background tasks, so that a dropped request loses no
-/// permits.
+/// It needs a Tokio runtime. Calls to the source run in background tasks, so that no permits are lost when
+/// you drop a request.
 ///
 /// A request that costs more than a batch goes to the source directly. [`Decision::Allowed`] reports what
 /// remains of the lease, not of the quota, and `acquire_up_to` gets at most that.
 ///
-/// **Tolerance.** A process is at most one [lease](LeaseBuilder::lease_duration) late. For that long, it may
-/// repeat a denial, grant permits of its batch, and send the header fields of its last batch, although a new
-/// period has begun, the limit was edited, or another process has reset the key or given tokens back.
+/// **Staleness.** A process can be out of date for up to one [lease](LeaseBuilder::lease_duration). During
+/// that time, it may keep denying a key, granting permits from its batch, and sending that batch's
+/// `RateLimit` headers. This holds even if a new period has started, you have changed the limit, or another
+/// process has reset the key or refunded tokens.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter, Store, lease::Leased};
@@ -141,7 +143,7 @@ struct Options {
     lease_duration: Duration,
 }
 
-/// Settings of a [`Leased`] store.
+/// A builder for a [`Leased`] store.
 #[derive(Clone, Debug)]
 pub struct LeaseBuilder<C = PreciseClock> {
     max_batch: u32,
@@ -154,7 +156,7 @@ pub struct LeaseBuilder<C = PreciseClock> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseStats {
-    /// Requests to the source for a batch.
+    /// The number of batches that were requested from the source.
     pub trips: u64,
     /// Permits that the source granted.
     pub leased: u64,
@@ -163,15 +165,15 @@ pub struct LeaseStats {
     pub direct: u64,
     /// Permits that were given back to the source.
     pub given_back: u64,
-    /// Permits that could not be given back when their lease ended. They are replaced as the quota refills.
+    /// Permits that could not be returned when their lease expired. The quota recovers them as it refills.
     pub lost: u64,
     /// Requests to the source that failed.
     pub failed: u64,
 }
 
 impl Leased<()> {
-    /// A builder with the defaults: batches of at most a hundredth of what the quota grants in a second,
-    /// leases of one second, and a capacity of 65,536 keys.
+    /// Returns a builder. By default, a batch is at most 1 % of what the quota grants per second, a lease
+    /// lasts one second, and up to 65,536 keys can hold leases.
     #[must_use]
     pub fn builder() -> LeaseBuilder {
         let lease_duration = Duration::from_secs(1);
@@ -185,8 +187,8 @@ impl Leased<()> {
 }
 
 impl<C: Clock> LeaseBuilder<C> {
-    /// Sets the maximum size of a batch. A batch is also at most a hundredth of what the quota grants in a
-    /// second, and at least one permit.
+    /// Sets the maximum number of permits in a batch. Whatever you set, a batch is at most 1 % of what the
+    /// quota grants per second, and at least one permit.
     #[must_use]
     pub fn max_batch(self, permits: u32) -> Self {
         Self {
@@ -195,8 +197,8 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets how long a lease lasts. The rest of a batch is no longer granted then, and is given back with the
-    /// next request for the key.
+    /// Sets how long a lease lasts. Once it expires, the rest of its batch is no longer granted, and is
+    /// returned with the next request for the key.
     #[must_use]
     pub fn lease_duration(self, time: Duration) -> Self {
         Self {
@@ -205,8 +207,9 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets the maximum number of keys with leases. Requests for further keys go to the source. A lease
-    /// that has ended makes way for a new key, and its unused permits count as [lost](LeaseStats::lost).
+    /// Sets the maximum number of keys that hold leases. Requests for other keys go directly to the source.
+    /// An expired lease can be evicted for a new key, in which case its unused permits count as
+    /// [lost](LeaseStats::lost).
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {
@@ -230,8 +233,8 @@ impl<C: Clock> LeaseBuilder<C> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the size of batches, the time of leases or the number of keys
-    /// is zero.
+    /// [`Config`](crate::ErrorKind::Config) if the batch size, the lease duration or the number of keys is
+    /// zero.
     pub fn build<S: PermitSource>(self, source: S) -> Result<Leased<S, C>> {
         if self.max_batch == 0 || self.lease_duration.is_zero() || self.max_keys == 0 {
             let message =
@@ -257,8 +260,8 @@ impl<C: Clock> LeaseBuilder<C> {
 }
 
 impl<S: PermitSource, C: Clock> Leased<S, C> {
-    /// Decides from the lease alone, in nanoseconds. Returns `None` if the source has to be called, which
-    /// [`ask`](Store::ask) does.
+    /// Decides from the leased permits, without I/O. Returns `None` if the decision needs the source, in
+    /// which case you should call [`ask`](Store::ask).
     ///
     /// # Errors
     ///
@@ -272,12 +275,12 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         }
     }
 
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     pub fn stats(&self) -> LeaseStats {
         self.shared.leases.stats()
     }
 
-    /// The source of the permits.
+    /// Returns the store that the permits are leased from.
     pub fn source(&self) -> &S {
         &self.shared.source
     }

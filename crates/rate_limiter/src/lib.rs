@@ -29,9 +29,9 @@
 //!
 //! ## How a request travels
 //!
-//! [`RateLimiter`] passes the key and its [`Limit`] to a store. [`Memory`] finds the slot of the key, applies
-//! the rule of the algorithm, which is a pure function such as that of [`token_bucket`], and exchanges the
-//! state by compare-and-swap.
+//! [`RateLimiter`] passes the key and its [`Limit`] to a store. [`Memory`] looks up the key's state, applies
+//! the algorithm, and writes the new state with a compare-and-swap. Each algorithm is a pure function, called
+//! a rule. See [`token_bucket`] for an example.
 //!
 //! The asynchronous calls go through the trait [`Store`]. Redis runs the same rule as a Lua script.
 //! `CqlStore` and `PostgresStore` run it between a read and a conditional write. On Redis and PostgreSQL,

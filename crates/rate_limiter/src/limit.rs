@@ -1,9 +1,9 @@
-//! A limit: one or more parts, each a quota with its algorithm, and the name that separates its state from
-//! that of other limits. As a [`Rule`], it dispatches to the algorithm of each part.
+//! [`Limit`]: one or more parts, each a quota with its algorithm, and a name that keeps its state apart from
+//! other limits. As a [`Rule`], it dispatches to the algorithm of each part.
 //!
-//! Methods that take a `word` work on a *packed* state: one that fits in 64 bits. `WINDOW_TAG` and
-//! `COUNTER_TAG` in its highest bits say what kind of state it is; a word without a tag is a bucket.
-//! `change_untagged` removes the tag for the algorithm, and puts it on the new word. Times are microseconds.
+//! Methods that take a `word` work on a state that is packed into 64 bits. `WINDOW_TAG` and `COUNTER_TAG` in
+//! the highest bits identify the kind of state, and a word without a tag is a bucket. `change_untagged`
+//! strips the tag before it calls the algorithm, and restores it afterwards. Times are in microseconds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,8 +34,8 @@ pub use state::LimitState;
 pub(crate) use state::{AnyState, PartId, Slot};
 use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
 
-/// A quota and the algorithm that enforces it, or several of these on one key, each of which must allow a
-/// request.
+/// A quota and the algorithm that enforces it. A limit can also combine several quotas, in which case all of
+/// them must allow a request.
 ///
 /// A limit is itself a [`Rule`], chosen at run time.
 ///
@@ -51,9 +51,8 @@ use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Each limit has its own state for a key, even if several limits share a store: a
-/// [`RateLimiter`](crate::RateLimiter) derives a name from the quota, unless the limit [has
-/// one](Limit::named).
+/// Different limits that share a store count separately, because a [`RateLimiter`](crate::RateLimiter)
+/// derives a name from each quota. You can also [choose the name](Limit::named) yourself.
 #[derive(Clone, Debug, Eq)]
 pub struct Limit {
     parts: Parts,
@@ -120,7 +119,7 @@ enum Parts {
     Slotted(Box<Limit>),
 }
 
-/// One quota and its algorithm.
+/// One of the quotas of a limit, with its algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     quota: Quota,
@@ -165,20 +164,21 @@ impl AnyRule {
 }
 
 impl Limit {
-    /// Enforces `quota` by `algorithm`.
+    /// Creates a limit that enforces `quota` with `algorithm`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if the algorithm cannot count this quota within 1 ppm, and
-    /// [`QuotaError::BurstInWindow`] if it counts in windows and the burst differs from the tokens of one.
+    /// [`QuotaError::Uncountable`] if the algorithm cannot represent this quota to within 1 ppm, or
+    /// [`QuotaError::BurstInWindow`] if it is a window algorithm and the burst differs from the tokens per
+    /// period.
     pub fn new(algorithm: Algorithm, quota: Quota) -> Result<Self, QuotaError> {
         Ok(Self::of_rule(quota, AnyRule::new(algorithm, &quota)?))
     }
 
-    /// Allows `tokens` in each calendar month, which begins at midnight in UTC by the clock of the store.
+    /// Creates a limit of `tokens` per calendar month. Months start at midnight UTC, by the store's clock.
     ///
-    /// It is a [fixed window](Algorithm::FixedWindow), whose [quota](Part::quota) has the period of the
-    /// longest month.
+    /// The algorithm is a [fixed window](Algorithm::FixedWindow), and its [quota](Part::quota) reports the
+    /// longest month as its period.
     ///
     /// # Errors
     ///
@@ -199,20 +199,20 @@ impl Limit {
         }))
     }
 
-    /// Enforces `quota` by a token bucket.
+    /// Creates a limit that enforces `quota` with a token bucket.
     ///
     /// # Errors
     ///
-    /// The errors of [`Limit::new`].
+    /// Same as [`Limit::new`].
     pub fn token_bucket(quota: Quota) -> Result<Self, QuotaError> {
         Self::new(Algorithm::TokenBucket, quota)
     }
 
-    /// Enforces all of `limits` on each key in one decision: a request takes from all of them or from none.
+    /// Combines `limits` into one limit. A request takes tokens from all of them atomically, or from none.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Empty`] if there are none.
+    /// [`QuotaError::Empty`] if `limits` is empty.
     pub fn all_of(limits: impl IntoIterator<Item = Self>) -> Result<Self, QuotaError> {
         let mut parts = Vec::new();
         for limit in limits {
@@ -235,19 +235,19 @@ impl Limit {
         }
     }
 
-    /// Names the state of this limit. Limits of the same name share the state of a key, in all processes;
-    /// limits of different names do not. Metrics have the name as their label `name`.
+    /// Names this limit, so that keys keep their usage when you change it. Limits with the same name share
+    /// each key's state, across all processes that use the store, and limits with different names do not. The
+    /// name also appears in metrics, as the label `name`.
     ///
-    /// On a server, releases with different limits of one name can run side by side, and no key
-    /// gets more than both allow together. Each part has its own state, which it keeps when its tokens
-    /// change, and when other parts are added, removed or moved. A part with a new algorithm starts with a
-    /// full quota; one with a new period keeps what still counts.
+    /// On a server, two versions of your service can use different limits under one name, and no key gets
+    /// more than the two limits allow together. Each quota keeps its state when you change its number of
+    /// tokens, or add, remove or reorder other quotas. If you change its algorithm, it starts full. If you
+    /// change its period, it keeps the usage that still counts.
     ///
-    /// In memory, the state is kept when the quota changes, and reset when an algorithm or the
-    /// number of parts does. Limits of one name that are in use at the same time must have the same
-    /// algorithms and periods there.
+    /// In memory, a key keeps its state when a quota changes, but is reset when an algorithm or the number of
+    /// quotas changes. Limits that use one name at the same time must have the same algorithms and periods.
     ///
-    /// Without a name, or with an empty one, a [`Store`](crate::Store) keeps the state under the key alone.
+    /// If the name is missing or empty, a [`Store`](crate::Store) identifies the state by the key alone.
     ///
     /// ```
     /// use rate_limiter::Limit;
@@ -329,8 +329,8 @@ impl Limit {
         }
     }
 
-    /// The maximum number of tokens that a key with a full quota is granted within `elapsed`: the bound that
-    /// the module of each algorithm states.
+    /// Returns the most tokens that a key can be granted within `elapsed`, starting from a full quota. Each
+    /// algorithm's module documents this bound.
     #[must_use]
     pub fn max_within(&self, elapsed: Duration) -> u128 {
         self.parts()
@@ -366,7 +366,7 @@ impl Limit {
         }
     }
 
-    /// The quotas with their algorithms.
+    /// Returns the quotas that make up this limit, each with its algorithm.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &Part> {
         self.part_slice().iter()
     }
@@ -409,13 +409,13 @@ impl Limit {
 }
 
 impl Part {
-    /// The quota.
+    /// Returns the quota.
     #[must_use]
     pub const fn quota(&self) -> &Quota {
         &self.quota
     }
 
-    /// The algorithm.
+    /// Returns the algorithm that enforces the quota.
     #[must_use]
     pub const fn algorithm(&self) -> Algorithm {
         match self.rule {

@@ -1,4 +1,4 @@
-//! The limiter that users call: a limit, and the store that keeps the state of its keys.
+//! [`RateLimiter`], which combines a limit with the store that holds each key's state.
 
 // Not `async fn`, because of stores that are chosen at run time: the signature has to state that the future
 // is `Send`. The compiler cannot infer this where the future is spawned, as it no longer knows the lifetimes
@@ -30,9 +30,9 @@ mod under;
 
 pub use under::Under;
 
-/// Decides for each key whether a request may go ahead.
+/// A rate limiter that gives each key, such as a user or an IP address, its own quota.
 ///
-/// In memory, the methods without `await` take some tens of nanoseconds:
+/// With an in-memory store, you can use the synchronous methods, which take tens of nanoseconds:
 ///
 /// ```
 /// use rate_limiter::{Decision, Limit, Memory, Quota, RateLimiter};
@@ -49,8 +49,8 @@ pub use under::Under;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A limiter can be cloned if its store can, as that of a [`SharedLimiter`]. Clones
-/// share the store, their health, the queues of `wait`, and the count of shadow mode.
+/// You can clone a limiter if its store is `Clone`, for example a [`SharedLimiter`]. Clones share the store,
+/// the health status, the `wait` queues and the shadow mode counter.
 #[derive(Clone, Debug)]
 pub struct RateLimiter<S = Memory> {
     store: S,
@@ -73,8 +73,10 @@ struct Shadow {
 }
 
 impl<S> RateLimiter<S> {
-    /// Enforces `limit` on each key of `store`. Several limiters may share a store: each limit has its own
-    /// state, unless two have the same [name](Limit::named), or are equal and unnamed.
+    /// Creates a limiter that enforces `limit` on each key, and keeps its state in `store`.
+    ///
+    /// Several limiters can share a store. They count separately, unless their limits have the same
+    /// [name](Limit::named), or are equal and unnamed.
     pub fn new(store: S, limit: Limit) -> Self {
         Self {
             store,
@@ -98,14 +100,14 @@ impl<S> RateLimiter<S> {
         }
     }
 
-    /// How many requests a limiter in shadow mode would have denied.
+    /// Returns how many requests shadow mode has allowed that would otherwise have been denied.
     pub fn shadow_denied(&self) -> u64 {
         self.shadow
             .as_ref()
             .map_or(0, |shadow| shadow.denied.load(Ordering::Relaxed))
     }
 
-    /// Replaces the limit. Keys keep their state, as those of a [named](Limit::named) limit do.
+    /// Replaces the limit. Keys keep their state, under the same rules as for a [named](Limit::named) limit.
     ///
     /// If several threads share the limiter, keep it behind a lock or swap an `Arc`.
     pub fn set_limit(&mut self, limit: Limit) {
@@ -114,8 +116,8 @@ impl<S> RateLimiter<S> {
         self.decisions = Decisions::default();
     }
 
-    /// Returns this limiter's calls under `plan` instead of its own limit. The store, the metrics and shadow
-    /// mode stay the same. See [`Plan`] for an example.
+    /// Returns a handle that enforces `plan` instead of this limiter's own limit. It uses the same store,
+    /// metrics and shadow mode. See [`Plan`] for an example.
     pub fn under<'a>(&'a self, plan: &'a Plan) -> Under<'a, S> {
         Under {
             limiter: self,
@@ -161,30 +163,31 @@ impl<S> RateLimiter<S> {
         self.apply_shadow(Decision::Denied { retry_after }).is_allowed()
     }
 
-    /// The limit that applies to each key.
+    /// Returns the limit that applies to each key.
     pub const fn limit(&self) -> &Limit {
         &self.limit
     }
 
-    /// The store of the state.
+    /// Returns the store that holds each key's state.
     pub const fn store(&self) -> &S {
         &self.store
     }
 }
 
 impl<S: Store> RateLimiter<S> {
-    /// Whether a request of cost 1 may go ahead now. A request that a leaky bucket as a queue would delay is
-    /// denied and leaves the queue. To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which
-    /// returns the delay.
+    /// Takes one token from `key`, and returns whether the request may go ahead now.
+    ///
+    /// If `leaky-bucket-queue` would delay the request, this method denies it and removes it from the queue.
+    /// To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which returns the delay.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its token.
+    /// If you drop the future, it may or may not have taken its token.
     pub fn allow(&self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<bool>> + Send {
         async move {
             let key = key.as_ref();
@@ -198,16 +201,16 @@ impl<S: Store> RateLimiter<S> {
         }
     }
 
-    /// Takes `cost` tokens from `key`, or nothing.
+    /// Takes `cost` tokens from `key` if they are all available, and otherwise takes none.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its cost, never part of it.
+    /// If you drop the future, it has taken either the whole cost or nothing.
     pub fn acquire(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -219,16 +222,16 @@ impl<S: Store> RateLimiter<S> {
         }
     }
 
-    /// Takes as many tokens from `key` as are available, at most `max`. [`Response::taken`] is their number.
+    /// Takes as many tokens from `key` as are available, up to `max`. [`Response::taken`] tells you how many.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken tokens.
+    /// If you drop the future, it may or may not have taken tokens.
     pub fn acquire_up_to(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -237,13 +240,13 @@ impl<S: Store> RateLimiter<S> {
         async move { self.decide(key.as_ref(), Request::TakeUpTo(max)).await }
     }
 
-    /// The decision that [`acquire`](RateLimiter::acquire) would make, without taking anything. It is not
-    /// counted in the metrics. Cancel safe.
+    /// Returns the decision that [`acquire`](RateLimiter::acquire) would make, without taking any tokens. The
+    /// call is not counted in the metrics, and is cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     pub fn peek(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -259,21 +262,21 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed, and the errors of the connection.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed, or a connection error.
     pub fn remaining(&self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<Balance>> + Send {
         self.under_own_limit().remaining(key)
     }
 
-    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
+    /// Refunds `cost` tokens to `key`. Pass the time at which they were taken, from [`Response::at`].
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has given back all or nothing.
+    /// If you drop the future, it has refunded either everything or nothing.
     pub fn refund(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -283,15 +286,16 @@ impl<S: Store> RateLimiter<S> {
         async move { self.store.refund(key.as_ref(), &self.limit, cost, taken_at).await }
     }
 
-    /// Gives `key` its full quota, as after a successful login. Other limits on the key keep their state.
+    /// Restores the full quota of `key`, for example after a successful login. Other limits on the same key
+    /// are not affected.
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::reset_key`].
+    /// Same as [`Store::reset_key`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have reset the key.
+    /// If you drop the future, it may or may not have reset the key.
     pub fn reset(&self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<()>> + Send {
         async move { self.store.reset_key(key.as_ref(), &self.limit).await }
     }
@@ -361,7 +365,7 @@ impl<S: Store> RateLimiter<S> {
         }
     }
 
-    /// Properties that differ between backends.
+    /// Describes what the backend supports and guarantees.
     pub fn capability(&self) -> Capability {
         self.store.capability()
     }
@@ -370,8 +374,9 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// If it cannot serve requests now. If it has refused the latest decision, for example because the user
-    /// lacks a permission, that error is returned for 30 s or until a decision succeeds.
+    /// Fails if the backend cannot serve requests now. If the backend rejected the most recent request, for
+    /// example because of a missing permission, this returns that error for 30 s or until a decision
+    /// succeeds.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.store.health().await?;
@@ -383,23 +388,23 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// The errors of [`Store::close`].
+    /// Same as [`Store::close`].
     pub fn close(&self) -> impl Future<Output = Result<()>> + Send {
         async move { self.store.close().await }
     }
 }
 
 impl<S: BatchStore> RateLimiter<S> {
-    /// Takes `cost` tokens from each of `keys`, or nothing from it. Returns one decision per key, in their
-    /// order. As many requests as possible share a round trip.
+    /// Takes `cost` tokens from each of `keys`, in as few round trips as possible. Each key is allowed or
+    /// denied independently, and the decisions are returned in the order of `keys`.
     ///
     /// # Errors
     ///
-    /// For each key, the errors of [`Store::ask`].
+    /// Each key has its own result, which can be any error of [`Store::ask`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have taken the cost from any of the keys.
+    /// If you drop the future, it may have taken the cost from any of the keys.
     pub fn acquire_many<K: AsRef<[u8]> + Sync>(
         &self,
         keys: &[K],
@@ -410,7 +415,8 @@ impl<S: BatchStore> RateLimiter<S> {
 }
 
 impl<K> RateLimiter<Memory<K, Limit, PreciseClock>> {
-    /// Enforces `limit` in the memory of this process, with the defaults of [`Memory::builder`].
+    /// Creates a limiter that enforces `limit` within this process, using the defaults of
+    /// [`Memory::builder`].
     #[must_use]
     pub fn in_memory(limit: Limit) -> Self {
         Self::new(Memory::default(), limit)
@@ -418,13 +424,15 @@ impl<K> RateLimiter<Memory<K, Limit, PreciseClock>> {
 }
 
 impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
-    /// Whether a request of cost 1 may go ahead, without `await`. Under a leaky bucket as a queue it may have
-    /// to wait first, and has entered the queue: [`try_acquire`](Self::try_acquire) returns the delay, and
-    /// [`allow`](Self::allow) denies instead.
+    /// Takes one token from `key`, and returns whether the request is allowed. This call is synchronous.
+    ///
+    /// With `leaky-bucket-queue`, `true` only means that the request has joined the queue, so it may still
+    /// have to wait. Use [`try_acquire`](Self::try_acquire) to get the delay, or [`allow`](Self::allow) to
+    /// deny such requests.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed.
     #[inline]
     pub fn try_allow<Q>(&self, key: &Q) -> Result<bool>
     where
@@ -445,12 +453,13 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         Ok(self.apply_shadow(decision).is_allowed())
     }
 
-    /// Takes `cost` tokens from `key`, or nothing, without `await`.
+    /// Takes `cost` tokens from `key` if they are all available, and otherwise takes none. This call is
+    /// synchronous.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, or [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed.
     #[inline]
     pub fn try_acquire<Q>(&self, key: &Q, cost: u32) -> Result<Decision>
     where
@@ -465,7 +474,7 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed.
     pub fn try_remaining<Q>(&self, key: &Q) -> Result<Balance>
     where
         K: Borrow<Q>,
@@ -474,11 +483,11 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         self.under_own_limit().try_remaining(key)
     }
 
-    /// Gives `key` its full quota, as after a successful login, without `await`.
+    /// Restores the full quota of `key`, for example after a successful login. This call is synchronous.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed.
     pub fn try_reset<Q>(&self, key: &Q) -> Result<()>
     where
         K: Borrow<Q>,

@@ -40,26 +40,26 @@ type Result<T, E = Error> = std::result::Result<T, E>;
 pub(crate) const BACKEND: &str = "memory";
 const DEFAULT_MAX_KEYS: usize = 1 << 20;
 
-/// Keeps limits in the memory of this process, for at most [`max_keys`](MemoryBuilder::max_keys) keys.
+/// An in-memory store for up to [`max_keys`](MemoryBuilder::max_keys) keys.
 ///
-/// If the state of a key fits in one word, a decision on a known key is a single compare-and-swap without a
-/// lock. This applies to
+/// If a key's state fits in 64 bits, a decision on a known key is a single lock-free compare-and-swap. This
+/// applies to:
 ///
 /// - token bucket, GCRA and leaky bucket at all rates that reduce to at most 2,048 tokens in a microsecond or
 ///   a multiple of it;
 /// - the fixed window, if its period is a multiple of a millisecond, for the first 262,143 tokens;
 /// - the sliding window counter, if its period is a multiple of a second, for the first 2,047 tokens.
 ///
-/// New keys, other states and several limits at once take the lock of one of many shards.
+/// New keys, larger states and limits with several quotas lock one of many shards.
 ///
-/// A key whose quota is full again is evicted when its slot is needed. [`OnFull`] determines what happens to
-/// a new key while all slots of its shard hold keys in use. So a flood of keys never resets a quota, and the
-/// number of keys never exceeds the bound. Memory grows with the number of keys: it takes up to 96 bytes for
-/// each of `max_keys`, plus the entries of sliding window logs.
+/// A key whose quota has refilled is evicted when its slot is needed. If every key in a shard is still
+/// active, [`OnFull`] determines what happens to a new key. A flood of new keys therefore never resets a
+/// quota or exceeds `max_keys`. Memory use grows with the number of keys, up to 96 bytes times `max_keys`,
+/// plus the entries of sliding window logs.
 ///
-/// A key is not stored, but identified by a 64-bit hash with a random seed. Of n keys in use, two share one
-/// quota with a probability of n^2 / 2^65: for a million keys, one in 37 million. They are then denied too
-/// often, never too rarely.
+/// The store keeps a randomly seeded 64-bit hash of each key, not the key itself. With n active keys, the
+/// probability that any two share a quota is n^2 / 2^65, or one in 37 million for a million keys. Such a
+/// collision can cause extra denials, but never lets extra requests through.
 ///
 /// `K` is the type of the keys, and `R` the rule, by default a [`Limit`] that is chosen at run time.
 /// [`Store`] is implemented for `Memory<Vec<u8>, Limit>`.
@@ -112,7 +112,7 @@ struct ShardCell<S> {
     next_expiry: AtomicU64,
 }
 
-/// Settings of a [`Memory`] store.
+/// A builder for a [`Memory`] store.
 #[derive(Clone, Debug)]
 pub struct MemoryBuilder<C = PreciseClock> {
     max_keys: usize,
@@ -120,13 +120,13 @@ pub struct MemoryBuilder<C = PreciseClock> {
     clock: C,
 }
 
-/// What happens to a new key while all slots hold keys in use.
+/// What happens to a new key when the store is full of active keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnFull {
-    /// It is denied until a slot is free.
+    /// The new key is denied until a slot is free.
     #[default]
     Deny,
-    /// It shares one quota with all other new keys.
+    /// The new key shares one quota with all other keys that did not fit.
     SharedBucket,
 }
 
@@ -134,16 +134,16 @@ pub enum OnFull {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Requests of new keys that found all slots taken by keys in use.
+    /// The number of requests for new keys that found the store full of active keys.
     pub crowded_out: u64,
-    /// Keys that were evicted after their quota was full again.
+    /// The number of keys that were evicted after their quota had refilled.
     pub evicted: u64,
     /// Current number of keys.
     pub keys: usize,
 }
 
 impl Memory {
-    /// A builder with a capacity of 1,048,576 keys on a [`PreciseClock`].
+    /// Returns a builder. The defaults are a capacity of 1,048,576 keys and a [`PreciseClock`].
     #[must_use]
     pub fn builder() -> MemoryBuilder {
         MemoryBuilder {
@@ -167,8 +167,8 @@ impl<C: Clock> MemoryBuilder<C> {
 
     /// Sets the maximum number of keys.
     ///
-    /// Keys are spread over the shards at random. Allow for a fifth more keys than are in use at once;
-    /// otherwise one shard may deny new keys before the others are full.
+    /// Set this 20 % above your peak number of active keys. Keys are spread over the shards at random, so one
+    /// shard may fill up and deny new keys before the others do.
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {
@@ -177,7 +177,7 @@ impl<C: Clock> MemoryBuilder<C> {
         }
     }
 
-    /// Sets what happens to new keys while all slots hold keys in use.
+    /// Sets what happens to a new key when the store is full of active keys.
     #[must_use]
     pub fn on_full(self, on_full: OnFull) -> Self {
         Self { on_full, ..self }
@@ -233,7 +233,8 @@ impl<K, R: Rule> Default for Memory<K, R> {
 }
 
 impl<K, R: Rule, C: Clock> Memory<K, R, C> {
-    /// Whether a request of cost 1 may go ahead on `key` under `rule`. This is the fastest call.
+    /// Takes one token from `key` under `rule`, and returns whether the request is allowed. This is the
+    /// fastest call.
     ///
     /// # Errors
     ///
@@ -257,7 +258,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Ok(self.decide_locked(location, &take)?.is_allowed())
     }
 
-    /// Takes `cost` tokens from `key` under `rule`, or nothing. Waits at most for the lock of a shard.
+    /// Takes `cost` tokens from `key` under `rule` if they are all available, and otherwise takes none. It
+    /// only ever waits for a shard's lock.
     ///
     /// # Errors
     ///
@@ -275,12 +277,12 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         self.decide(key, rule, &Take { rule, clock, cost })
     }
 
-    /// Decides on `request` for `key` under `rule`, in one atomic step.
+    /// Atomically applies `request` to `key` under `rule`.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, or [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed.
     pub fn try_decide<Q>(&self, key: &Q, rule: &R, request: Request) -> Result<Response>
     where
         K: Borrow<Q>,
@@ -323,12 +325,12 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         })
     }
 
-    /// Gives back `cost` tokens of `key` that were taken at `taken_at`; see [`Store::refund`].
+    /// Refunds `cost` tokens that were taken from `key` at `taken_at`. See [`Store::refund`].
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, or [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed.
     pub fn try_refund<Q>(&self, key: &Q, rule: &R, cost: u32, taken_at: u64) -> Result<()>
     where
         K: Borrow<Q>,
@@ -353,11 +355,11 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Ok(())
     }
 
-    /// Gives `key` its full quota under `rule`.
+    /// Restores the full quota of `key` under `rule`.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed.
     pub fn try_reset<Q>(&self, key: &Q, rule: &R) -> Result<()>
     where
         K: Borrow<Q>,
@@ -371,7 +373,7 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Ok(())
     }
 
-    /// The counters so far. Takes the lock of each shard in turn.
+    /// Returns a snapshot of the counters. This locks each shard in turn.
     pub fn stats(&self) -> Stats {
         let mut total = Stats::default();
         for shard in &self.shards {

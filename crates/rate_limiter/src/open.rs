@@ -12,17 +12,17 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{DynStore, Limit, Memory};
 
-/// Opens the store `name` where `backend` says: in memory, on Redis, ScyllaDB, Cassandra or PostgreSQL.
-/// Stores of different names do not share quotas, with one exception in CQL, below.
+/// Opens the store `name` on `backend`: in memory, or on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores
+/// with different names do not share quotas, except for one case on CQL that is described below.
 ///
-/// A directory holds no limits. If `backend` names nothing else, they are in the memory of this process: each
-/// process then grants the whole quota, and a restart resets it.
+/// Limits cannot be stored in a directory. If `backend` has only a directory, they are kept in memory, so
+/// each process grants the whole quota, and a restart resets it.
 ///
-/// On Redis, `name` is the prefix of the keys; `RedisStore::new` uses `rl:`. In CQL it is the name of the
-/// table, in which `_` and two hexadecimal digits replace every character that a table cannot have:
-/// `shop-api` becomes `shop_2dapi`. A store that is itself named `shop_2dapi` has the same table, so do not
-/// use both names in one keyspace. A name that a server refuses is replaced by its
-/// [substitute](Name::or_substitute).
+/// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
+/// character that is not allowed there replaced by `_` and two hexadecimal digits. For example, `shop-api`
+/// becomes `shop_2dapi`. A store that is itself named `shop_2dapi` would use the same table, so do not use
+/// both names in one keyspace. If the server does not accept a name, its [substitute](Name::or_substitute) is
+/// used instead.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter};
@@ -40,13 +40,14 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold limits, or its feature of this crate
-/// is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of
-/// the storage.
+/// - [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that can hold limits, or if
+///   this crate's feature for that storage is not enabled.
+/// - [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+/// - Any error from the storage itself.
 ///
 /// # Cancel safety
 ///
-/// A dropped call may have created the table.
+/// If you drop the future, it may have created the table.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 

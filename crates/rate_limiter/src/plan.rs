@@ -59,7 +59,7 @@ struct Inner {
 }
 
 impl Plan {
-    /// Creates the plan `name`, which allows each customer `limit` of what is `counted`.
+    /// Creates a plan called `name` that gives each customer the quota `limit`.
     ///
     /// `counted` identifies the usage, for example `"calls"` or `"exports"`. All plans that count the same
     /// thing share it, and different things never mix. It replaces any [name](Limit::named) that `limit` has.
@@ -67,8 +67,8 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if `counted` is empty, or unless `name` has 1 to 64 printable ASCII
-    /// characters.
+    /// [`Config`](crate::ErrorKind::Config) if `counted` is empty, or if `name` is not 1 to 64 printable
+    /// ASCII characters.
     pub fn counting(counted: &str, name: impl Into<String>, limit: Limit) -> Result<Self> {
         if counted.is_empty() {
             let message = r#"a plan needs a name for what it counts, such as "calls""#;

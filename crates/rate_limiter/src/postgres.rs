@@ -155,7 +155,7 @@ impl PostgresStore {
     /// # Errors
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores; the errors of the connection.
+    /// dashes, colons and underscores, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -178,8 +178,8 @@ impl PostgresStore {
         }))
     }
 
-    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the table and its functions in `schema`, so that you can add it to your
+    /// own migrations. The default schema is `patterns`.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "rate_limiter", MIGRATIONS)

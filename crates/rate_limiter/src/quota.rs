@@ -7,9 +7,10 @@ use backends::{
     text::{describe_ambiguity, parse_count, unit_seconds},
 };
 
-/// How many requests are allowed: `tokens` per `period`, and at most `burst` at once.
+/// A rate of `tokens` per `period`, with bursts of up to `burst` tokens.
 ///
-/// The burst is equal to `tokens` by default. Text forms: `100/s`, `5/30s`, `1/day`, `100/s burst 20`.
+/// The burst defaults to `tokens`. You can parse a quota from a string such as `100/s`, `5/30s`, `1/day` or
+/// `100/s burst 20`.
 ///
 /// ```
 /// use rate_limiter::Quota;
@@ -34,7 +35,7 @@ pub struct Quota {
 const MAX_TOKENS_PER_SECOND: u128 = 1_000_000_000;
 
 impl Quota {
-    /// `tokens` per `period`, with a burst of `tokens`.
+    /// Creates a quota of `tokens` per `period`, with a burst of `tokens`.
     ///
     /// # Errors
     ///
@@ -64,7 +65,7 @@ impl Quota {
         })
     }
 
-    /// `tokens` per second.
+    /// Creates a quota of `tokens` per second.
     ///
     /// # Errors
     ///
@@ -73,7 +74,7 @@ impl Quota {
         Self::new(tokens, Duration::from_secs(1))
     }
 
-    /// `tokens` per minute.
+    /// Creates a quota of `tokens` per minute.
     ///
     /// # Errors
     ///
@@ -82,7 +83,7 @@ impl Quota {
         Self::new(tokens, Duration::from_secs(60))
     }
 
-    /// Sets the burst: how many tokens may be taken at once.
+    /// Sets the burst, which is the most tokens that an idle key can take without waiting.
     ///
     /// # Errors
     ///
@@ -92,19 +93,19 @@ impl Quota {
         Ok(Self { burst, ..self })
     }
 
-    /// Tokens per period.
+    /// Returns the number of tokens per period.
     #[must_use]
     pub const fn tokens(&self) -> u64 {
         self.tokens.get()
     }
 
-    /// The period.
+    /// Returns the period.
     #[must_use]
     pub const fn period(&self) -> Duration {
         Duration::from_micros(self.period_micros.get())
     }
 
-    /// The maximum number of tokens that may be taken at once.
+    /// Returns the most tokens that an idle key can take without waiting.
     #[must_use]
     pub const fn burst(&self) -> u64 {
         self.burst.get()
@@ -119,8 +120,8 @@ impl Quota {
         }
     }
 
-    /// The maximum number of tokens that an exact limiter admits within `elapsed`, starting with a full
-    /// quota: the burst, and what flows in meanwhile, rounded down.
+    /// Returns the most tokens that an exact limiter admits within `elapsed`, starting from a full quota.
+    /// This is the burst plus the tokens that refill in that time, rounded down.
     #[must_use]
     pub fn max_within(&self, elapsed: Duration) -> u128 {
         let micros = elapsed.as_nanos().div_ceil(1_000);
@@ -243,7 +244,7 @@ fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
     }
 }
 
-/// Why a quota cannot be built.
+/// The error returned when a quota or limit is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuotaError {
@@ -255,12 +256,12 @@ pub enum QuotaError {
     Period,
     /// More than 1,000,000,000 tokens a second.
     TooFast,
-    /// A limit of several quotas contains none.
+    /// A combined limit was built from an empty list of quotas.
     Empty,
-    /// The burst differs from the tokens of a period, which is the only burst that a window supports.
+    /// A window algorithm was given a burst that differs from the number of tokens per period.
     BurstInWindow,
-    /// Rate and burst together cannot be counted within 1 ppm in integers below 2^53, or a whole burst takes
-    /// more than 146,000 years to flow in.
+    /// The rate and burst cannot be represented to within 1 ppm by integers below 2^53, or a whole burst
+    /// takes more than 146,000 years to refill.
     Uncountable,
 }
 
@@ -288,15 +289,16 @@ impl From<QuotaError> for Error {
     }
 }
 
-/// Why a text cannot be parsed as a quota.
+/// The error returned when a string cannot be parsed as a quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParseQuotaError {
-    /// Not of the form `100/s` or `100/s burst 20`.
+    /// The string does not have the form `100/s` or `100/s burst 20`.
     Malformed(Box<str>),
-    /// A number like `1.000`, which can mean a thousand or one. The message names both.
+    /// The string has a number like `1.000`, which can mean a thousand or one. The message shows both
+    /// readings.
     Ambiguous(Box<str>),
-    /// The text is well formed, but the quota is invalid.
+    /// The syntax is correct, but the quota is invalid.
     Quota(QuotaError),
 }
 

@@ -1,23 +1,23 @@
 //! Limits on Redis and Valkey, single servers and clusters. Feature `redis`.
 //!
-//! A decision runs one script on one key, in one round trip, by the clock of the server. The scripts are in
-//! `src/redis/lua`, one for each algorithm, and decide exactly as the rules in Rust do.
+//! Each decision runs one script on one key, takes one round trip, and uses the server's clock. The scripts
+//! are in `src/redis/lua`, one per algorithm, and make exactly the same decisions as the Rust code.
 //!
 //! | | |
 //! |---|---|
 //! | stored | one value for each key and limit, with a format version; it expires when the quota is full again |
 //! | several limits on one server | have separate states; see [`Limit::named`] |
-//! | state of version 0.1.0 or older | is taken over by the first request; keys with other values are neither copied nor changed |
+//! | state written by version 0.1.0 or older | is migrated by the first request. Keys that hold other values are neither copied nor changed |
 //! | a denied request | writes nothing, so nothing is replicated or logged |
 //! | cluster | one key per decision, so one slot, even if the key contains braces |
-//! | many decisions in one call | on a single server, 64 of them share a call of a script, which takes less than half of its CPU time. Once a minute, 32 temporary keys tell a single server from a proxy over several, such as twemproxy |
-//! | concurrent calls | share calls of a script in the same way, once 8 of them are in progress. No call waits for a timer, or for the reply to another one. On a cluster, behind a proxy over several servers, with [`Builder::wait`], and if the HTTP layer reports several parts of a limit, each has a call of its own |
+//! | many decisions in one call | on a single server, up to 64 share one script call, which more than halves the server's CPU time. Once a minute, the store writes 32 temporary keys to detect a proxy over several servers, such as twemproxy |
+//! | concurrent calls | share script calls in the same way once 8 are in flight. No call waits for a timer or for another call's reply. Calls are not shared on a cluster, behind a proxy over several servers, with [`Builder::wait`], or if the HTTP layer reports several parts of a limit |
 //! | a script that the server does not know | is sent again with the request, transparently for callers |
 //! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
 //!
-//! Replication is asynchronous, so a failover may lose the latest grants. The key then has more tokens than
-//! it should, by at most the lost grants. If a limit must not be exceeded even then, use `wait`, and deny
-//! requests that too few replicas have acknowledged.
+//! Replication is asynchronous, so a failover may lose the latest grants, and the key can then spend those
+//! tokens again. If a limit must hold even across a failover, use `wait`, and deny requests that too few
+//! replicas have acknowledged.
 
 use std::{sync::Arc, time::Duration};
 
@@ -67,7 +67,7 @@ pub struct RedisStore {
     coalescer: Arc<Coalescer<SharedDecision>>,
 }
 
-/// Settings of a [`RedisStore`].
+/// A builder for a [`RedisStore`].
 pub struct Builder {
     prefix: Box<[u8]>,
     replication: Option<Replication>,
@@ -81,10 +81,10 @@ struct Replication {
     on_under_replicated: OnUnderReplicated,
 }
 
-/// How a grant is treated if too few replicas have acknowledged it.
+/// What happens to an allowed request if too few replicas acknowledge it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnUnderReplicated {
-    /// It is valid.
+    /// The request is allowed anyway.
     Allow,
     /// The request is denied. Its tokens stay taken.
     Deny,
@@ -99,7 +99,7 @@ pub struct Acknowledged {
     /// The response.
     #[doc(alias = "response")]
     pub answer: Response,
-    /// The number of replicas that have received them.
+    /// The number of replicas that have received the decision.
     pub replicas: u32,
 }
 
@@ -113,11 +113,11 @@ impl Builder {
         }
     }
 
-    /// Makes each decision wait until `replicas` have received it, for up to `timeout`. If fewer have,
-    /// `on_under_replicated` applies. These decisions use separate connections.
+    /// Makes each decision wait for up to `timeout` until `replicas` replicas have received it. If fewer
+    /// have, `on_under_replicated` determines the result. These decisions use separate connections.
     ///
-    /// In a call for many keys, 64 of them share a wait on a single server. On a cluster, they wait one after
-    /// the other.
+    /// In a call with many keys, up to 64 keys share one wait on a single server. On a cluster, the keys wait
+    /// one after another.
     #[must_use]
     pub fn wait(self, replicas: u32, timeout: Duration, on_under_replicated: OnUnderReplicated) -> Self {
         Self {
@@ -157,13 +157,13 @@ impl Builder {
 }
 
 impl RedisStore {
-    /// A store on `redis`, with keys that begin with `rl:`.
+    /// Creates a store on `redis` with the key prefix `rl:`.
     #[must_use]
     pub fn new(redis: Redis) -> Self {
         Self::builder().build(redis)
     }
 
-    /// A builder.
+    /// Returns a builder, with which you can set the key prefix or wait for replicas.
     #[must_use]
     pub fn builder() -> Builder {
         Builder {
@@ -173,20 +173,20 @@ impl RedisStore {
         }
     }
 
-    /// Decides on `request` as [`Store::ask`] does, and then waits until `replicas` have received the taken
-    /// tokens, for up to `timeout`. Fewer are not an error: [`Acknowledged::replicas`] is their number.
+    /// Like [`Store::ask`], but then waits for up to `timeout` until `replicas` replicas have received the
+    /// decision. It is not an error if fewer have, so check [`Acknowledged::replicas`].
     ///
     /// It uses a separate connection, so that other requests do not wait.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in time.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, [`Overloaded`](crate::ErrorKind::Overloaded) if no connection became free in
+    /// time, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its cost.
+    /// If you drop the future, it may or may not have taken its cost.
     pub async fn decide_acknowledged(
         &self,
         key: &[u8],

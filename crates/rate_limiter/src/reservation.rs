@@ -13,8 +13,8 @@ mod on_store;
 #[cfg(feature = "tokio")]
 pub use on_store::AsyncReservation;
 
-/// Tokens that were taken, and are given back on drop unless the reservation is
-/// [committed](Reservation::commit).
+/// A guard for tokens that you have taken. Dropping it refunds them, unless you [commit](Reservation::commit)
+/// it first.
 ///
 /// Use it for work that may not happen, or whose cost is known only afterwards:
 ///
@@ -38,7 +38,7 @@ pub struct Reservation<'a, K: Hash, C: Clock> {
     cost: u32,
 }
 
-/// Why tokens were not reserved.
+/// The error returned when tokens cannot be reserved.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -52,24 +52,24 @@ pub enum Refusal {
         /// The largest cost that can ever be allowed.
         u64,
     ),
-    /// The store could not decide.
+    /// The store returned an error.
     Failed(Error),
 }
 
 impl<K: Hash, C: Clock> Reservation<'_, K, C> {
-    /// Keeps the tokens taken.
+    /// Keeps all the reserved tokens, so that none are refunded.
     pub fn commit(mut self) {
         // `self` is dropped here, and then has nothing to give back.
         self.cost = 0;
     }
 
-    /// Keeps `used` of the tokens taken, and gives the rest back.
+    /// Keeps `used` of the reserved tokens, and refunds the rest.
     pub fn commit_part(mut self, used: u32) {
         // `self` is dropped here, and gives back what is left.
         self.cost = self.cost.saturating_sub(used);
     }
 
-    /// Number of tokens that were taken.
+    /// Returns the number of tokens that were taken.
     #[must_use]
     pub const fn cost(&self) -> u32 {
         self.cost
@@ -86,11 +86,12 @@ impl<K: Hash, C: Clock> Drop for Reservation<'_, K, C> {
 }
 
 impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
-    /// Takes `cost` tokens from `key`, to be committed or given back.
+    /// Takes `cost` tokens from `key`, and returns a reservation that refunds them unless you commit it.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: the request is denied, never fits, or the store fails as in [`Memory::try_acquire`].
+    /// A [`Refusal`] if the request is denied, if it never fits, or if [`Memory::try_acquire`] would return
+    /// an error.
     pub fn try_reserve<Q>(&self, key: &Q, cost: u32) -> Result<Reservation<'_, K, C>, Refusal>
     where
         K: Borrow<Q>,
@@ -99,10 +100,10 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         self.under_own_limit().try_reserve(key, cost)
     }
 
-    /// Reserves tokens on several keys, all or none: if one is refused, the others are given back.
+    /// Reserves tokens on several keys. If any key is denied, the tokens already reserved are refunded.
     ///
-    /// This is not one atomic decision ([`Capability::keys_per_decision`](crate::Capability)): until the
-    /// refusal, other requests may be denied because of tokens that are then given back.
+    /// This is not atomic (see [`Capability::keys_per_decision`](crate::Capability)), so other requests may
+    /// be denied because of tokens that are about to be refunded.
     ///
     /// # Errors
     ///
@@ -120,7 +121,7 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
 }
 
 impl<'a, K: Hash, C: Clock> Under<'a, Memory<K, Limit, C>> {
-    /// Takes `cost` tokens from `key`, to be committed or given back.
+    /// Takes `cost` tokens from `key`, and returns a reservation that refunds them unless you commit it.
     ///
     /// # Errors
     ///

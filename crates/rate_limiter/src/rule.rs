@@ -14,7 +14,7 @@ pub(crate) fn capped_micros(micros: u128) -> u64 {
     micros.min(u128::from(u64::MAX >> 1)) as u64
 }
 
-/// A rule that makes decisions: a pure function of the state of a key, the time and the cost.
+/// A rate-limiting algorithm, as a pure function of a key's state, the time and the cost.
 ///
 /// Times are whole microseconds on the clock of the store, up to 2^55. Costs are tokens, and at least 1.
 /// Rules neither read a clock nor wait.
@@ -29,7 +29,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
         0
     }
 
-    /// Takes `cost` tokens, or nothing.
+    /// Takes `cost` tokens if they are all available, and otherwise takes none.
     fn take(&self, state: &mut Self::State, now: u64, cost: u32) -> Decision;
 
     /// [`take`](Rule::take) on a [packed](State::pack) state. Returns the new state and the decision. `None`
@@ -53,8 +53,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// How many tokens are available.
     fn available(&self, state: &Self::State, now: u64) -> u64;
 
-    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed back by
-    /// themselves meanwhile.
+    /// Refunds `cost` tokens that were taken at `taken_at`, except for those that have already refilled.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
     /// Corrects a state that was written before the clock was set back to `now`. Otherwise the key would stay
@@ -62,9 +61,9 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     #[doc(alias = "repair")]
     fn mend(&self, state: &mut Self::State, now: u64);
 
-    /// Whether a [packed](State::pack) state is further ahead than any that could result at `now`. This has
-    /// one of three causes: a concurrent thread read the clock later but came first, the clock was set back,
-    /// or the quota has changed.
+    /// Returns whether a [packed](State::pack) state lies further in the future than is possible at `now`.
+    /// There are three possible causes: another thread read the clock later but wrote first, the clock was
+    /// set back, or the quota has changed.
     ///
     /// A rule cannot distinguish these, so its packed methods return `None`. A store that changes packed
     /// states without a lock then reads the clock again, and calls [`take`](Rule::take).

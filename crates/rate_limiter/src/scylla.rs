@@ -4,11 +4,11 @@
 //! more rounds of Paxos, so hundreds to a few thousand decisions per second are possible. With
 //! [leases](crate::lease), most decisions are made in memory.
 //!
-//! Decisions of one store on one key take turns, because competing rounds of Paxos abort each other until
+//! A store runs its decisions on one key one at a time, because competing Paxos rounds abort each other until
 //! they time out. A decision that has waited for 10 s returns [`Overloaded`](crate::ErrorKind::Overloaded).
 //!
-//! The time is that of the coordinator, in milliseconds, and never goes back for a key. If the clocks of the
-//! nodes differ by d, at most the tokens that flow in within d are granted too early, once.
+//! Time comes from the coordinator's clock, in milliseconds, and never moves backwards for a key. If the
+//! nodes' clocks differ by d, a key can get up to d's worth of tokens too early, once.
 
 use std::{
     fmt,
@@ -87,7 +87,7 @@ struct Statements {
     update: PreparedStatement,
 }
 
-/// Settings of a [`CqlStore`].
+/// A builder for a [`CqlStore`].
 #[derive(Debug)]
 pub struct CqlBuilder {
     cql: Cql,
@@ -107,21 +107,20 @@ struct RowState {
 }
 
 impl CqlStore {
-    /// Uses `table` of the keyspace of `cql`, and creates it if it is missing.
+    /// Opens a store on `table` in the keyspace of `cql`, and creates the table if it is missing.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name of the table is not valid, otherwise the errors of
-    /// the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the table name is not valid, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have created the table.
+    /// If you drop the future, it may have created the table.
     pub async fn create(cql: Cql, table: &str) -> Result<Self> {
         Self::builder(cql).create(table).await
     }
 
-    /// A builder with the default: a majority of the replicas in all datacentres decides.
+    /// Returns a builder. By default, a decision needs a majority of the replicas across all datacentres.
     #[must_use]
     pub fn builder(cql: Cql) -> CqlBuilder {
         CqlBuilder { cql, is_local: false }
@@ -139,10 +138,10 @@ impl CqlStore {
 }
 
 impl CqlBuilder {
-    /// Decides within the datacentre of the contacted node, by `LOCAL_SERIAL` and `LOCAL_QUORUM`, which saves
-    /// the round trips to others. Those receive the state later: a key that is requested in several
-    /// datacentres at once may get the whole quota in each. `datacenter=` in the URL restricts a process to
-    /// one datacentre.
+    /// Makes decisions within the contacted node's datacentre, using `LOCAL_SERIAL` and `LOCAL_QUORUM`. This
+    /// saves the round trips to other datacentres, but they receive the state later, so a key that is used in
+    /// several at the same time may get the whole quota in each. To pin a process to one datacentre, add
+    /// `datacenter=` to the URL.
     #[must_use]
     pub fn local(self) -> Self {
         Self {
@@ -151,25 +150,25 @@ impl CqlBuilder {
         }
     }
 
-    /// Uses `table` of the connection's keyspace, and creates it if it is missing.
+    /// Opens a store on `table` in the connection's keyspace, and creates the table if it is missing.
     ///
     /// # Errors
     ///
-    /// The errors of [`CqlStore::create`].
+    /// Same as [`CqlStore::create`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have created the table.
+    /// If you drop the future, it may have created the table.
     pub async fn create(self, table: &str) -> Result<CqlStore> {
         let store = self.create_later(table);
         store.statements("create").await?;
         Ok(store)
     }
 
-    /// Uses `table`, which is looked up or created by the first request. This is for services that have
-    /// to start while their database is down, with a connection that [is also made
-    /// later](Cql::connect_later). Until then, requests fail with the errors of [`create`](Self::create), and
-    /// [`Fallback`](crate::fallback) can decide them.
+    /// Returns a store immediately, and leaves it to the first request to find or create `table`. Use this
+    /// with a [lazy connection](Cql::connect_later) if your service must start while the database is down.
+    /// Until the database is up, requests fail with the same errors as [`create`](Self::create), and
+    /// [`Fallback`](crate::fallback) can decide them instead.
     #[must_use]
     pub fn create_later(self, table: &str) -> CqlStore {
         let Self { cql, is_local } = self;

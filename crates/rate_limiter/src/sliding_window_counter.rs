@@ -1,5 +1,5 @@
-//! The sliding window counter: the count of the current window, plus the part of the previous one that a
-//! trailing window would still cover if its requests were spread evenly.
+//! The sliding window counter: estimates the requests in the last period from two fixed windows. It counts
+//! the current window in full, and weights the previous one by how much of it the last period still covers.
 //!
 //! A request is allowed if `previous * covered + current + cost <= tokens`, where `covered` falls from 1 to 0
 //! during a window. `examples/textbook_sliding_window.rs` has the plain form.
@@ -7,8 +7,8 @@
 //! Two numbers approximate the [log](crate::sliding_window_log). The weighting is Cloudflare's ("How we built
 //! rate limiting capable of scaling to millions of domains", 2017), here without rounding.
 //!
-//! **Bound.** Up to `2 * tokens` in a trailing window of one period, if all requests of the previous window
-//! came at its very end; at most `tokens` in each window of the clock. Greedy demand from an empty start gets
+//! **Bound.** A key gets at most `tokens` in each fixed window. It can get up to `2 * tokens` within one
+//! period if all of the previous window's requests came at its very end. A new key that sends constantly gets
 //! all `tokens` in its first window.
 //!
 //! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
@@ -52,14 +52,14 @@ pub struct CounterState {
 const MAX_EXACT: u64 = 1 << 53;
 
 impl SlidingWindowCounter {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// If `tokens * period` does not fit below 2^53, the tick is made coarser, which changes the period by at
     /// most 1 ppm.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period, and
+    /// [`QuotaError::BurstInWindow`] if the burst differs from the number of tokens per period, and
     /// [`QuotaError::Uncountable`] if no tick counts the quota within 1 ppm.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, period_micros) = quota.window()?;
@@ -156,9 +156,9 @@ impl SlidingWindowCounter {
     /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
     /// one does.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
-        // `max_counted` is how many tokens of the earlier window may still count, beside those of this window
-        // and the cost. If the latter two alone exceed the quota, the request has to wait into the next
-        // window, in which this one is the earlier window.
+        // `max_counted` is how many of the earlier window's tokens may still count, in addition to this
+        // window's tokens and the cost. If those two alone exceed the quota, the request must wait until the
+        // next window, where this one becomes the earlier window.
         let fits_at = match self.tokens.checked_sub(u64::from(current.taken) + cost) {
             Some(max_counted) => current.end - self.max_overlap_micros(current.before, max_counted),
             None => {

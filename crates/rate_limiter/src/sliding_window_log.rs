@@ -1,13 +1,13 @@
 //! The sliding window log: stores the time and cost of every request in a trailing window.
 //!
-//! A request forgets the entries that are older than a period, and is allowed if the rest leave room for it.
-//! `examples/textbook_sliding_window.rs` has the plain form.
+//! Each request drops the entries that are older than one period, and is allowed if the rest leave room for
+//! it. See `examples/textbook_sliding_window.rs` for the textbook form.
 //!
 //! This is the only rule that is exact for trailing windows, and the only one whose state grows with the
 //! quota: 8 bytes for each microsecond in which tokens were taken, for at most `tokens` of them per key.
 //!
-//! **Bound.** At most `tokens` in every window of one period, wherever it begins. Greedy demand from an empty
-//! start gets all of them.
+//! **Bound.** A key gets at most `tokens` in any window of one period, wherever it starts. A new key that
+//! sends constantly gets all of them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -65,11 +65,11 @@ impl Entry {
 }
 
 impl SlidingWindowLog {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::BurstInWindow`] if the burst differs from the tokens of a period.
+    /// [`QuotaError::BurstInWindow`] if the burst differs from the number of tokens per period.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, period) = quota.window()?;
         Ok(Self { tokens, period })
@@ -127,7 +127,7 @@ impl SlidingWindowLog {
 
     /// A denial that lasts until enough of the `in_window` tokens have left the window for `cost` to fit.
     fn deny(&self, state: &LogState, in_window: u64, now: u64, cost: u64) -> Decision {
-        // Oldest first, find the entry with which enough tokens have left the window.
+        // Starting from the oldest, find the entry whose expiry frees enough tokens.
         let mut excess = (in_window + cost).saturating_sub(self.tokens);
         let mut fits_at = now;
         for entry in state.entries.iter().filter(|entry| self.covers(entry.at(), now)) {

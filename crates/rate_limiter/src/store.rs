@@ -12,29 +12,31 @@ use crate::{Decision, Limit};
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The contract of a backend of the rate limiter: each request is one atomic decision.
+/// A backend that holds the state of each key, and decides each request atomically.
 ///
 /// # Contract
 ///
-/// A key without requests has its full quota. A decision is atomic: concurrent requests on one key get
-/// the results of some serial order. A denied request takes nothing. A key may be evicted once its quota
-/// is full again, never earlier. The quota of a limit may change from call to call: the state of the key
-/// is kept, and no more than the new quota is admitted at once. Implementors run the cases of
-/// `rate_limiter::conformance` (feature `conformance`).
+/// - A key that has made no requests has its full quota.
+/// - Decisions are atomic: concurrent requests on one key behave as if they ran one after another.
+/// - A denied request takes no tokens.
+/// - A key may be evicted once its quota has refilled, but never earlier.
+/// - A limit's quota may change between calls. The key keeps its state, and no burst exceeds the new quota.
+///
+/// If you implement this trait, test it with `rate_limiter::conformance` (feature `conformance`).
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// Properties that differ between backends.
+    /// Describes what the backend supports and guarantees.
     fn capability(&self) -> Capability;
 
-    /// Decides on `request` for `key` under `limit`, in one atomic step.
+    /// Atomically applies `request` to `key` under `limit`.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed)
-    /// after [`close`](Store::close), otherwise the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Store::close), or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its cost, never a part of it.
+    /// If you drop the future, it has taken either the whole cost or nothing.
     #[doc(alias = "decide")]
     fn ask(
         &self,
@@ -43,14 +45,16 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Response>> + Send;
 
-    /// Decides as [`ask`](Store::ask) does, with the same cancel safety. The store may fill `parts` with what
-    /// remains of each part of `limit`, in their order, for the HTTP layer and for `remaining`. A single entry
-    /// stands for all parts together, and a peek reduces no entry. A part that has denied the request may report
-    /// any number below its cost. By default, `parts` stays empty.
+    /// Like [`ask`](Store::ask), but can also report what remains of each part of `limit`. The HTTP layer and
+    /// `remaining` use this. The cancel safety is the same.
+    ///
+    /// A store may fill `parts` with one entry per part, in order, or with a single entry for all parts
+    /// together. A peek does not subtract its cost from the entries. A part that denied the request may
+    /// report any number below the cost. The default implementation leaves `parts` empty.
     ///
     /// # Errors
     ///
-    /// Those of `ask`.
+    /// Same as `ask`.
     fn ask_by_part(
         &self,
         key: &[u8],
@@ -62,18 +66,18 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Store::ask(self, key, limit, request)
     }
 
-    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
+    /// Refunds `cost` tokens to `key`. Pass the time at which they were taken, from [`Response::at`].
     ///
-    /// Tokens that have flowed back meanwhile are not counted twice: a key never has more than its quota.
+    /// Tokens that have already refilled are not counted twice, so a key never has more than its quota.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed)
-    /// after the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has given back all or nothing.
+    /// If you drop the future, it has refunded either everything or nothing.
     fn refund(
         &self,
         key: &[u8],
@@ -82,16 +86,17 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         taken_at: u64,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Gives `key` its full quota under `limit`.
+    /// Restores the full quota of `key` under `limit`.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after the store was closed, and the errors of the connection.
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) by default; all stores of this crate implement it.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed, or a connection error. The default
+    /// implementation returns [`Unsupported`](crate::ErrorKind::Unsupported), but every store in this crate
+    /// overrides it.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have reset the key.
+    /// If you drop the future, it may or may not have reset the key.
     fn reset_key(&self, key: &[u8], limit: &Limit) -> impl Future<Output = Result<()>> + Send {
         let _ = (key, limit);
         ready(Err(cannot_reset(Store::capability(self).backend)))
@@ -113,8 +118,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// [`Store`] with boxed futures, which makes it usable as `dyn`, for a backend that is chosen at run time.
-/// Every `Store` implements it, and an `Arc<dyn DynStore>` is a `Store` again.
+/// A version of [`Store`] that you can use as a trait object, to choose the backend at run time. Every
+/// `Store` implements it, and `Arc<dyn DynStore>` implements `Store`.
 pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     /// Calls [`Store::capability`].
     fn capability(&self) -> Capability;
@@ -248,16 +253,15 @@ impl Store for Arc<dyn DynStore> {
 
 /// A store that decides on many requests in one round trip.
 pub trait BatchStore: Store {
-    /// Decides on each of `requests` for its key under `limit`, in their order. Each one is a separate atomic
-    /// decision.
+    /// Applies each of `requests` to its key under `limit`, in order. Each one is a separate atomic decision.
     ///
     /// # Errors
     ///
-    /// For each request, the errors of [`ask`](Store::ask).
+    /// Each request has its own result, which can be any error of [`ask`](Store::ask).
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have taken the cost of any of the requests.
+    /// If you drop the future, it may have taken the cost of any of the requests.
     #[doc(alias = "decide_many")]
     fn ask_many(
         &self,
@@ -269,7 +273,7 @@ pub trait BatchStore: Store {
 /// A request on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Take this many tokens, or nothing.
+    /// Take this many tokens if they are all available, and otherwise none.
     Take(u32),
     /// Take as many tokens as are available, at most this many.
     TakeUpTo(u32),
@@ -334,7 +338,7 @@ pub struct Remaining {
 pub struct Response {
     /// The decision.
     pub decision: Decision,
-    /// Tokens that were taken.
+    /// The number of tokens that were taken.
     pub taken: u32,
     /// When they were taken, in microseconds on the clock of the store. A [`refund`](Store::refund) needs it.
     pub at: u64,
@@ -354,7 +358,7 @@ impl Response {
 
 // The macro declares the struct with the defaults after `=`, its `new`, and the setters of the example.
 backends::capability! {
-    /// Properties that differ between backends.
+    /// Describes what the backend supports and guarantees.
     ///
     /// ```
     /// use rate_limiter::Capability;
@@ -371,10 +375,11 @@ backends::capability! {
         pub server_clock: bool = false,
         /// Taken tokens stay taken after a restart of the process.
         pub durable: bool = false,
-        /// Releases with different limits of one [name](Limit::named) can run side by side.
+        /// Two versions of a service can use different limits with the same [name](Limit::named) side by
+        /// side.
         pub rolling_updates: bool = false,
-        /// How many keys an atomic decision may include. Requests on more keys are reserved one by one, and
-        /// given back if one is refused.
+        /// The most keys that one atomic decision can cover. Larger requests reserve their keys one by one,
+        /// and are refunded if any key is denied.
         pub keys_per_decision: usize = const 1,
         /// The maximum number of keys; `None` if it is limited only by memory.
         pub max_keys: Option<usize> = None,

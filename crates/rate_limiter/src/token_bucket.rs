@@ -1,5 +1,5 @@
-//! The token bucket: tokens flow into a bucket at the rate, up to the burst. A request takes its cost or
-//! nothing.
+//! The token bucket: a bucket refills at a steady rate until it holds `burst` tokens. A request takes its
+//! whole cost from the bucket, or is denied.
 //!
 //! ```text
 //! tokens = min(burst, tokens + rate * (now - last))
@@ -31,11 +31,12 @@ use crate::{
 pub struct TokenBucket(Bucket);
 
 impl TokenBucket {
-    /// Prepares `quota` for counting.
+    /// Creates the rule that enforces `quota`.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::Uncountable`] if rate and burst cannot be counted within 1 ppm below 2^53.
+    /// [`QuotaError::Uncountable`] if the rate and burst cannot be represented to within 1 ppm by integers
+    /// below 2^53.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         Bucket::new(quota).map(Self)
     }

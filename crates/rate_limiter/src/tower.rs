@@ -42,11 +42,11 @@
 //!
 //! # Keys
 //!
-//! A [`KeyFn`] or a closure returns the key of a request. [`ClientIp`] uses the address of the client, also
-//! behind listed proxies. [`cost`](RateLimitBuilder::cost) and [`tier_by`](RateLimitBuilder::tier_by) also
-//! depend on the request, and so does [`plan_by`](RateLimitBuilder::plan_by), for limits that are known only
-//! at run time. Clones of the layer, and all services that it creates, share the limiters, so the quota
-//! covers all connections of a server.
+//! A [`KeyFn`] or a closure extracts the key from a request. [`ClientIp`] uses the client's address, even
+//! behind trusted proxies. You can also choose the [`cost`](RateLimitBuilder::cost) per request, pick a
+//! limiter with [`tier_by`](RateLimitBuilder::tier_by), or use [`plan_by`](RateLimitBuilder::plan_by) for
+//! limits that are known only at run time. Clones of the layer, and all services that it creates, share the
+//! limiters, so the quota covers all of a server's connections.
 //!
 //! # Responses
 //!
@@ -63,39 +63,40 @@
 //! seconds, and counts them in [`Counts::store_failed`] and in the metric
 //! `patterns.rate_limiter.decided_here`.
 //!
-//! The fields follow [`DRAFT`]: structured fields (RFC 9651), and problem details (RFC 9457) with the type
-//! `quota-exceeded`. Errors of the service pass unchanged.
+//! The headers follow [`DRAFT`]. They are structured fields (RFC 9651), and the body of a denial has problem
+//! details (RFC 9457) with the type `quota-exceeded`. Errors from the inner service pass through unchanged.
 //!
 //! - **`RateLimit-Policy`** has an item for each part of the limit: `q` tokens in `w` seconds. A period that
-//!   is not a whole number of seconds is rounded up, with the tokens that flow in during that time. The burst
-//!   is not sent.
-//! - **`RateLimit`** has a line for each part, the one with the fewest tokens first. `r` is the number of
-//!   remaining tokens. `t` is the number of seconds in which that many tokens flow in, rounded up, or the rest
-//!   of the window if that is longer. A client that spreads `r` requests over `t` seconds is never denied, as
-//!   the draft wants the ratio capped. If a store does not [report its parts](Store::ask_by_part), each `r` is
-//!   that of the strictest one. A denial has one line, for the part that denied it. If that is unknown, as with
-//!   [`SendFields::WhenRefused`] over a store, it has a line for each part, and names the whole limit.
-//! - **413 instead of 429** is sent for a cost that exceeds the burst: clients repeat a request after a 429,
-//!   with or without `Retry-After`. A [`Refusal`](crate::Refusal) that a handler returns is 429 for such a
-//!   cost.
-//! - [`SendFields`] can restrict the fields to refused requests.
+//!   is not a whole number of seconds is rounded up, and `q` is scaled to match. The burst is not sent.
+//! - **`RateLimit`** has a line for each part, starting with the one that has the fewest tokens. `r` is the
+//!   number of remaining tokens. `t` is the number of seconds that it takes to refill that many, rounded up,
+//!   or the rest of the window if that is longer. A client that spreads `r` requests over `t` seconds is
+//!   therefore never denied, in line with the draft's advice to cap the ratio. If a store does not
+//!   [report its parts](Store::ask_by_part), every line has the `r` of the strictest part.
+//! - **A denial** has one `RateLimit` line, for the part that denied the request. If that part is unknown, as
+//!   with [`SendFields::WhenRefused`] over a store, the denial has a line for each part, and names the whole
+//!   limit.
+//! - **413 instead of 429** is sent if the cost exceeds the burst, because clients retry after a 429, with or
+//!   without `Retry-After`. If a handler returns a [`Refusal`](crate::Refusal) for such a cost, the status is
+//!   still 429.
+//! - [`SendFields`] can restrict the headers to rejected requests.
 //! - The parameter `pk` is not sent, because a key may be a secret.
 //! - In shadow mode every request is allowed, with `r=0` if it would have been denied;
 //!   [`RateLimiter::shadow_denied`] counts these.
 //!
 //! # Asynchronous behaviour
 //!
-//! In memory, nothing is awaited: the future is that of the service plus two header values, and is not boxed.
-//! Over another [`Store`], each request needs one boxed future. A leaky bucket as a queue determines when an
-//! admitted request may go ahead; the service is called after that delay, by a tokio timer, also in a boxed
-//! future.
+//! With an in-memory limiter, the layer awaits nothing and boxes nothing. Its future wraps the inner
+//! service's future and two header values. With any other [`Store`], each request needs one boxed future.
+//! With `leaky-bucket-queue`, the layer waits out the request's delay on a Tokio timer before it calls the
+//! service, which also needs a boxed future.
 //!
-//! `poll_ready` is that of the service. A token is taken in `call`, never for a service that is not ready. If
-//! a request is refused, the service stays ready for the next one.
+//! `poll_ready` forwards to the inner service. Tokens are taken in `call`, so none are spent while the
+//! service is not ready. If a request is rejected, the service stays ready for the next one.
 //!
-//! **Cancel safety.** If the future is dropped, its tokens stay taken; over another store they may not have
-//! been taken yet. The service may have done its work already, and clients that disconnect would otherwise
-//! not be limited. A request also keeps its position in a queue.
+//! **Cancel safety.** Dropping the future does not refund its tokens, because the service may already have
+//! done its work, and clients could otherwise avoid the limit by disconnecting. The request also keeps its
+//! place in a queue. With an asynchronous store, the tokens may not have been taken yet.
 //!
 //! **Upgrades.** A WebSocket counts as one request: messages after the 101 response are not counted. The same
 //! applies to streams, and to bodies of any length. To limit these, let [`cost`](RateLimitBuilder::cost)
@@ -133,26 +134,27 @@ mod future;
 mod key;
 mod service;
 
-/// The version of the specification that the fields follow. They may change with the next version.
+/// The version of the IETF draft that the `RateLimit` headers follow. The headers may change with the next
+/// draft.
 pub const DRAFT: &str = "draft-ietf-httpapi-ratelimit-headers-11";
 
 /// What happens to a request that has no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnNoKey {
-    /// It is refused with 403. Otherwise clients could avoid the limit by omitting the key.
+    /// Reject it with 403, so that clients cannot avoid the limit by omitting the key.
     #[default]
     Refuse,
-    /// It goes ahead without being counted.
+    /// Let it through without counting it.
     Pass,
 }
 
 /// What happens to a request if the store fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnStoreError {
-    /// It goes ahead: a limit should protect a service, not bring it down.
+    /// Let it through, because a limit should protect a service, not bring it down.
     #[default]
     Allow,
-    /// It gets 503, without `Retry-After`, because the duration is unknown.
+    /// Reject it with 503. There is no `Retry-After`, because the length of the outage is unknown.
     Deny,
 }
 
@@ -166,20 +168,21 @@ impl OnStoreError {
     }
 }
 
-/// Which responses contain the fields `RateLimit-Policy` and `RateLimit`.
+/// Which responses get the `RateLimit-Policy` and `RateLimit` headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SendFields {
     /// All of them.
     #[default]
     Always,
-    /// Only responses that the layer itself sends to refused requests. Writing both fields takes several
-    /// times as long as everything else that the layer does.
+    /// Only the responses to requests that the layer rejects. This is faster, because writing the two headers
+    /// takes several times as long as everything else that the layer does.
     WhenRefused,
 }
 
 /// Wraps services in a [`RateLimit`]. Clones share all state.
 ///
-/// `L` is the limiter, `F` finds the key of a request, and `R` makes the response to a refused one.
+/// `L` is the limiter, `F` extracts the key from a request, and `R` builds the response to a rejected
+/// request.
 pub struct RateLimitLayer<L, F, R = ProblemJson> {
     shared: Arc<Inner<L, F, R>>,
 }
@@ -206,7 +209,7 @@ struct Tier<L> {
 }
 
 impl<K: Hash + Eq + Clone + Send + 'static, C: Clock, F> RateLimitLayer<RateLimiter<Memory<K, Limit, C>>, F> {
-    /// A layer with an in-memory limiter, which decides without waiting.
+    /// Returns a builder for a layer with an in-memory limiter, which decides synchronously.
     pub fn builder(
         limiter: impl Into<Arc<RateLimiter<Memory<K, Limit, C>>>>,
         key: F,
@@ -216,15 +219,15 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock, F> RateLimitLayer<RateLimi
 }
 
 impl<S: Store, F> RateLimitLayer<OverStore<S>, F> {
-    /// A layer with a limiter on any store, which is called asynchronously. Keys are bytes or text: for the
-    /// address of a client, use [`ClientIp::into_text`].
+    /// Returns a builder for a layer whose limiter is on any store, such as Redis. Keys must be bytes or
+    /// strings, so use [`ClientIp::into_text`] to limit by client address.
     pub fn over_store(limiter: impl Into<Arc<OverStore<S>>>, key: F) -> RateLimitBuilder<OverStore<S>, F> {
         RateLimitBuilder::new(limiter.into(), key)
     }
 }
 
 impl<L, F, R> RateLimitLayer<L, F, R> {
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.shared.counts.read()

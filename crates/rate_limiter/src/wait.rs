@@ -37,25 +37,25 @@ use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request,
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
     ///
-    /// Waiting requests for the same key are served in order within this limiter. Requests that do not wait
-    /// may come in between. If the wait would foreseeably exceed `max_wait`, the request is denied at once;
-    /// if the queue turns out to be too long, it is denied after that time. Under a leaky bucket as a queue,
-    /// the call returns when the request may go ahead.
+    /// Callers that wait for the same key on this limiter are served first come, first served, but calls that
+    /// do not wait can overtake them. If it is already clear that the wait would exceed `max_wait`, the
+    /// request is denied immediately. If the queue turns out to be too long, it is denied after `max_wait`.
+    /// With `leaky-bucket-queue`, the call also waits out the request's delay.
     ///
-    /// While there are enough tokens, requests go to the store concurrently. Requests that are on their way at
-    /// the same time may be served in any order.
+    /// While tokens are plentiful, requests go to the store concurrently, and those in flight may be served
+    /// in any order.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a cost of zero, [`Closed`](crate::ErrorKind::Closed) after
-    /// the store was closed, and the errors of the connection.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
-    /// A future that is dropped while it waits leaves the queue and has taken nothing. If a leaky bucket as a
-    /// queue has admitted the request already, its position stays taken.
+    /// If you drop the future while it waits, it leaves the queue without taking any tokens. However, if
+    /// `leaky-bucket-queue` has already admitted the request, its place in the bucket is not freed.
     pub fn wait(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -121,12 +121,12 @@ impl<K, C> Deref for KeyedLimiter<K, C> {
 }
 
 impl<K, C: Clock> KeyedWait<K, C> {
-    /// Takes `cost` tokens from `key`, waiting for up to `max_wait`. The order of callers and the cancel safety
-    /// are those of [`RateLimiter::wait`].
+    /// Takes `cost` tokens from `key`, waiting for up to `max_wait`. Ordering and cancel safety are the same
+    /// as for [`RateLimiter::wait`].
     ///
     /// # Errors
     ///
-    /// Those of [`RateLimiter::try_acquire`].
+    /// Same as [`RateLimiter::try_acquire`].
     pub async fn wait<Q>(&self, key: &Q, cost: u32, max_wait: Duration) -> Result<Decision>
     where
         K: Borrow<Q>,
@@ -179,8 +179,8 @@ impl<K, C: Clock> KeyedWaitUnder<Under<'_, Memory<K, Limit, C>>> {
 }
 
 impl<C: Clock> Direct<C> {
-    /// Takes `cost` tokens, waiting for up to `max_wait`. The order of callers and the cancel safety are those
-    /// of [`RateLimiter::wait`].
+    /// Takes `cost` tokens, waiting for up to `max_wait`. Ordering and cancel safety are the same as for
+    /// [`RateLimiter::wait`].
     ///
     /// # Errors
     ///

@@ -11,8 +11,8 @@ const MONTH_NAMES: [&str; 2] = ["calendar month", "month"];
 ///
 /// | text | enforced by |
 /// |---|---|
-/// | `1000/day` | a token bucket, which admits 1,000 at once and 1,000 more in each day |
-/// | `1000/day fixed-window` | the [`Algorithm`] of that name; here, 1,000 from one midnight in UTC to the next |
+/// | `1000/day` | a token bucket, which admits a burst of 1,000 and refills by 1,000 per day |
+/// | `1000/day fixed-window` | the [`Algorithm`] that you name, here 1,000 per day, resetting at midnight UTC |
 /// | `1000/week fixed-window` | windows count from the Unix epoch, so each week begins on Thursday |
 /// | `1000/month` | a window for each [calendar month](Limit::per_calendar_month) |
 impl FromStr for Limit {

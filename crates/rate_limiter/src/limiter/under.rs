@@ -48,7 +48,7 @@ impl<S: Store> Under<'_, S> {
         }
     }
 
-    /// Takes `cost` tokens from `key`, or nothing.
+    /// Takes `cost` tokens from `key` if they are all available, and otherwise takes none.
     ///
     /// # Errors
     ///
@@ -103,7 +103,7 @@ impl<S: Store> Under<'_, S> {
         }
     }
 
-    /// Gives back `cost` tokens of `key` that were taken at [`Response::at`].
+    /// Refunds `cost` tokens to `key`. Pass the time at which they were taken, from [`Response::at`].
     ///
     /// # Errors
     ///
@@ -204,7 +204,8 @@ impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
         Ok(self.try_acquire(key, 1)?.is_allowed())
     }
 
-    /// Takes `cost` tokens from `key`, or nothing, without `await`.
+    /// Takes `cost` tokens from `key` if they are all available, and otherwise takes none. This call is
+    /// synchronous.
     ///
     /// # Errors
     ///

@@ -50,7 +50,7 @@ pub(super) trait Change<R: Rule> {
     fn read_clock(&self) -> u64;
 }
 
-/// Takes `cost` tokens, or nothing.
+/// Takes `cost` tokens if they are all available, and otherwise takes none.
 pub(super) struct Take<'a, R, C> {
     pub(super) rule: &'a R,
     pub(super) clock: &'a C,

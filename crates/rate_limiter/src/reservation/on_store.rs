@@ -102,7 +102,8 @@ impl<S: Store + Clone> Drop for AsyncReservation<S> {
 }
 
 impl<S: Store + Clone> RateLimiter<S> {
-    /// Takes `cost` tokens from `key`, to be committed or given back. See [`AsyncReservation`] for an example.
+    /// Takes `cost` tokens from `key`, and returns a reservation that refunds them unless you commit it. See
+    /// [`AsyncReservation`] for an example.
     ///
     /// The reservation keeps a clone of the store. If your store cannot be cloned, such as a `Fallback`, convert
     /// the limiter with [`into_shared`](RateLimiter::into_shared) when you build it.
@@ -114,7 +115,7 @@ impl<S: Store + Clone> RateLimiter<S> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its cost, and does not refund it.
+    /// If you drop the future, it may or may not have taken its cost, and does not refund it.
     pub fn reserve(
         &self,
         key: impl AsRef<[u8]> + Send,
@@ -125,7 +126,7 @@ impl<S: Store + Clone> RateLimiter<S> {
 }
 
 impl<S: Store + Clone> Under<'_, S> {
-    /// Takes `cost` tokens from `key`, to be committed or given back.
+    /// Takes `cost` tokens from `key`, and returns a reservation that refunds them unless you commit it.
     ///
     /// # Errors
     ///

@@ -17,9 +17,10 @@ use super::{
 };
 use crate::{plan::check_name, telemetry};
 
-/// Settings of a [`RateLimitLayer`].
+/// A builder for a [`RateLimitLayer`].
 ///
-/// `L` is the limiter, `F` finds the key of a request, and `R` makes the response to a refused one.
+/// `L` is the limiter, `F` extracts the key from a request, and `R` builds the response to a rejected
+/// request.
 #[must_use]
 pub struct RateLimitBuilder<L, F, R = ProblemJson> {
     /// Limiters by the name of their policy. The first one is for requests without a tier.
@@ -47,8 +48,9 @@ impl<L: Limited, F> RateLimitBuilder<L, F> {
 }
 
 impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
-    /// Names the policy of the first limiter: 1 to 64 printable ASCII characters, `default` by default. If
-    /// the limit has several parts, the rate of each is appended: `default-10/s`.
+    /// Sets the policy name that the `RateLimit` headers show for the default limiter. It must be 1 to 64
+    /// printable ASCII characters, and defaults to `default`. If the limit has several parts, each part's
+    /// rate is appended, as in `default-10/s`.
     pub fn policy(mut self, name: impl Into<String>) -> Self {
         if let Some((first, _)) = self.tiers.first_mut() {
             *first = name.into();
@@ -56,7 +58,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self
     }
 
-    /// Adds a limiter for the requests of a tier. `name` is also the name of its policy.
+    /// Adds a limiter for a tier of requests, such as those of paying customers. `name` is also its policy
+    /// name in the headers.
     ///
     /// Each tier has its own quota, algorithm and shadow mode. A key that changes its tier starts with a full
     /// quota, unless the tiers share a store and their limits have the same [name](crate::Limit::named).
@@ -65,8 +68,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self
     }
 
-    /// Sets how the tier of a request is chosen by name. Without a name, or with an unknown one, the first
-    /// limiter decides.
+    /// Sets the function that returns the name of a request's tier. If it returns `None` or an unknown name,
+    /// the default limiter (the one that you created the builder with) is used.
     pub fn tier_by<B, G>(self, tier: G) -> RateLimitBuilder<L, WithTier<F, G>, R>
     where
         G: Fn(&Request<B>) -> Option<&'static str>,
@@ -74,9 +77,9 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|inner| WithTier { inner, tier })
     }
 
-    /// Sets how the [`Plan`] of a request is found, for limits that are known only at run time, such as one
-    /// for each customer. It replaces the limit and the policy of the limiter, whose store and shadow mode
-    /// still apply. For `None`, the limiter's own limit does.
+    /// Sets the function that returns the [`Plan`] for a request. Use it for limits that are known only at
+    /// run time, such as one per customer. The plan replaces the limiter's limit and policy name, but its
+    /// store and shadow mode still apply. If the function returns `None`, the limiter's own limit is used.
     ///
     /// If the plan is in a database, load it in an earlier layer, and pass it on as an extension of the
     /// request.
@@ -87,8 +90,8 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|inner| WithPlan { inner, plan })
     }
 
-    /// Sets the cost of a request, which is 1 by default. Requests of cost 0 go ahead without a decision,
-    /// even if they have no key.
+    /// Sets the function that returns the cost of a request. The default cost is 1. Requests that cost 0
+    /// bypass the limiter, even if they have no key.
     pub fn cost<B, G>(self, cost: G) -> RateLimitBuilder<L, WithCost<F, G>, R>
     where
         G: Fn(&Request<B>) -> u32,
@@ -114,12 +117,12 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         }
     }
 
-    /// Sets which responses contain the fields.
+    /// Sets which responses get the `RateLimit` headers.
     pub fn send_fields(self, send_fields: SendFields) -> Self {
         Self { send_fields, ..self }
     }
 
-    /// Sets the response to refused requests: with problem details by default.
+    /// Sets how the response to a rejected request is built. The default is a JSON body with problem details.
     pub fn on_denied<N>(self, on_denied: N) -> RateLimitBuilder<L, F, N> {
         let Self {
             tiers,

@@ -15,17 +15,16 @@ use super::{
 const NO_ADDRESS: &str = "the server does not provide the peer address: with axum, serve \
     into_make_service_with_connect_info::<SocketAddr>(), and tell ClientIp::peer to read ConnectInfo";
 
-/// Uses the address of the client as the key, and reads it from headers of listed proxies only.
+/// Uses the client's IP address as the key. It believes forwarding headers only from proxies that you trust.
 ///
-/// A client cannot choose the address of its connection. If that address is a listed proxy, the last entry of
-/// `X-Forwarded-For` is the address that this proxy saw. If that one is a listed proxy as well, the entry
-/// before it counts, and so on. The first address that is not listed is the client. Entries further to the
-/// left were sent by the client and are ignored. If an entry cannot be parsed, the proxy that passed it on
-/// counts as the client.
+/// It starts from the connection's peer address, which a client cannot forge. If that is a trusted proxy, it
+/// reads `X-Forwarded-For` from right to left, and takes the first address that is not a trusted proxy as the
+/// client. Entries further left came from the client, and are ignored. If an entry cannot be parsed, the
+/// proxy that passed it on counts as the client.
 ///
-/// An IPv6 client is identified by its /64 prefix, because a customer usually has all addresses of it. An
-/// IPv4 address in IPv6 form is treated as the IPv4 address, also after NAT64 with the prefix `64:ff9b::/96`.
-/// An address in `64:ff9b:1::/48`, the block for local translators, is used with all its 128 bits. If your
+/// An IPv6 client is identified by its /64 prefix, because one customer usually owns the whole prefix. An
+/// IPv4 address in IPv6 form is treated as IPv4, including NAT64 addresses with the prefix `64:ff9b::/96`.
+/// For an address in `64:ff9b:1::/48`, the block for local translators, all 128 bits are used. If your
 /// translator has another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
 ///
 /// ```
@@ -54,8 +53,8 @@ pub struct ClientIp {
 impl ClientIp {
     /// Trusts these proxies, given as blocks like `10.0.0.0/8` or as addresses.
     ///
-    /// List only proxies that append the address they see to the field. A proxy that passes the client's
-    /// field on unchanged lets the client choose its address.
+    /// List only proxies that append the address they see to the header. If a proxy passes the client's
+    /// header on unchanged, the client can choose its own address.
     ///
     /// # Errors
     ///
@@ -71,7 +70,7 @@ impl ClientIp {
         })
     }
 
-    /// Trusts no header: the address of the connection is that of the client.
+    /// Ignores forwarding headers, and uses the connection's peer address as the client's address.
     #[must_use]
     pub fn direct() -> Self {
         let peer = |extensions: &Extensions| extensions.get::<SocketAddr>().map(SocketAddr::ip);
@@ -83,8 +82,8 @@ impl ClientIp {
         }
     }
 
-    /// Reads `Forwarded` (RFC 7239) instead of `X-Forwarded-For`. It never reads both: a proxy writes one of
-    /// them, and passes on what a client has sent in the other.
+    /// Reads `Forwarded` (RFC 7239) instead of `X-Forwarded-For`. Only one of the two is ever read, because a
+    /// proxy writes one and passes on whatever the client sent in the other.
     #[must_use]
     pub fn forwarded(self) -> Self {
         Self {
@@ -129,7 +128,7 @@ impl ClientIp {
         ClientIpText(self)
     }
 
-    /// The address of the client; `None` if the address of the connection is not known.
+    /// Returns the client's address, or `None` if the connection's peer address is unknown.
     pub fn of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         let mut client = (self.peer)(request.extensions())?.to_canonical();
         if self.trusts(client) {
@@ -160,7 +159,7 @@ impl ClientIp {
         }
     }
 
-    /// The address of the connection, if it is not a trusted proxy but sent a header that names a client.
+    /// Returns the peer address if the peer sent a forwarding header but is not a trusted proxy.
     ///
     /// All clients behind an unlisted proxy share its address, and so one quota. Log this address to tell the
     /// operator which proxy to list. [`RateLimitLayer`](super::RateLimitLayer) does so once, with the feature

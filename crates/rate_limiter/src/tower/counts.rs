@@ -15,13 +15,13 @@ const WARNING_INTERVAL: u64 = 10_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Denied: 429.
+    /// Requests that exceeded the quota, and got 429.
     pub denied: u64,
-    /// Never fitting: 413.
+    /// Requests that cost more than the burst, and got 413.
     pub never_fits: u64,
-    /// Refused because they had no key: 403.
+    /// Requests that were rejected with 403 because they had no key.
     pub no_key: u64,
-    /// Not decided because the store failed: allowed, or refused with 503.
+    /// Requests for which the store failed. They were either let through or rejected with 503.
     pub store_failed: u64,
 }
 

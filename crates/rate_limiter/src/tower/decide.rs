@@ -7,26 +7,26 @@ use clock::Clock;
 
 use crate::{Decision, Limit, Memory, RateLimiter, Request, Store, store::Remaining};
 
-/// Decides on requests: a [`RateLimiter`] in memory, or [`OverStore`] over any [`Store`].
+/// A limiter that the layer can use: an in-memory [`RateLimiter`], or [`OverStore`] for any [`Store`].
 pub trait Decide<K>: Limited {
-    /// The decision, if it is possible without waiting. For `None`, await [`decide`](Decide::decide).
+    /// Decides synchronously if possible. If this returns `None`, await [`decide`](Decide::decide) instead.
     fn decide_now(&self, key: &K, cost: u32) -> Option<Result<Decision>>;
 
-    /// The decision.
+    /// Takes `cost` tokens from `key` if they are available, and returns the decision.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may or may not have taken its cost, never a part of it.
+    /// If you drop the future, it has taken either the whole cost or nothing.
     fn decide(&self, key: K, cost: u32) -> impl Future<Output = Result<Decision>> + Send;
 
-    /// Decides as [`decide_now`](Decide::decide_now) does, under the limit of a [`Plan`](super::Plan).
+    /// Like [`decide_now`](Decide::decide_now), but enforces the limit of a [`Plan`](super::Plan).
     fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
         let _ = (key, limit, cost);
         None
     }
 
-    /// Decides as [`decide`](Decide::decide) does, under the limit of a [`Plan`](super::Plan).
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) by default.
+    /// Like [`decide`](Decide::decide), but enforces the limit of a [`Plan`](super::Plan). The default
+    /// implementation returns [`Unsupported`](crate::ErrorKind::Unsupported).
     fn decide_under(
         &self,
         key: K,

@@ -7,19 +7,20 @@ use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 
 use super::fields::{escape, whole_seconds};
 
-/// Why a request is refused.
+/// The reason why the layer rejected a request.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Denial<'a> {
     /// The quota is used up.
     Denied {
-        /// The policy that was exceeded, or the name of the whole limit if the store does not tell which part.
+        /// The name of the policy that was exceeded, or of the whole limit if the store does not report which
+        /// part.
         policy: &'a str,
         /// The time until the request would be allowed. `Retry-After` contains it in whole seconds, rounded
         /// up.
         retry_after: Duration,
     },
-    /// The request costs more than can ever be allowed at once, so repeating it does not help.
+    /// The request costs more than the burst, so retrying does not help.
     NeverFits {
         /// The policy that it exceeds.
         policy: &'a str,
@@ -48,12 +49,12 @@ impl Denial<'_> {
     }
 }
 
-/// Makes the response to a refused request.
+/// Builds the response to a rejected request.
 ///
-/// Implemented for functions `Fn(&Denial<'_>) -> Response<B>`. The layer adds the fields `RateLimit-Policy`,
-/// `RateLimit` and, unless present, `Retry-After`.
+/// It is implemented for functions `Fn(&Denial<'_>) -> Response<B>`. The layer adds the `RateLimit-Policy`
+/// and `RateLimit` headers, and `Retry-After` unless you have set it.
 pub trait OnDenied<B> {
-    /// The response.
+    /// Returns the response for `denial`.
     fn respond(&self, denial: &Denial<'_>) -> Response<B>;
 
     /// The response to a request without a key, if the [`KeyFn`](super::KeyFn) knows a reason. By default it
@@ -70,7 +71,8 @@ impl<B, F: Fn(&Denial<'_>) -> Response<B>> OnDenied<B> for F {
     }
 }
 
-/// Problem details (RFC 9457), for every body type that can be built from a string.
+/// The default response to a rejected request: JSON problem details (RFC 9457). It works with any body type
+/// that can be built from a string.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProblemJson;
 

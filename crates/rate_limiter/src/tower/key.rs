@@ -16,29 +16,30 @@ pub trait KeyFn<B> {
     /// The type of the keys.
     type Key;
 
-    /// The key whose quota pays for `request`. For `None`, [`OnNoKey`](super::OnNoKey) applies.
+    /// Returns the key that `request` is charged to. If it returns `None`, [`OnNoKey`](super::OnNoKey)
+    /// applies.
     fn key(&self, request: &Request<B>) -> Option<Self::Key>;
 
-    /// Why requests may lack a key because of a wrong setup, as a message for the operator. The first refusal
-    /// of this kind is logged as a warning with this text (feature `tracing`), and
+    /// Returns a hint for the operator about which misconfiguration can leave requests without a key. The
+    /// first such rejection logs the hint as a warning (feature `tracing`), and
     /// [`ProblemJson`](super::ProblemJson) includes it in each response.
     fn missing(&self) -> Option<&'static str> {
         None
     }
 
-    /// The cost of the request in tokens. A request of cost 0 goes ahead without a decision.
+    /// Returns the cost of the request in tokens. A request that costs 0 bypasses the limiter.
     fn cost(&self, request: &Request<B>) -> u32 {
         let _ = request;
         1
     }
 
-    /// The name of the tier whose limiter decides. The first limiter decides if there is no such tier.
+    /// Returns the name of the request's tier. If there is no such tier, the default limiter is used.
     fn tier(&self, request: &Request<B>) -> Option<&str> {
         let _ = request;
         None
     }
 
-    /// The plan whose limit replaces that of the limiter.
+    /// Returns the plan to enforce instead of the limiter's own limit, if any.
     fn plan(&self, request: &Request<B>) -> Option<Plan> {
         let _ = request;
         None

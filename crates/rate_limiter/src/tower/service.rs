@@ -29,8 +29,8 @@ use crate::{Decision, store::Remaining};
 
 /// A service that limits its requests, created by [`RateLimitLayer`](super::RateLimitLayer).
 ///
-/// Clones share the limiter. `S` is the inner service, `L` the limiter, `F` finds the key of a request, and
-/// `R` makes the response to a refused one.
+/// Clones share the limiter. `S` is the inner service, `L` the limiter, `F` extracts the key from a request,
+/// and `R` builds the response to a rejected request.
 pub struct RateLimit<S, L, F, R = ProblemJson> {
     pub(super) inner: S,
     pub(super) shared: Arc<Inner<L, F, R>>,
