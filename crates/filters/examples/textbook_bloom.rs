@@ -1,4 +1,4 @@
-//! A Bloom filter: each key sets a few bits of a table, and a key with a clear bit was never added.
+//! A Bloom filter: each key sets a few bits in a table. If any of a key's bits is 0, the key was never added.
 //!
 //! Run it with `cargo run -p filters --example textbook_bloom`.
 #![expect(clippy::print_stdout, reason = "an example")]

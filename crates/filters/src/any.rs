@@ -11,7 +11,16 @@ use crate::{
 /// expression with the concrete filter.
 macro_rules! declare_any_filter {
     ($($kind:ident)*) => {
-        /// A filter of any kind.
+        /// A filter whose kind you choose at run time.
+        ///
+        /// ```
+        /// use filters::{AnyFilter, Filter, KeyHasher, Kind, Plan, Xxh3};
+        ///
+        /// let hashes = ["ann", "bob"].map(|name| Xxh3::default().hash(name.as_bytes()));
+        /// let filter = AnyFilter::build(Kind::Ribbon, Plan::for_rate(2, 0.01)?, &hashes)?;
+        /// assert!(filter.contains_hash(hashes[0]));
+        /// # Ok::<(), filters::Error>(())
+        /// ```
         #[derive(Debug)]
         #[non_exhaustive]
         pub enum AnyFilter {
@@ -27,10 +36,10 @@ macro_rules! declare_any_filter {
             ///
             /// # Errors
             ///
-            /// [`Corrupt`](ErrorKind::Corrupt) for damaged or other bytes,
-            /// [`Unsupported`](ErrorKind::Unsupported) for a filter that a newer release stored, and
-            /// [`Invalid`](ErrorKind::Invalid) for a filter that was built with a hasher whose fingerprint is
-            /// not `hasher`.
+            /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt or not a filter,
+            /// [`Unsupported`](ErrorKind::Unsupported) if a newer version stored them, and
+            /// [`Invalid`](ErrorKind::Invalid) if the filter was built with a hasher whose fingerprint is not
+            /// `hasher`.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 // The kind selects the decoder, which checks the whole header.
                 match bytes.get(KIND_OFFSET) {
@@ -68,7 +77,7 @@ pub trait Visitor {
 }
 
 impl AnyFilter {
-    /// Calls `visitor` with the concrete filter. The calls that it makes then do not check the kind each
+    /// Calls `visitor` with the concrete filter, so that its calls do not have to dispatch on the kind each
     /// time.
     pub fn visit<V: Visitor>(self, visitor: V) -> V::Output {
         dispatch!(self, filter => visitor.visit(filter))
@@ -78,8 +87,8 @@ impl AnyFilter {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for a [rate](Plan::for_rate) that the kind cannot have, and
-    /// [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. Static kinds also return the
+    /// [`Invalid`](ErrorKind::Invalid) if this kind of filter cannot reach the plan's [rate](Plan::for_rate),
+    /// and [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. Static kinds also return the
     /// errors of their own `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
         // Some kinds have a fixed rate. Refuse a plan that asks them for a lower one.

@@ -26,6 +26,15 @@ use rule::{BITS, Block, block, for_each_bit};
 /// Adding a key or checking for it reads one cache line from memory, where a [`Bloom`](crate::Bloom) filter
 /// reads one for each position. In return the false-positive rate is higher, because keys spread unevenly
 /// over the blocks: 0.97 % instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
+///
+/// ```
+/// use filters::{Blocked, Keyed, Plan, Xxh3};
+///
+/// let names = Keyed::new(Blocked::new(Plan::for_rate(1_000, 0.01)?)?, Xxh3::default());
+/// names.insert("ann");
+/// assert!(names.contains("ann"));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Blocked {
     /// The blocks.
@@ -43,8 +52,9 @@ impl Blocked {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if this kind of filter cannot reach the plan's
+    /// [rate](Plan::for_rate), and [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough
+    /// memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             lines: Lines::new(plan.table_bits(Kind::Blocked)?)?,
@@ -66,13 +76,13 @@ impl Blocked {
         self.lines.count()
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let lines = Lines::decode(&header, Kind::Blocked, table)?;

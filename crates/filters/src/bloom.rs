@@ -1,7 +1,7 @@
 //! The Bloom filter (Bloom, 1970), in a table of atomic words.
 //!
-//! A key with a clear bit was never added. `examples/textbook_bloom.rs` has the plain form, with a hash for
-//! each bit.
+//! If any of a key's bits is 0, the key was never added. See `examples/textbook_bloom.rs` for the textbook
+//! form, which computes a separate hash for each bit.
 //!
 //! A key sets several bits of the table, its *positions*. Double hashing expands its hash into a sequence of
 //! 64-bit *probes* ([`Probes`]), one for each position. The high bits of a probe select a word, and
@@ -48,8 +48,9 @@ impl Bloom {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if this kind of filter cannot reach the plan's
+    /// [rate](Plan::for_rate), and [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough
+    /// memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             words: format::zeros(plan.table_bits(Kind::Bloom)?.div_ceil(64))?,
@@ -90,13 +91,13 @@ impl Bloom {
         self.words.len() as u64 * 64
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::Bloom, table)?;
@@ -174,8 +175,8 @@ impl Bloom {
 
     /// Returns whether all bits of the key are set.
     ///
-    /// It checks two positions at a time. A branch for each would be mispredicted for half of the absent
-    /// keys, and with four at a time most of them would read two cache lines too many.
+    /// It checks two positions at a time. Branching on each one would be mispredicted for half of the absent
+    /// keys, while checking four at a time would read two unnecessary cache lines for most of them.
     #[inline(always)]
     fn contains(&self, hash: u64, positions: usize) -> bool {
         let mut probes = Probes::of(hash);

@@ -1,4 +1,4 @@
-//! A Bloom filter of keys, for the common case.
+//! A ready-to-use Bloom filter that hashes its keys for you.
 
 use backends::Result;
 
@@ -28,34 +28,34 @@ pub struct BloomFilter {
 }
 
 impl BloomFilter {
-    /// Creates an empty filter that has the false-positive rate `rate` once it has `items` keys. Its seed is 0.
+    /// Creates an empty filter that is sized to have the false-positive rate `rate` when it holds `items`
+    /// keys. It uses seed 0.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for zero items and for a rate that cannot be reached, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if `items` is zero or the rate cannot be reached, and
     /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn new(items: u64, rate: f64) -> Result<Self> {
         Self::with_seed(items, rate, 0)
     }
 
-    /// Creates an empty filter with a seed for the hasher. Choose a secret one if keys come from untrusted
-    /// sources.
+    /// Like `new`, but hashes keys with `seed`. Use a secret seed if keys come from untrusted sources.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for zero items and for a rate that cannot be reached, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if `items` is zero or the rate cannot be reached, and
     /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
     pub fn with_seed(items: u64, rate: f64, seed: u64) -> Result<Self> {
         Ok(Self::from_table(Bloom::new(Plan::for_rate(items, rate)?)?, seed))
     }
 
-    /// Adds `key`. Returns `false` if it seemed to be present before.
+    /// Adds `key`. Returns `true` if the key is certainly new, or `false` if it may already be present.
     #[inline]
     pub fn insert(&self, key: impl BloomKey) -> bool {
         self.keyed.filter().insert_hash(self.hash(&key))
     }
 
-    /// Returns whether `key` may be present. `false` is certain.
+    /// Returns `false` if `key` is certainly absent, or `true` if it may be present.
     #[inline]
     pub fn contains(&self, key: impl BloomKey) -> bool {
         self.keyed.filter().contains_hash(self.hash(&key))
@@ -65,20 +65,20 @@ impl BloomFilter {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the filters differ in size, positions or seed. Nothing is
-    /// changed then.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filters differ in size, number of positions or seed. In
+    /// that case, nothing is changed.
     pub fn merge(&self, other: &Self) -> Result<()> {
         self.keyed.merge(&other.keyed)
     }
 
-    /// Removes all keys, and keeps the size and the seed. A key that another thread inserts meanwhile may be
-    /// removed, too.
+    /// Removes all keys, but keeps the size and the seed. A key that another thread inserts during the call
+    /// may also be removed.
     pub fn clear(&self) {
         self.keyed.filter().clear();
     }
 
-    /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
-    /// After a merge, the number is estimated from the bits that are set.
+    /// Returns the number of keys. Duplicates are not counted, and neither are keys that were false positives
+    /// when you added them. After a merge, the number is estimated from the bits that are set.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.keyed.filter().len()
@@ -96,19 +96,20 @@ impl BloomFilter {
         self.keyed.filter().expected_rate()
     }
 
-    /// Encodes the filter in a format that this and later releases can read. It does not contain the seed.
+    /// Encodes the filter in a format that this and later versions can read. It does not contain the seed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.keyed.encode()
     }
 
-    /// Decodes bytes that [`encode`](Self::encode) returned for a filter with this `seed`.
+    /// Restores a filter from the output of [`encode`](Self::encode). Pass the `seed` that it was created
+    /// with.
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], seed: u64) -> Result<Self> {
         Ok(Self::from_table(
             Bloom::decode(bytes, fingerprint(&Xxh3::seeded(seed)))?,

@@ -25,9 +25,19 @@ const MAX_COUNT: u64 = (1 << COUNTER_BITS) - 1;
 /// A [`Bloom`](crate::Bloom) filter from which keys can be removed. It has a 4-bit counter in place of each
 /// bit, and so needs four times the memory of its [`Plan`] for the same rate.
 ///
-/// A counter saturates at 15. It no longer shows how many keys it stands for, so it is never decreased; this
-/// ensures that no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key
-/// repeatedly also saturates its counters. [`saturated`](Self::saturated) returns how many there are.
+/// A counter saturates at 15. Its true count is then unknown, so it is never decremented, which ensures that
+/// no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key repeatedly also
+/// saturates its counters. [`saturated`](Self::saturated) returns how many there are.
+///
+/// ```
+/// use filters::{Counting, Keyed, Plan, Xxh3};
+///
+/// let names = Keyed::new(Counting::new(Plan::for_rate(1_000, 0.01)?)?, Xxh3::default());
+/// names.insert("ann");
+/// assert!(names.remove("ann"));
+/// assert!(!names.contains("ann"));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Counting {
     words: Box<[AtomicU64]>,
@@ -43,8 +53,9 @@ impl Counting {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if this kind of filter cannot reach the plan's
+    /// [rate](Plan::for_rate), and [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough
+    /// memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self {
             // The table has one counter for each bit that the plan gives to a Bloom filter.
@@ -93,8 +104,8 @@ impl Counting {
         self.words.len() as u64 * COUNTERS_PER_WORD
     }
 
-    /// Returns the number of saturated counters. Removing a key does not decrease them, so it may seem to
-    /// remain. This reads the whole table.
+    /// Returns the number of saturated counters. They are never decremented, so a removed key may still
+    /// appear to be present. This reads the whole table.
     #[must_use]
     pub fn saturated(&self) -> u64 {
         let is_saturated = |count| count == MAX_COUNT;
@@ -104,13 +115,13 @@ impl Counting {
             .sum()
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::Counting, table)?;
@@ -266,8 +277,8 @@ impl Filter for Counting {
 }
 
 impl Insert for Counting {
-    /// Adds the key with this `hash` once more, even if it is present. Returns `false` if it seemed to be
-    /// present before.
+    /// Adds the key with this `hash` once more, even if it is present. Returns `true` if the key is certainly
+    /// new, or `false` if it may already be present.
     fn insert_hash(&self, hash: u64) -> bool {
         let mut is_new = false;
         for probe in self.probes(hash) {

@@ -4,8 +4,7 @@ use std::{fmt, str::FromStr};
 
 use backends::{Error, ErrorKind, Result, text::is_name};
 
-/// A probabilistic set. If it reports that a key is absent, that is certain. If it reports that a key is
-/// present, that is wrong at a known rate.
+/// A probabilistic set. "Absent" is always correct, while "present" is wrong at a known false-positive rate.
 ///
 /// Filters work on hashes; see [`KeyHasher`](crate::KeyHasher). [`Keyed`](crate::Keyed) accepts keys.
 pub trait Filter: fmt::Debug + Send + Sync + 'static {
@@ -15,13 +14,13 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns whether the key with this `hash` may be present.
     fn contains_hash(&self, hash: u64) -> bool;
 
-    /// Checks each of `hashes`, and replaces the content of `found` by the results in the same order. If the
-    /// filter is larger than a cache of the CPU, this is faster than checking one by one, because it
-    /// fetches the memory for many keys at once.
+    /// Checks each of `hashes`, and overwrites `found` with the results in the same order. If the filter does
+    /// not fit in the CPU's cache, this is faster than checking one by one, because it prefetches memory for
+    /// many keys.
     fn contains_hashes(&self, hashes: &[u64], found: &mut Vec<bool>);
 
-    /// Returns the number of keys. Keys that seemed to be present when they were added are not counted.
-    /// After a merge, the number is estimated from the bits that are set.
+    /// Returns the number of keys. Duplicates are not counted, and neither are keys that were false positives
+    /// when you added them. After a merge, the number is estimated from the bits that are set.
     fn len(&self) -> u64;
 
     /// Returns whether the filter has no keys.
@@ -41,12 +40,14 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns the size of the table in bytes.
     fn size_bytes(&self) -> usize;
 
-    /// Returns the theoretical false-positive rate for the current content of the table, even if it has more
-    /// keys than planned. For a large table this reads a sample, and takes at most some ten microseconds.
+    /// Returns the theoretical false-positive rate for the filter's current contents, even if it has more
+    /// keys than planned. For a large table, this reads only a sample, and takes tens of microseconds at
+    /// most.
     fn expected_rate(&self) -> f64;
 
-    /// Encodes the filter in a format that this and later releases can read. `hasher` is the
-    /// [`fingerprint`](crate::fingerprint) of the hasher; it prevents later use with another one.
+    /// Encodes the filter in a format that this and later versions can read. `hasher` is the hasher's
+    /// [`fingerprint`](crate::fingerprint), which prevents the filter from being decoded for a different
+    /// hasher.
     ///
     /// Other threads may add keys during the call. The result contains at least the keys that were added
     /// before it.
@@ -55,7 +56,8 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
 
 /// A filter to which several threads can add keys at the same time.
 pub trait Insert: Filter {
-    /// Adds the key with this `hash`. Returns `false` if it seemed to be present before.
+    /// Adds the key with this `hash`. Returns `true` if the key is certainly new, or `false` if it may
+    /// already be present.
     fn insert_hash(&self, hash: u64) -> bool;
 }
 
@@ -64,12 +66,12 @@ pub trait Remove: Insert {
     /// Removes one insertion of the key with this `hash`. Returns `false`, and changes nothing, if there is
     /// none.
     ///
-    /// A key that was never inserted may seem to be present. Removing it damages other keys, so remove only
-    /// keys that were inserted, and only as often.
+    /// Remove only keys that you have inserted, and no more often than you inserted them. Removing a false
+    /// positive can make the filter report other keys as absent.
     fn remove_hash(&self, hash: u64) -> bool;
 }
 
-/// A filter that can take over all keys of another one with the same shape.
+/// A filter that can be merged with another one of the same shape.
 pub trait Merge: Filter {
     /// Adds all keys of `other`. Both filters must have been built with the same hasher. The filter cannot
     /// check that, and with different hashers the keys of `other` would be lost;
@@ -77,7 +79,8 @@ pub trait Merge: Filter {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the filters differ in size or positions. Nothing is changed then.
+    /// [`Invalid`](ErrorKind::Invalid) if the filters differ in size or number of positions. In that case,
+    /// nothing is changed.
     fn merge(&self, other: &Self) -> Result<()>;
 }
 

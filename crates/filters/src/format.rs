@@ -103,8 +103,9 @@ impl Header {
     /// # Errors
     ///
     /// [`Corrupt`](ErrorKind::Corrupt) for bytes that [`encode`](Self::encode) did not create,
-    /// [`Unsupported`](ErrorKind::Unsupported) for a newer format, and [`Invalid`](ErrorKind::Invalid) for a
-    /// filter that was built with a hasher whose fingerprint is not `hasher`.
+    /// [`Unsupported`](ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](ErrorKind::Invalid) for a filter that was built with a hasher whose fingerprint is not
+    /// `hasher`.
     pub(crate) fn decode(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
         let Some((header_bytes, table)) = bytes.split_at_checked(HEADER_LEN) else {
             return Err(corrupt(format!(

@@ -40,7 +40,7 @@ macro_rules! fuse {
 
             /// Builds a filter of `hashes`, in any order. The plan only determines the planned number of
             /// keys; the bits per key and the rate are those of this type.
-            /// [`AnyFilter::build`](crate::AnyFilter::build) refuses a plan for a lower rate.
+            /// [`AnyFilter::build`](crate::AnyFilter::build) rejects a plan that asks for a lower rate.
             ///
             /// # Errors
             ///
@@ -61,12 +61,13 @@ macro_rules! fuse {
                 Ok(Self { table, planned: plan.items().max(len), len })
             }
 
-            /// Decodes bytes that [`Filter::encode`] returned.
+            /// Restores a filter from the output of [`Filter::encode`].
             ///
             /// # Errors
             ///
-            /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for
-            /// a newer format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
+            /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt,
+            /// [`Unsupported`](ErrorKind::Unsupported) if they have a newer format, and
+            /// [`Invalid`](ErrorKind::Invalid) if the filter was built with a different hasher or seed.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
                 let (header, table) = Header::decode(bytes, hasher)?;
                 let fingerprint_bytes = header.size.checked_mul(u64::from(Self::BITS / 8));

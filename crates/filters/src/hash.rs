@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher, Hasher as _};
 
-/// Maps keys to hashes. Filters use nothing else of a key, so you can hash once and use the hash for shards
-/// and caches as well.
+/// Maps keys to 64-bit hashes. Filters only ever see the hash, so you can hash a key once and reuse the
+/// result for shards and caches.
 ///
 /// Filters that are stored or shared need a hasher that returns the same hashes in every process and every
 /// release. [`Xxh3`] does; the hashers of `std` do not.
@@ -43,7 +43,7 @@ impl KeyHasher for Xxh3 {
     }
 }
 
-/// Adapts a hasher of the standard library.
+/// Adapts a standard library hasher for use with a filter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Std<S>(pub S);
 

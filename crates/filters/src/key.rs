@@ -1,9 +1,9 @@
 //! Keys of a [`BloomFilter`](crate::BloomFilter).
 
-/// A key whose bytes are the same on every platform and in every release, unlike those of
-/// [`Hash`](std::hash::Hash).
+/// A key that has the same bytes on every platform and in every version, which [`Hash`](std::hash::Hash) does
+/// not guarantee.
 ///
-/// Text and its UTF-8 bytes are the same key, and so are equal integers of different types.
+/// A string and its UTF-8 bytes are the same key, and so are equal integers of different types.
 pub trait BloomKey {
     /// Returns the bytes that are hashed. Different keys should have different bytes.
     fn key_bytes(&self) -> impl AsRef<[u8]>;

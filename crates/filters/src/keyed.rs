@@ -4,7 +4,7 @@ use backends::{Error, ErrorKind, Result};
 
 use crate::{AnyFilter, Filter, Insert, KeyHasher, Merge, Remove, Xxh3, fingerprint};
 
-/// A filter that accepts keys instead of hashes.
+/// A filter combined with a hasher, so that you can pass keys instead of hashes.
 ///
 /// ```
 /// use filters::{Bloom, Keyed, Plan, Xxh3};
@@ -53,12 +53,13 @@ impl<F: Filter, H: KeyHasher> Keyed<F, H> {
 }
 
 impl<H: KeyHasher> Keyed<AnyFilter, H> {
-    /// Decodes bytes that [`encode`](Self::encode) returned.
+    /// Restores a filter from the output of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for a newer
-    /// format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt, [`Unsupported`](ErrorKind::Unsupported) if
+    /// they have a newer format, and [`Invalid`](ErrorKind::Invalid) if the filter was built with a different
+    /// hasher or seed.
     pub fn decode(bytes: &[u8], hasher: H) -> Result<Self> {
         Ok(Self {
             filter: AnyFilter::decode(bytes, fingerprint(&hasher))?,
@@ -68,7 +69,7 @@ impl<H: KeyHasher> Keyed<AnyFilter, H> {
 }
 
 impl<F: Insert, H: KeyHasher> Keyed<F, H> {
-    /// Adds `key`. Returns `false` if it seemed to be present before.
+    /// Adds `key`. Returns `true` if the key is certainly new, or `false` if it may already be present.
     #[inline]
     pub fn insert(&self, key: impl AsRef<[u8]>) -> bool {
         self.filter.insert_hash(self.hasher.hash(key.as_ref()))
@@ -81,7 +82,7 @@ impl<F: Merge, H: KeyHasher> Keyed<F, H> {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the filters have different hashers or seeds, or differ in size or
-    /// positions. Nothing is changed then.
+    /// number of positions. In that case, nothing is changed.
     pub fn merge(&self, other: &Self) -> Result<()> {
         if fingerprint(&self.hasher) != fingerprint(&other.hasher) {
             let message = "filters of different hashers, or different seeds, cannot be merged";

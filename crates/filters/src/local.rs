@@ -51,10 +51,10 @@ const BACKEND: &str = "memory";
 /// Clones share the filter. All answers are `Maybe` until the first [`rebuild`](Membership::rebuild). Readers
 /// never wait: they use the current filter while a rebuild creates the next one, which then replaces it.
 ///
-/// With a [`directory`](LocalBuilder::directory), the filter survives the process. It is stored when it comes
-/// into use, and keys that are announced later are written to a journal before `announce` returns, so a
-/// killed process loses none of them. A stored filter that is damaged or may lack keys is not used: all
-/// answers are `Maybe` until the next rebuild.
+/// With a [`directory`](LocalBuilder::directory), the filter survives a restart. Each rebuilt filter is saved
+/// when it goes into use, and later keys are written to a journal before `announce` returns, so a killed
+/// process loses none of them. If the stored filter is corrupt or may be missing keys, it is not used, and
+/// every answer is `Maybe` until the next rebuild.
 ///
 /// ```
 /// use filters::{Answer, Local, Membership, Plan};
@@ -146,8 +146,8 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets the [`fingerprint`](crate::fingerprint) of the hasher that creates the hashes. A stored filter
-    /// with another fingerprint is not used. The default is that of [`Xxh3`] without a seed.
+    /// Sets the [`fingerprint`](crate::fingerprint) of the hasher that you use for the keys. A stored filter
+    /// with a different fingerprint is not used. The default is the fingerprint of [`Xxh3`] without a seed.
     #[must_use]
     pub fn hasher(self, fingerprint: u64) -> Self {
         Self {
@@ -169,8 +169,8 @@ impl LocalBuilder {
     /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Each key takes 8 bytes, and 16
     /// more with a directory.
     ///
-    /// Further announcements fail with [`Overloaded`](ErrorKind::Overloaded). One that alone has more keys
-    /// fails with [`Invalid`](ErrorKind::Invalid).
+    /// Beyond this limit, `announce` fails with [`Overloaded`](ErrorKind::Overloaded), or with
+    /// [`Invalid`](ErrorKind::Invalid) if a single call exceeds it.
     #[must_use]
     pub fn max_unsettled(self, max: usize) -> Self {
         Self {
@@ -179,9 +179,8 @@ impl LocalBuilder {
         }
     }
 
-    /// Stores the filter in `directory`, which no other process may use. After a restart of the machine, the
-    /// stored filter is used only if it was [closed](Membership::close) before, or is
-    /// [`synced`](Self::synced).
+    /// Stores the filter in `directory`, which no other process may use. After a reboot, the stored filter is
+    /// used only if you [closed](Membership::close) it first, or made it [`synced`](Self::synced).
     #[must_use]
     pub fn directory(self, directory: impl Into<PathBuf>) -> Self {
         Self {
@@ -206,8 +205,8 @@ impl LocalBuilder {
         }
     }
 
-    /// Builds the filter, and restores it from the directory if there is one. This reads files, and blocks
-    /// the thread meanwhile.
+    /// Builds the filter, and restores it from the directory if there is one. This blocks the thread while it
+    /// reads the files.
     ///
     /// # Errors
     ///

@@ -10,8 +10,25 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 // This declares the trait as written, and also a macro `Membership!` that repeats its methods: as object-safe
 // signatures (`required`), as calls that box the futures (`boxed`), or as calls on the pointee (`forwarded`).
 backends::contract! {
-    /// A filter that a service checks before it queries a cache or a database. It never denies a row that the
-    /// database has.
+    /// A filter that you check before you query a cache or a database. It never reports an existing row as
+    /// absent.
+    ///
+    /// ```
+    /// use filters::{Answer, KeyHasher, Local, Membership, Xxh3};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> filters::Result<()> {
+    /// let filter = Local::builder().build()?;
+    /// let hash = Xxh3::default().hash(b"ann");
+    ///
+    /// let write = filter.announce(&[hash]).await?;
+    /// // Write the row to the database here.
+    /// write.settle();
+    ///
+    /// assert_eq!(filter.check(&[hash]).await?, [Answer::Maybe]);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Contract
     ///
@@ -19,18 +36,18 @@ backends::contract! {
     /// [settle](Announced::settle) the announcement. Once `announce` has returned, `check` answers `Maybe`
     /// for the key until the filter is rebuilt. A rebuild carries over the keys of all unsettled writes. The
     /// answer for an existing row is therefore always `Maybe`: before, during and after a rebuild, and after
-    /// the process was killed. If the filter lacks information, because it was not built yet, its bits were
-    /// lost or its file is damaged, it answers `Maybe` and never `Absent`.
+    /// the process is killed. If the filter has not been built yet, has lost its bits or has a corrupt file,
+    /// it answers `Maybe`, never `Absent`.
     ///
     /// Deleted rows remain `Maybe` until the next rebuild.
     ///
-    /// Implementors run the cases of `filters::conformance` (feature `conformance`).
+    /// If you implement this trait, test it with `filters::conformance` (feature `conformance`).
     pub trait Membership: fmt::Debug + Send + Sync + 'static {
         /// Returns the properties of this backend.
         fn capability(&self) -> Capability;
 
-        /// Returns the answer for the key of `hash` if that needs no round trip. Otherwise returns `None`;
-        /// call [`check`](Self::check) instead.
+        /// Checks one hash without I/O. Returns `None` if the answer needs a round trip, in which case you
+        /// should call [`check`](Self::check).
         #[doc(alias = "try_check")]
         fn look(&self, hash: u64) -> Option<Answer>;
 
@@ -39,55 +56,56 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns the errors of the connection. A caller that must continue treats every answer as `Maybe`.
+        /// Fails if the server cannot be reached, or returns an error. To carry on regardless, treat every
+        /// answer as `Maybe`.
         ///
         /// # Cancel safety
         ///
-        /// Cancel-safe.
+        /// This method is cancel safe.
         fn check(&self, hashes: &[u64]) -> impl Future<Output = Result<Vec<Answer>>> + Send;
 
-        /// Adds the keys of `hashes`, whose rows are about to be written.
+        /// Adds the keys of `hashes` to the filter. Call this before you write their rows.
         ///
         /// # Errors
         ///
-        /// [`Invalid`](crate::ErrorKind::Invalid) if `hashes` alone exceed the limit on unsettled writes, and
-        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes; otherwise the
-        /// errors of the connection or the disk. Do not write the rows after an error, because the filter
-        /// might deny them.
+        /// [`Invalid`](crate::ErrorKind::Invalid) if this call alone exceeds the limit on unsettled keys,
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes, or a
+        /// connection or disk error. Do not write the rows after an error, because the filter might report
+        /// them as absent.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have added any of the keys. A key without a row is `Maybe`, and costs an
-        /// unnecessary look-up.
+        /// If you drop the future, it may have added any of the keys. This is harmless, because a key without
+        /// a row only costs an unnecessary look-up.
         fn announce(&self, hashes: &[u64]) -> impl Future<Output = Result<Announced>> + Send;
 
         /// Returns the current state of the filter.
         ///
         /// # Errors
         ///
-        /// Returns the errors of the connection.
+        /// Fails if the server cannot be reached, or returns an error.
         ///
         /// # Cancel safety
         ///
-        /// Cancel-safe.
+        /// This method is cancel safe.
         fn state(&self) -> impl Future<Output = Result<State>> + Send;
 
         /// Rebuilds the filter from all keys of the database. The old filter remains in use until `scan` has
         /// returned its last key; then the new one replaces it. This removes the keys of deleted rows.
         ///
-        /// `scan` must return every row that exists from its first call until its end. It may return or omit
-        /// rows that are written in the meantime. It must therefore read the database during the rebuild, not
-        /// before.
+        /// `scan` must return every row that exists for the whole duration of the scan, so it must read the
+        /// database during the rebuild, not before. It may return or omit rows that are written while it
+        /// runs.
         ///
         /// # Errors
         ///
-        /// Returns the errors of `scan` and of the connection. [`Conflict`](crate::ErrorKind::Conflict) if
-        /// another rebuild is running, and [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many
-        /// unsettled writes to carry over. The old filter remains in use.
+        /// [`Conflict`](crate::ErrorKind::Conflict) if another rebuild is running,
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes to carry over,
+        /// or an error from `scan` or the connection. The old filter remains in use.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call either leaves the old filter in use, or has replaced it by the new one.
+        /// If you drop the future, either the old filter stays in use or the new one has replaced it.
         fn rebuild(&self, plan: crate::Plan, scan: &mut dyn Scan)
         -> impl Future<Output = Result<Rebuilt>> + Send;
 
@@ -95,19 +113,20 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns the errors of the connection or the disk.
+        /// Returns any connection or disk error.
         ///
         /// # Cancel safety
         ///
-        /// Cancel-safe.
+        /// This method is cancel safe.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Checks the [`fingerprint`](crate::fingerprint) of the hasher that the caller will use.
+        /// Verifies that the filter was built with the hasher that you will query it with. Pass that hasher's
+        /// [`fingerprint`](crate::fingerprint).
         ///
         /// # Errors
         ///
-        /// [`Config`](crate::ErrorKind::Config) if the filter was built with another hasher. Its answers
-        /// would deny existing keys.
+        /// [`Config`](crate::ErrorKind::Config) if the filter was built with a different hasher, because it
+        /// would report existing keys as absent.
         #[doc(alias = "check_hasher")]
         fn asked_with(&self, hasher: u64) -> Result<()> {
             // By default, every hasher is accepted.
@@ -131,16 +150,16 @@ impl<M: DynMembership + ?Sized> Membership for Arc<M> {
     Membership!(forwarded);
 }
 
-/// The properties in which backends differ.
+/// Describes what a backend supports and guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Capability {
     /// The name of the backend: `memory`, `redis` or `redis-cluster`.
     pub backend: &'static str,
-    /// All processes use the same filter and see each other's keys. Otherwise, only one process may write
-    /// rows.
+    /// Whether all processes use the same filter and see each other's keys. If not, only one process may
+    /// write rows.
     pub shared: bool,
-    /// The filter survives a restart.
+    /// Whether the filter survives a restart.
     pub durable: bool,
 }
 
@@ -189,12 +208,13 @@ impl Answer {
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct State {
-    /// The epoch of the filter in use, which increases with each rebuild. 0 if there is no filter, and all
-    /// answers are `Maybe`.
+    /// The version of the filter in use, which increases with each rebuild. It is 0 if there is no filter, in
+    /// which case every answer is `Maybe`.
     pub epoch: u64,
     /// Whether a rebuild is running.
     pub rebuilding: bool,
-    /// The number of keys. Keys that seemed to be present when they were added are not counted.
+    /// The number of keys. Duplicates are not counted, and neither are keys that were false positives when
+    /// you added them.
     pub len: u64,
     /// The number of keys for which the filter was planned. With more keys its false-positive rate rises, and
     /// you should rebuild it with a larger plan.
@@ -208,7 +228,7 @@ pub struct State {
 }
 
 impl State {
-    /// Returns the state without a filter.
+    /// Returns the state of a filter that has not been built yet.
     #[must_use]
     pub const fn none() -> Self {
         Self {
@@ -253,16 +273,15 @@ impl Rebuilt {
     }
 }
 
-/// An announced write.
+/// A guard for a write whose keys you have announced. Settle it once the database has responded.
 ///
-/// If this is dropped without a call to [`settle`](Self::settle), the write is in doubt: the database may
-/// still apply it, for example after a timeout. Rebuilds that start within a time set by the backend carry
-/// over its keys.
+/// If you drop it without calling [`settle`](Self::settle), the write is *in doubt*: the database may still
+/// apply it, for example after a timeout. Rebuilds then keep its keys for a period that the backend sets.
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn PendingWrite>>);
 
-/// The backend's part of an announced write. If it is dropped without a call to `settled`, the outcome is
-/// unknown.
+/// The backend's side of an announced write. If it is dropped without a call to `settled`, the outcome of the
+/// write is unknown.
 pub trait PendingWrite: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);
@@ -279,7 +298,8 @@ impl Announced {
         Self(None)
     }
 
-    /// Reports that the database has responded. The row now exists, or this write will never create it.
+    /// Tells the filter that the database has responded, so the row either exists now or will never be
+    /// created by this write.
     pub fn settle(self) {
         if let Some(write) = self.0 {
             write.settled();
@@ -296,7 +316,7 @@ pub trait Scan: Send {
     ///
     /// # Errors
     ///
-    /// Returns the errors of the database. The rebuild fails with them.
+    /// Returns any database error, which makes the rebuild fail.
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>>;
 }
 

@@ -1,9 +1,9 @@
-//! [`Plan`], the dimensions of a filter: its number of keys, its bits for each key, and its *positions*, the
-//! number of bits that one key sets.
+//! [`Plan`], which sizes a filter: the number of keys, the bits per key, and the number of *positions* (the
+//! bits that each key sets, called k in the literature).
 
 use backends::{Error, ErrorKind, Result};
 
-/// Determines the size of a filter: the number of keys, and the bits for each key.
+/// The size of a filter: how many keys it should hold, and how many bits it uses per key.
 ///
 /// ```
 /// use filters::Plan;
@@ -23,25 +23,25 @@ pub struct Plan {
     rate: Option<f64>,
 }
 
-/// The maximum number of positions per key. It corresponds to 46 bits per key, the limit of 64-bit hashes for
-/// more than a few keys.
+/// The maximum number of positions (bits that one key sets). This is the optimum for 46 bits per key, beyond
+/// which 64-bit hashes collide too often unless there are very few keys.
 pub const MAX_POSITIONS: u32 = 32;
 /// The maximum number of bits per key.
 pub const MAX_BITS: f64 = 64.0;
 
 impl Plan {
-    /// Creates a plan with the false-positive rate `rate` once the filter has `items` keys. It has
-    /// `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the best number of positions for them.
+    /// Creates a plan for a filter that has the false-positive rate `rate` when it holds `items` keys. The
+    /// plan has `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the optimal number of positions.
     ///
-    /// A filter takes more bits if its kind needs them for this rate, as blocked kinds and small tables do.
-    /// It is refused if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an
-    /// [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
+    /// Blocked filters and small tables need more bits for the same rate, and take them automatically.
+    /// Building the filter fails if a table above 1 MiB would need more than 128 bits per key, or 1,024 for
+    /// an [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for zero items, for a rate outside of 0 to 1, and for a rate that
-    /// 64-bit hashes cannot achieve. An absent key has the same hash as one of `items` keys with a
-    /// probability of `items / 2^64`.
+    /// [`Invalid`](ErrorKind::Invalid) if `items` is zero, if `rate` is not between 0 and 1, or if it is too
+    /// low for 64-bit hashes. An absent key has the same hash as one of `items` keys with a probability of
+    /// `items / 2^64`.
     pub fn for_rate(items: u64, rate: f64) -> Result<Self> {
         if !(rate > 0.0 && rate < 1.0) {
             return Err(invalid(format!(
@@ -101,7 +101,7 @@ impl Plan {
         })
     }
 
-    /// Sets the number of positions.
+    /// Sets the number of positions, which is how many bits a Bloom filter sets for each key.
     ///
     /// # Errors
     ///
@@ -115,7 +115,7 @@ impl Plan {
         Ok(Self { positions, ..self })
     }
 
-    /// Returns the number of keys.
+    /// Returns the number of keys that the filter is sized for.
     #[must_use]
     pub const fn items(&self) -> u64 {
         self.items

@@ -22,10 +22,11 @@
 //! # Data loss on servers
 //!
 //! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that returns with
-//! only older data is more dangerous: it denies the keys that were announced since.
+//! only older data is more dangerous, because it reports the keys that were announced since as absent.
 //!
-//! - A promoted replica may lack the last writes of its master. With [`Ack::Replicas`], an announcement
-//!   succeeds only once replicas have it. Such a loss then requires that another replica is promoted.
+//! - A promoted replica may be missing its master's last writes. With [`Ack::Replicas`], an announcement
+//!   succeeds only once replicas have it, so it is lost only if a replica that did not acknowledge it is
+//!   promoted.
 //! - A server that restarts from its append-only file has lost a second or two under `appendfsync everysec`.
 //!   [`Ack::Fsync`] waits for the disk.
 //! - A server that restarts only from a snapshot has lost everything since. Disable snapshots (`save ""`), or
@@ -35,11 +36,11 @@
 //! no acknowledgement: a server that loses a finished rebuild uses the previous tables again, and one that
 //! loses a part of a running rebuild does not put its tables into use.
 //!
-//! Choose the policy `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may evict the
-//! keys of writes in doubt, which are the only ones that expire. A rebuild that starts afterwards may then
-//! deny rows whose writes were running. Policies such as `allkeys-lru` may also evict a table, whose keys are
-//! then `Maybe`. If they evict only a head, processes that know the table continue to use it, until an
-//! announcement by such a process deletes it.
+//! Set the eviction policy to `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may
+//! evict the records of writes in doubt, which are the only keys that expire. A later rebuild may then report
+//! the rows of those writes as absent. Policies such as `allkeys-lru` may also evict a table, whose keys are
+//! then `Maybe`. If they evict only a head, processes that already know the table keep using it, until one of
+//! them announces a key and thereby deletes it.
 
 use std::{
     fmt,
@@ -158,7 +159,8 @@ impl HostedBloom {
     ///
     /// # Errors
     ///
-    /// None with these settings. [`HostedBuilder::build`] lists those of others.
+    /// This never fails with the default settings. See [`HostedBuilder::build`] for the errors of other
+    /// settings.
     pub fn new(redis: Redis) -> Result<Self> {
         Self::builder().build(redis)
     }
@@ -185,7 +187,7 @@ impl HostedBloom {
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe.
+    /// This method is cancel safe.
     pub async fn health(&self) -> Result<()> {
         self.redis.health().await
     }
@@ -195,11 +197,11 @@ impl HostedBloom {
     ///
     /// # Errors
     ///
-    /// Returns the errors of the connection. Some segments may be deleted then.
+    /// Fails if a server cannot be reached, or returns an error. Some segments may already have been deleted.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have deleted some segments. Call it again.
+    /// If you drop the future, it may have deleted some segments. Call it again.
     pub async fn remove(&self) -> Result<()> {
         // Only the heads have the names of the tables, and the cached ones may be outdated.
         self.refresh_heads("remove").await?;

@@ -81,8 +81,9 @@ impl RFilter {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if this kind of filter cannot reach the plan's
+    /// [rate](Plan::for_rate), and [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough
+    /// memory.
     pub fn new(plan: Plan) -> Result<Self> {
         let dimensions = Dimensions::at_least(plan.table_bits(Kind::RFilter)?.div_ceil(64));
         Ok(Self {
@@ -123,13 +124,13 @@ impl RFilter {
         self.words.len() as u64 * 64
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::RFilter, table)?;

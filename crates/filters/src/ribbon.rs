@@ -46,6 +46,15 @@ const SLOTS_PER_KEY: f64 = 1.02;
 /// A static filter (Dillinger and Walzer, 2021) whose size is close to the lower limit for any filter,
 /// `log2(1 / rate)` bits per key. It has 7.4 bits at 0.78 %, where [`Bloom`](crate::Bloom) has 10 at 0.82 %.
 ///
+/// ```
+/// use filters::{Filter, KeyHasher, Plan, Ribbon, Xxh3};
+///
+/// let hashes = ["ann", "bob"].map(|name| Xxh3::default().hash(name.as_bytes()));
+/// let filter = Ribbon::build(Plan::for_rate(2, 0.01)?, &hashes)?;
+/// assert!(filter.contains_hash(hashes[0]));
+/// # Ok::<(), filters::Error>(())
+/// ```
+///
 /// Each key gives a linear equation over bits. It selects some of 32 consecutive slots, whose sum must be a
 /// number of `bits` bits; the hash determines the slots and the number. The table is the solution of all
 /// equations. For an absent key, the equation holds with a probability of `2^-bits`, whatever the table
@@ -63,8 +72,8 @@ const SLOTS_PER_KEY: f64 = 1.02;
 /// this filter needs 8.4. A `Bloom` filter accepts new keys.
 ///
 /// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
-/// instructions. If the table is much larger than the caches, check many keys at once; one by one, a
-/// CPU overlaps only four checks.
+/// instructions. If the table is much larger than the CPU's caches, check keys in batches, because a CPU
+/// overlaps only four separate checks.
 ///
 /// # Size
 ///
@@ -83,8 +92,8 @@ pub struct Ribbon {
 }
 
 impl Ribbon {
-    /// Builds a filter of `hashes`, in any order. For a plan created for a rate, the actual rate is the next
-    /// power of one half that is not above it. For any other plan, it is the best rate that its bits allow.
+    /// Builds a filter from `hashes`, in any order. If the plan has a target rate, it is rounded down to a
+    /// power of one half. Otherwise, the filter has the best rate that the plan's bits allow.
     ///
     /// # Errors
     ///
@@ -157,12 +166,13 @@ impl Ribbon {
         }
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, [`Unsupported`](ErrorKind::Unsupported) for a newer
-    /// format, and [`Invalid`](ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt, [`Unsupported`](ErrorKind::Unsupported) if
+    /// they have a newer format, and [`Invalid`](ErrorKind::Invalid) if the filter was built with a different
+    /// hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         // For this kind, the header has the width of a result in place of the number of positions.

@@ -34,14 +34,24 @@ mod vectors;
 use portable::{LANES, for_each_bit};
 use vectors::Vectors;
 
-/// A Bloom filter that sets eight bits of a key in one cache line, each in an eighth of the line of its own.
-/// Vector instructions set or check all eight at once. It is the fastest filter that accepts new keys. The
-/// false-positive rate is 1.05 % at 10 bits per key, and 0.09 % at 16 bits. The number of bits that a key
-/// sets is fixed, so the [`positions`](Plan::positions) of the plan have no effect. With more than 20 bits
+/// The fastest filter that accepts new keys: a Bloom filter that uses vector instructions.
+///
+/// Each key sets one bit in each of the eight words of a cache line, so all eight can be set or checked
+/// together. The false-positive rate is 1.05 % at 10 bits per key, and 0.09 % at 16 bits. Because a key
+/// always sets eight bits, the plan's [`positions`](Plan::positions) have no effect. With more than 20 bits
 /// per key, a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom) filter has a far lower rate.
 ///
 /// The instructions are chosen at run time: AVX2 on x86-64, NEON on ARM, and portable code on other
 /// CPUs. All of them give the same table.
+///
+/// ```
+/// use filters::{Keyed, Plan, Split, Xxh3};
+///
+/// let names = Keyed::new(Split::new(Plan::for_rate(1_000, 0.01)?)?, Xxh3::default());
+/// names.insert("ann");
+/// assert!(names.contains("ann"));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Split {
     lines: Lines,
@@ -56,8 +66,9 @@ impl Split {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a [rate](Plan::for_rate) that this kind cannot have, and
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough memory.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if this kind of filter cannot reach the plan's
+    /// [rate](Plan::for_rate), and [`Overloaded`](crate::ErrorKind::Overloaded) if there is not enough
+    /// memory.
     pub fn new(plan: Plan) -> Result<Self> {
         Ok(Self::from_lines(
             Lines::new(plan.table_bits(Kind::Split)?)?,
@@ -88,13 +99,13 @@ impl Split {
         self.lines.count()
     }
 
-    /// Decodes bytes that [`Filter::encode`] returned.
+    /// Restores a filter from the output of [`Filter::encode`].
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for damaged bytes,
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a newer format, and
-    /// [`Invalid`](crate::ErrorKind::Invalid) for another hasher or seed.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the bytes are corrupt,
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if they have a newer format, and
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the filter was built with a different hasher or seed.
     pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
         let (header, table) = Header::decode(bytes, hasher)?;
         let lines = Lines::decode(&header, Kind::Split, table)?;

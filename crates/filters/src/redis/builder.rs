@@ -80,9 +80,10 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the minimum time for which announced keys are remembered; 60 s by default. The maximum is twice
-    /// as long. A write must be finished, and visible to later scans, within the minimum time after its
-    /// announcement. All users of a filter must use the same time, which cannot be changed later.
+    /// Sets how long announced keys are remembered, so that rebuilds keep them. The default is 60 s. Keys are
+    /// remembered for at least this time, and at most twice as long. A write must finish and become visible
+    /// to scans within this time after its announcement. All users of a filter must use the same value, and
+    /// you cannot change it later.
     #[must_use]
     pub fn in_doubt(self, in_doubt: Duration) -> Self {
         Self { in_doubt, ..self }
@@ -91,8 +92,8 @@ impl HostedBuilder {
     /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each.
     /// Further announcements within that time fail with [`Overloaded`](ErrorKind::Overloaded).
     ///
-    /// One period of `in_doubt` has half of the room, divided among the segments. An announcement that alone
-    /// exceeds the share of a segment fails with [`Invalid`](ErrorKind::Invalid).
+    /// Each `in_doubt` period gets half of this capacity, divided among the segments. A single announcement
+    /// that exceeds a segment's share fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: u64) -> Self {
         Self {
@@ -101,8 +102,8 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the time after which another process can rebuild if the current rebuild has died; 15 s by
-    /// default.
+    /// Sets how long other processes must wait before they can take over from a rebuild that has crashed. The
+    /// default is 15 s.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
@@ -114,8 +115,8 @@ impl HostedBuilder {
         Self { ack, ..self }
     }
 
-    /// Sets how long an announcement waits for replicas or disks; 1 s by default. A disk under
-    /// `appendfsync everysec` takes longer, so use 2 s then.
+    /// Sets how long an announcement waits for replicas or disks. The default is 1 s. Use 2 s with
+    /// `appendfsync everysec`, which takes longer.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
         Self {
@@ -124,9 +125,9 @@ impl HostedBuilder {
         }
     }
 
-    /// Trusts the servers when they report that a write is on disk, without the probe of
-    /// [`build_with_fsync`](Self::build_with_fsync). Use this for servers that the probe cannot judge, or
-    /// where trust is enough.
+    /// Trusts the servers when they report that a write is on disk, and skips the probe in
+    /// [`build_with_fsync`](Self::build_with_fsync). Use this if the probe is inconclusive for your servers,
+    /// or if you do not need the check.
     #[must_use]
     pub fn trust_fsync(self) -> Self {
         Self {
@@ -144,14 +145,15 @@ impl HostedBuilder {
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) for invalid settings, as in [`build`](Self::build).
-    /// [`Unsupported`](ErrorKind::Unsupported) for a server that confirms a write before it is on disk (as
-    /// Valkey 9 does), that has no append-only file or never syncs it, that cannot be judged, or that is
-    /// older than 7.2. Otherwise the errors of the connection.
+    /// - [`Config`](ErrorKind::Config) for invalid settings, as in [`build`](Self::build).
+    /// - [`Unsupported`](ErrorKind::Unsupported) if a server confirms writes before they are on disk (as
+    ///   Valkey 9 does), has no append-only file, never syncs it, or is older than 7.2, or if the probe is
+    ///   inconclusive.
+    /// - Any connection error.
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: the keys of the probe expire.
+    /// This method is cancel safe, because the probe's keys expire.
     pub async fn build_with_fsync(self, redis: Redis) -> Result<HostedBloom> {
         if !self.is_fsync_trusted {
             redis
