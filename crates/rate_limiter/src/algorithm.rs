@@ -97,7 +97,7 @@ pub struct UnknownAlgorithm {
 impl fmt::Display for UnknownAlgorithm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let known = Algorithm::ALL.map(Algorithm::as_str).join(", ");
-        write!(f, "unknown algorithm {:?}; known: {known}", self.name)
+        write!(f, "unknown algorithm {:?}; expected one of: {known}", self.name)
     }
 }
 

@@ -361,14 +361,14 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         if self.has_warned.swap(false, Ordering::Relaxed) {
             let deadline = self.deadline.current();
-            tracing::info!(?deadline, "the store of a rate limit decides again");
+            tracing::info!(?deadline, "the rate limit store has recovered and decides again");
         }
     }
 
     /// Makes a call that is no decision, within the deadline. It does not probe a store that is down.
     async fn unless_down(&self, op: &'static str, call: impl Future<Output = Result<()>>) -> Result<()> {
         if self.next_attempt.load(Ordering::Relaxed) != 0 {
-            let message = "the store is down: what was taken flows in again by itself";
+            let message = "the store is down; the tokens will refill at the normal rate";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message));
         }
 
@@ -410,7 +410,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                 backend = self.store.capability().backend,
                 error = %cause,
                 requests = self.decided_here.load(Ordering::Relaxed),
-                "the store of a rate limit fails: requests are decided locally"
+                "the rate limit store is failing: requests are decided locally"
             );
         }
     }
@@ -611,7 +611,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
         let stats = self.stats();
         if stats.is_down && self.now() < self.last_down.load(Ordering::Relaxed) + UNHEALTHY_FOR {
             let message = format!(
-                "requests are decided locally: the store fails them, or takes more than {:?}",
+                "requests are decided locally: the store is failing or takes more than {:?}",
                 stats.deadline
             );
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "health", message));
@@ -630,7 +630,7 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
 fn share(limit: &Limit, fraction: f64) -> Result<Limit> {
     let share = limit.scaled(|tokens| ((tokens as f64 * fraction) as u64).max(1));
     share.map_err(|error| {
-        let message = format!("no such part of the limit: {error}");
+        let message = format!("cannot compute the local share of the limit: {error}");
         Error::new(ErrorKind::Config, BACKEND, "acquire", message)
     })
 }

@@ -237,8 +237,7 @@ impl<C: Clock> LeaseBuilder<C> {
     /// zero.
     pub fn build<S: PermitSource>(self, source: S) -> Result<Leased<S, C>> {
         if self.max_batch == 0 || self.lease_duration.is_zero() || self.max_keys == 0 {
-            let message =
-                "the permits of a batch, the time of a lease and the number of keys must not be zero";
+            let message = "max_batch, lease_duration and max_keys must not be zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
 

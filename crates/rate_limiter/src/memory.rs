@@ -196,7 +196,7 @@ impl<C: Clock> MemoryBuilder<C> {
 
         let max_keys = self.max_keys;
         self.build_checked().ok_or_else(|| {
-            let message = format!("no memory for {max_keys} keys");
+            let message = format!("not enough memory for {max_keys} keys");
             Error::new(ErrorKind::Config, BACKEND, "build", message)
         })
     }

@@ -120,6 +120,6 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
         return Ok(());
     }
     let message =
-        format!("{name:?} cannot name a policy: 1 to {MAX_NAME_LEN} printable ASCII characters can");
+        format!("{name:?} cannot name a policy: use 1 to {MAX_NAME_LEN} printable ASCII characters");
     Err(Error::new(ErrorKind::Config, "any", "build", message))
 }

@@ -352,7 +352,7 @@ impl Executor for Inner {
                     retries.push(queued);
                 }
                 Outcome::Overtaken => {
-                    let message = format!("{MAX_ATTEMPTS} other decisions on the key came first");
+                    let message = format!("gave up after {MAX_ATTEMPTS} conflicting updates of the key");
                     let error = Error::new(ErrorKind::Conflict, BACKEND, "acquire", message);
                     drop(queued.reply.send(Err(error)));
                 }
@@ -509,7 +509,7 @@ impl Inner {
             // missing privilege.
             #[cfg(feature = "tracing")]
             if let Err(error) = &deleted {
-                tracing::warn!(store = &*name, %error, "the rows of idle keys were not deleted");
+                tracing::warn!(store = &*name, %error, "cannot delete the rows of idle keys");
             }
             drop(deleted);
         });

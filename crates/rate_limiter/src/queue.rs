@@ -29,7 +29,7 @@ pub(crate) async fn submit<T>(
             ErrorKind::Overloaded,
             backend,
             "acquire",
-            "too many decisions wait",
+            "too many requests are queued",
         ));
     }
 

@@ -273,9 +273,9 @@ impl fmt::Display for QuotaError {
             Self::Period => "the period must be a whole number of microseconds, from 1us to 365day",
             Self::TooFast => "the rate exceeds 1,000,000,000 tokens a second",
             Self::Empty => "a limit needs at least one quota",
-            Self::BurstInWindow => "a window admits all tokens of a period at once; leave the burst out",
+            Self::BurstInWindow => "a window algorithm cannot have a separate burst; leave the burst out",
             Self::Uncountable => {
-                "rate and burst together cannot be counted: within 1 ppm below 2^53, and flow in within 146,000 years; use a smaller burst or a simpler rate"
+                "rate and burst together cannot be counted to within 1 ppm, or the burst takes over 146,000 years to refill; use a smaller burst or a simpler rate"
             }
         })
     }

@@ -406,7 +406,7 @@ impl RedisStore {
             // The caller is told to retry after the timeout of the wait.
             OnUnderReplicated::Deny => Ok(Response::denied(wait.timeout(), response.at)),
             OnUnderReplicated::Fail => {
-                let message = format!("{replicas} replicas of {} have acknowledged", wait.replicas());
+                let message = format!("only {replicas} of {} replicas acknowledged", wait.replicas());
                 let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
                 Err(error.with_retry(Retry::Ambiguous))
             }

@@ -200,7 +200,7 @@ impl KeyLocks {
                     ErrorKind::Overloaded,
                     BACKEND,
                     "acquire",
-                    "too many decisions wait for the key",
+                    "too many requests are queued for the key",
                 )
             })
     }
@@ -278,7 +278,9 @@ impl CqlStore {
 
         let state = match &bytes {
             None => LimitState::default(),
-            Some(bytes) => encoding::decode(bytes).ok_or_else(|| corrupt("the state of a key is damaged"))?,
+            Some(bytes) => {
+                encoding::decode(bytes).ok_or_else(|| corrupt("the stored state of a key is corrupt"))?
+            }
         };
 
         // The time never goes back for a key.
@@ -402,7 +404,7 @@ impl CqlStore {
             }
         }
 
-        let message = format!("{MAX_ATTEMPTS} other decisions on the key came first");
+        let message = format!("gave up after {MAX_ATTEMPTS} conflicting updates of the key");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "acquire", message))
     }
 }

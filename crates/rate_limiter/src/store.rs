@@ -409,6 +409,6 @@ pub(crate) fn no_cost(backend: &'static str) -> Error {
         ErrorKind::Invalid,
         backend,
         "acquire",
-        "a request of cost 0; use at least 1",
+        "a request cannot have cost 0; use at least 1",
     )
 }

@@ -379,7 +379,7 @@ impl Leases {
                 ErrorKind::Invalid,
                 BACKEND,
                 "refund",
-                "a refund of nothing",
+                "cannot refund zero tokens",
             ));
         }
 

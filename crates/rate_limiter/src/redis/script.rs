@@ -374,7 +374,7 @@ pub(super) fn arguments_with_ids(
     let parts = limit.parts();
     if parts.len() > MAX_PARTS {
         return Err(uncountable(format!(
-            "{} quotas on one key: at most {MAX_PARTS}",
+            "the limit has {} quotas, but at most {MAX_PARTS} are supported",
             parts.len()
         )));
     }

@@ -182,7 +182,7 @@ impl ClientIp {
             {
                 WARNED.call_once(|| {
                     tracing::warn!(
-                        "{peer} names clients in a header and is not trusted, so they share one limit: if it is a proxy, \
+                        "{peer} sent a forwarding header but is not trusted, so its clients share one limit: if it is a proxy, \
                          list it in ClientIp::trusting"
                     );
                 });

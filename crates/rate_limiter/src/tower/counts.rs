@@ -68,7 +68,7 @@ impl Counters {
 
         // The caller counts the current request only after this call.
         let requests = self.read().store_failed + 1;
-        tracing::warn!(%error, requests, "the store of a rate limit fails: requests {effect}");
+        tracing::warn!(%error, requests, "the rate limit store is failing: requests {effect}");
     }
 
     /// Returns whether it is time for another warning. Of concurrent callers, only one gets `true`.

@@ -38,7 +38,7 @@ pub trait Decide<K>: Limited {
             ErrorKind::Unsupported,
             "any",
             "acquire",
-            "this limiter has only its own limit",
+            "this limiter does not support plans",
         )))
     }
 

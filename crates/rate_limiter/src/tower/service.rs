@@ -327,7 +327,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         let earlier_refusals = self.counts.count_refusal(&Denial::NoKey);
         #[cfg(feature = "tracing")]
         if earlier_refusals == 0 {
-            tracing::warn!("a request without a key is refused: {reason}");
+            tracing::warn!("rejected a request without a key: {reason}");
         }
 
         #[cfg(not(feature = "tracing"))]
