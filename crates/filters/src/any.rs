@@ -48,7 +48,7 @@ macro_rules! declare_any_filter {
                         // The kind is unknown or missing. Damage is reported in preference to a kind of a
                         // newer release.
                         Header::decode(bytes, hasher)?;
-                        let message = "this release does not know the kind of the filter";
+                        let message = "this version does not support the kind of the stored filter";
                         Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message))
                     }
                 }

@@ -109,7 +109,7 @@ impl Header {
     pub(crate) fn decode(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
         let Some((header_bytes, table)) = bytes.split_at_checked(HEADER_LEN) else {
             return Err(corrupt(format!(
-                "{} bytes: the header alone has {HEADER_LEN}",
+                "the input has {} bytes, but the header alone needs {HEADER_LEN}",
                 bytes.len()
             )));
         };
@@ -119,7 +119,10 @@ impl Header {
         }
 
         if header_bytes[4] != VERSION {
-            let message = format!("format {}, where this release knows {VERSION}", header_bytes[4]);
+            let message = format!(
+                "unsupported format {} (this version reads {VERSION})",
+                header_bytes[4]
+            );
             return Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message));
         }
 
@@ -128,7 +131,7 @@ impl Header {
 
         if stored_len != table.len() as u64 {
             return Err(corrupt(format!(
-                "a table of {} bytes, where {stored_len} were stored",
+                "the table has {} bytes, but its header says {stored_len}",
                 table.len()
             )));
         }
@@ -153,7 +156,7 @@ impl Header {
         }
 
         if header.hasher != hasher {
-            let message = "made with another hasher, or another seed";
+            let message = "the filter was built with another hasher or seed";
             return Err(Error::new(ErrorKind::Invalid, "memory", "decode", message));
         }
         Ok((header, table))
@@ -225,7 +228,7 @@ pub(crate) fn zeros<T: Zero>(len: u64) -> Result<Box<[T]>> {
             ErrorKind::Overloaded,
             "memory",
             "allocate",
-            format!("no memory for a table of {bytes} bytes"),
+            format!("not enough memory for a table of {bytes} bytes"),
         )
     };
 

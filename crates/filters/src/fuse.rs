@@ -50,7 +50,7 @@ macro_rules! fuse {
             /// only for maliciously chosen hashes.
             pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
                 if hashes.len() > MAX_KEYS {
-                    return Err(invalid(format!("{} hashes in one fuse filter", hashes.len())));
+                    return Err(invalid(format!("{} hashes are too many for one fuse filter", hashes.len())));
                 }
 
                 let Some((table, len)) = Table::build(hashes)? else {

@@ -329,7 +329,7 @@ impl Membership for Local {
             return Ok(());
         }
 
-        let message = "the filter was built with another hasher or seed, and would deny rows that exist: name the hasher by \
+        let message = "the filter was built with another hasher or seed, and would report existing rows as absent: set \
                        LocalBuilder::hasher, which drops filters of other hashers";
         Err(Error::new(ErrorKind::Config, BACKEND, "build", message))
     }
@@ -548,7 +548,7 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     spawn_blocking(work).await.map_err(|error| {
-        Error::new(ErrorKind::Closed, BACKEND, op, "the runtime has ended").with_source(error)
+        Error::new(ErrorKind::Closed, BACKEND, op, "the runtime has shut down").with_source(error)
     })
 }
 
@@ -569,7 +569,7 @@ impl RunningRebuild {
                 ErrorKind::Conflict,
                 BACKEND,
                 "rebuild",
-                "another rebuild runs",
+                "another rebuild is running",
             ));
         }
 

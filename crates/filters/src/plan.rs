@@ -53,7 +53,7 @@ impl Plan {
         let collision_rate = items as f64 / 2f64.powi(64);
         if rate < collision_rate * 16.0 {
             return Err(invalid(format!(
-                "a rate of {rate:e} for {items} keys: hashes of 64 bits collide at {collision_rate:e} alone"
+                "a rate of {rate:e} is too low for {items} keys: 64-bit hashes alone collide at {collision_rate:e}"
             )));
         }
 
@@ -83,12 +83,14 @@ impl Plan {
         }
 
         if !(1.0..=MAX_BITS).contains(&bits) {
-            return Err(invalid(format!("1 to {MAX_BITS} bits a key, not {bits}")));
+            return Err(invalid(format!(
+                "bits per key must be from 1 to {MAX_BITS}, not {bits}"
+            )));
         }
 
         if items as f64 * bits > 2f64.powi(48) {
             return Err(invalid(format!(
-                "{items} keys of {bits} bits: more than 2^48 bits"
+                "{items} keys of {bits} bits exceed the maximum size of 2^48 bits"
             )));
         }
 
@@ -109,7 +111,7 @@ impl Plan {
     pub fn with_positions(self, positions: u32) -> Result<Self> {
         if !(1..=MAX_POSITIONS).contains(&positions) {
             return Err(invalid(format!(
-                "1 to {MAX_POSITIONS} positions a key, not {positions}"
+                "positions per key must be from 1 to {MAX_POSITIONS}, not {positions}"
             )));
         }
         Ok(Self { positions, ..self })

@@ -107,7 +107,10 @@ impl Ribbon {
 
     fn build_with_bits(planned: u64, bits: u32, hashes: &[u64]) -> Result<Self> {
         if u32::try_from(hashes.len()).is_err() {
-            return Err(invalid(format!("{} hashes in one Ribbon filter", hashes.len())));
+            return Err(invalid(format!(
+                "{} hashes are too many for one Ribbon filter",
+                hashes.len()
+            )));
         }
 
         for seed in 0..SEEDS {

@@ -105,7 +105,7 @@ impl PendingWrites {
 
         if writes.key_count + hashes.len() > self.max_keys {
             let message = format!(
-                "{} unsettled writes, of at most {}",
+                "too many unsettled writes: {} keys are pending, and max_unsettled is {}",
                 writes.key_count, self.max_keys
             );
             return Err(Error::new(ErrorKind::Overloaded, "memory", "announce", message));

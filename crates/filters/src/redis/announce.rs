@@ -238,7 +238,7 @@ impl HostedBloom {
             Value::Int(ADDED) => Ok(Outcome::Done),
             Value::Int(_) => {
                 increment(&self.counters.overloaded, 1);
-                let message = "too many keys were announced lately";
+                let message = "too many keys were announced recently";
 
                 Err(Error::new(
                     ErrorKind::Overloaded,

@@ -187,7 +187,7 @@ impl Head {
         match bytes {
             [MAGIC, VERSION, ..] if bytes.len() == HEAD_LEN => {}
             [MAGIC, version, ..] if *version > VERSION => {
-                let message = format!("format {version}, where this release knows {VERSION}");
+                let message = format!("unsupported format {version} (this version reads {VERSION})");
                 return error(ErrorKind::Unsupported, message);
             }
             _ => return error(ErrorKind::Corrupt, "not the head of a filter".to_owned()),
@@ -202,13 +202,13 @@ impl Head {
         if stored.hasher != settings.hasher {
             return error(
                 ErrorKind::Config,
-                "made with another hasher, or another seed".to_owned(),
+                "the filter was built with another hasher or seed".to_owned(),
             );
         }
 
         if stored != settings {
             let message = format!(
-                "made with {} segments and {} ms in doubt, not {} and {}",
+                "the filter was built with {} segments and in_doubt of {} ms, not {} and {}",
                 stored.segments, stored.in_doubt_ms, settings.segments, settings.in_doubt_ms
             );
             return error(ErrorKind::Config, message);
@@ -223,7 +223,7 @@ impl Head {
             }),
             _ => error(
                 ErrorKind::Corrupt,
-                "the head is damaged: the epoch, size or positions of a table are out of range".to_owned(),
+                "the head is corrupt: the epoch, size or positions of a table are out of range".to_owned(),
             ),
         }
     }

@@ -66,7 +66,7 @@ impl HostedBloom {
         // The connection is not needed yet. Asking for it makes a closed handle fail before anything starts.
         self.redis.connection()?;
         if self.is_rebuilding.swap(true, Ordering::AcqRel) {
-            return Err(self.conflict("another rebuild runs".to_owned()));
+            return Err(self.conflict("another rebuild is running".to_owned()));
         }
 
         // The flag excludes other rebuilds of this handle, and the lock on the server those of other handles.
@@ -98,7 +98,7 @@ impl HostedBloom {
             self.random_token(),
         ) else {
             let message = format!(
-                "{total_bits} bits in {} segments: each would be longer than a string of the server, 512 MiB",
+                "{total_bits} bits in {} segments: each would exceed the server's string limit of 512 MiB",
                 self.settings.segments
             );
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));
@@ -226,7 +226,7 @@ impl HostedBloom {
             }
         }
 
-        Err(self.conflict("the heads change as fast as they are read".to_owned()))
+        Err(self.conflict("the filter's metadata keeps changing while it is read".to_owned()))
     }
 
     /// Appends the keys and arguments of `open.lua`.
@@ -377,7 +377,7 @@ impl HostedBloom {
             Value::Int(DONE) => Ok(()),
             Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
             Value::Int(_) => {
-                let message = "a server has lost what was being built";
+                let message = "a server has lost the data of the running rebuild";
                 let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
                 Err(error.with_retry(Retry::Safe))
             }
@@ -498,9 +498,9 @@ impl<'a> Lock<'a> {
         match results.pop() {
             Some(Ok(Value::Int(LOCK_ACQUIRED))) => {}
             Some(Ok(Value::Int(remaining_ms))) => {
-                return Err(
-                    filter.conflict(format!("another rebuild runs, or died within {remaining_ms} ms"))
-                );
+                return Err(filter.conflict(format!(
+                    "another rebuild is running or has crashed; its lease expires in {remaining_ms} ms"
+                )));
             }
             Some(Err(error)) => return Err(error),
             _ => return Err(filter.unexpected_reply(OP)),
