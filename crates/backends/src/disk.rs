@@ -106,7 +106,7 @@ impl Disk {
 
     /// The body of `open`, without a type parameter, so that it is compiled once.
     fn open_path(directory: PathBuf) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(blocking(move || Self::open_blocking(directory)))
+        Box::pin(async { blocking("open", move || Self::open_blocking(directory)).await? })
     }
 
     /// Creates the directory, opens the connection that writes, and starts its thread.
@@ -236,7 +236,7 @@ impl Disk {
                 return Err(closed(op));
             };
 
-            let result = blocking(move || inner.read(job)).await;
+            let result = blocking(op, move || inner.read(job)).await?;
             result.map_err(|error| disk_error(op, error).mark_idempotent())
         })
     }
@@ -342,10 +342,15 @@ fn downcast<T: 'static>(output: Output) -> T {
 }
 
 /// Runs `work` on a thread that may block.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| resume_unwind(error.into_panic()))
+async fn blocking<T>(op: &'static str, work: impl FnOnce() -> T + Send + 'static) -> Result<T>
+where
+    T: Send + 'static,
+{
+    let joined = spawn_blocking(work).await;
+    joined.map_err(|error| match error.try_into_panic() {
+        Ok(panic) => resume_unwind(panic),
+        Err(_) => Error::new(ErrorKind::Closed, BACKEND, op, "the runtime is shutting down"),
+    })
 }
 
 /// Runs the steps that were not applied yet. Returns how many were applied before.

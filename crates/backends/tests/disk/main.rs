@@ -9,7 +9,7 @@ use std::{
 
 use backends::{Backend, Disk, ErrorKind, Retry, Storage, rusqlite_0_39::rusqlite::Connection};
 use testkit::Scratch;
-use tokio::sync::oneshot;
+use tokio::{runtime::Runtime, sync::oneshot};
 
 const STEPS: &[&str] = &["CREATE TABLE numbers (n INTEGER PRIMARY KEY) STRICT"];
 /// Passes to a child process the directory in which it writes until it is killed.
@@ -308,4 +308,13 @@ async fn a_directory_warns_once_about_each_pattern_that_it_keeps_in_memory() {
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].contains("limits") && warnings[0].contains("not shared between processes"));
     assert!(warnings[1].contains("messages"));
+}
+
+#[test]
+fn a_call_during_the_shutdown_of_its_runtime_is_closed() {
+    let scratch = Scratch::new().unwrap();
+    let stopped = Runtime::new().unwrap().handle().clone();
+
+    let error = stopped.block_on(Disk::open(scratch.path())).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Closed, "{error}");
 }

@@ -310,8 +310,10 @@ where
     Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
-/// The result of a task. Tasks are only aborted when their set is dropped, so a `JoinError` is a panic, which
-/// is passed on.
+/// Returns the result of a task, and passes on its panic.
 fn task_result<R>(joined: Result<Result<R>, JoinError>) -> Result<R> {
-    joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    joined.map_err(|error| match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => Error::new(ErrorKind::Closed, BACKEND, "list", "the runtime is shutting down"),
+    })?
 }
