@@ -1,5 +1,5 @@
-//! An order and its record commit together in PostgreSQL, and the record reaches another server:
-//! `outbox postgres://127.0.0.1 redis://127.0.0.1`.
+//! A transactional outbox: an order and its record commit together in PostgreSQL, and a relay copies the record to
+//! another server. Usage: `outbox postgres://127.0.0.1 redis://127.0.0.1`.
 
 #![expect(clippy::print_stdout, reason = "it is a command")]
 
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     outbox.append_in(&tx, &[record]).await?;
     tx.commit().await?;
 
-    // In a service, this is a task of its own. Any number of processes may run it.
+    // In a service, run this in its own task. Any number of processes may run it.
     println!("order-{order} is stored; copying records to {target} until Ctrl-C");
     let topic = streams::open(&Backend::open(target).await?, "orders").await?;
     relay(&outbox, "relay", &topic, tokio::signal::ctrl_c()).await?;

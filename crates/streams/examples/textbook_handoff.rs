@@ -15,7 +15,7 @@ pub(crate) struct Handoff {
 }
 
 impl Handoff {
-    /// Returns whether the message was delivered at once.
+    /// Returns whether the message was delivered immediately.
     pub(crate) fn send(&mut self, message: Message, deliver: impl FnOnce(Message) -> bool) -> bool {
         // A message must not overtake the hints of its key, even if the target is back.
         let must_wait = self.hints.iter().any(|(key, _)| *key == message.0);

@@ -1,4 +1,4 @@
-//! What it takes to write another backend. Users of the built-in backends need none of it.
+//! Building blocks for writing your own backend. You do not need them to use the built-in backends.
 //!
 //! A backend implements [`Stream`](crate::Stream), whose [`join`](crate::Stream::join) returns a [`Member`]
 //! for each consumer. The background task of the consumer calls it in a loop:

@@ -33,7 +33,7 @@ pub struct Fixture {
 // Declares `Case`: a named async test that takes a `Fixture`, and may require a `Capability` of the backend.
 backends::conformance_case!(Fixture, Capability);
 
-/// Every case.
+/// Returns all test cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     [
@@ -52,7 +52,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Fixture {
-    /// A fixture of two handles of one stream, and of another stream for dead letters.
+    /// Creates a fixture from two handles to the same stream, and a second stream for dead letters.
     pub fn new(
         stream: Arc<dyn crate::DynStream>,
         other: Arc<dyn crate::DynStream>,

@@ -1,4 +1,4 @@
-//! [`Consumer`]: what an application calls to take and acknowledge entries.
+//! [`Consumer`], through which an application takes and acknowledges records.
 //!
 //! Its methods never call the backend. They work on a queue in memory, and wake the *driver*: a background
 //! task that fetches entries into that queue, stores the acknowledgements and renews the lease.
@@ -28,19 +28,20 @@ use crate::{
     telemetry::EntryOutcome,
 };
 
-/// A member of a consumer group: takes entries and acknowledges them.
+/// A member of a consumer group, which receives records from a stream and acknowledges them.
 ///
-/// A service calls [`process`](Self::process) with a function that handles an entry. [`take`](Self::take),
-/// [`ack`](Self::ack) and [`fail`](Self::fail), with [`reject`](Self::reject) and
-/// [`retry_after`](Self::retry_after), are for loops that differ from it.
+/// Most services call [`process`](Self::process) with a handler function. To write your own loop, for example to
+/// handle batches, call [`take`](Self::take), and then report each result with [`ack`](Self::ack),
+/// [`fail`](Self::fail), [`reject`](Self::reject) or [`retry_after`](Self::retry_after).
 ///
-/// One entry of each key is delivered at a time, in order. To handle many at once, set [`Options::parallel`],
-/// call `take` from several tasks, or handle the entries that it returns concurrently. Dropping the consumer
-/// leaves the group at once; other members receive the entries that are not acknowledged. Unlike
-/// [`close`](Self::close), that counts as a crash for the entries that you have taken.
+/// Records with the same key are delivered in order, one at a time. To handle different keys concurrently, set
+/// [`Options::parallel`], call `take` from several tasks, or work on the records of one batch concurrently.
 ///
-/// Each entry may be handled for as long as [`Options::ack_timeout`] says. The entries that one call returns
-/// share one timer, which restarts whenever one of them is acknowledged or fails.
+/// If you drop the consumer, it leaves the group immediately, and other members receive its unacknowledged records.
+/// This counts as a crash for the records that you have taken, so prefer [`close`](Self::close).
+///
+/// You have to finish each record within [`Options::ack_timeout`]. The records of one batch share a timer, which
+/// restarts whenever one of them is acknowledged or fails.
 ///
 /// ```
 /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -68,25 +69,25 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Entries that were delivered.
+    /// Records that were delivered.
     pub delivered: u64,
-    /// Redelivered entries among them.
+    /// Deliveries that were redeliveries. They are also counted in `delivered`.
     #[doc(alias = "redelivered")]
     pub again: u64,
-    /// Entries that were acknowledged.
+    /// Records that were acknowledged.
     pub acked: u64,
-    /// Attempts that failed, by a call of [`Consumer::fail`] or by exceeding the time limit.
+    /// Attempts that failed, through [`Consumer::fail`] or by exceeding the ack timeout.
     pub failed: u64,
-    /// Acknowledgements that came too late. These entries are handled again.
+    /// Acknowledgements that came too late. These records are handled again.
     pub late: u64,
-    /// Entries that went to the dead letters.
+    /// Records that became dead letters.
     pub dead: u64,
-    /// Entries that were deleted before they were handled, by another program or by the retention of a Kafka
-    /// topic. On Redis, only entries that a consumer of the group had fetched are counted.
+    /// Records that were deleted before they were handled, by another program or by the retention of a Kafka topic.
+    /// On Redis, only records that a consumer of the group had fetched are counted.
     pub lost: u64,
-    /// Entries that were discarded by [`drop_key`](crate::drop_key).
+    /// Records that were discarded by [`drop_key`](crate::drop_key).
     pub dropped: u64,
-    /// Calls of the backend that failed, including those that were to delete handled records.
+    /// Backend calls that failed, including calls to delete handled records.
     #[doc(alias = "errors")]
     pub troubles: u64,
 }
@@ -95,13 +96,13 @@ pub struct Stats {
 const ACKS_PER_WAKEUP: usize = 256;
 
 impl Consumer {
-    /// Joins a group of `stream`. Needs a Tokio runtime with time, on which a background task keeps the
-    /// membership.
+    /// Joins a consumer group of `stream`. You need a Tokio runtime with time enabled, because a background task
+    /// keeps the membership alive.
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::join`]; [`Invalid`](backends::ErrorKind::Invalid) if the name has characters
-    /// other than letters, digits, dots, dashes, colons and underscores.
+    /// Returns [`Invalid`](backends::ErrorKind::Invalid) if the group name has characters other than letters, digits,
+    /// dots, dashes, colons and underscores. Also returns the errors of [`Stream::join`].
     ///
     /// # Cancel safety
     ///
@@ -129,13 +130,14 @@ impl Consumer {
         Ok(Self { shared, driver })
     }
 
-    /// Waits for entries, and takes up to `max` of them. None are delivered while the consumer cannot renew its
-    /// [lease](Options::lease). If you handle them one after the other, call [`may_handle`](Self::may_handle)
-    /// before each.
+    /// Waits until records are available, and takes up to `max` of them.
+    ///
+    /// No records are delivered while the consumer cannot renew its [lease](Options::lease). If you handle the batch
+    /// sequentially, call [`may_handle`](Self::may_handle) before each record.
     ///
     /// # Errors
     ///
-    /// [`Closed`](backends::ErrorKind::Closed) when the consumer or its stream was closed.
+    /// [`Closed`](backends::ErrorKind::Closed) if the consumer or its stream was closed.
     ///
     /// # Cancel safety
     ///
@@ -171,7 +173,7 @@ impl Consumer {
         }
     }
 
-    /// Takes up to `max` entries, without waiting.
+    /// Takes up to `max` records without waiting.
     pub fn try_take(&self, max: usize) -> Vec<Delivery> {
         self.try_take_with(max, TakeMode::in_order(self.shared.ack_timeout))
     }
@@ -202,11 +204,11 @@ impl Consumer {
         taken
     }
 
-    /// Returns whether the work on an entry that was taken earlier may still begin. `false` means that the
-    /// entry is delivered again, here or to another consumer, or was finished.
+    /// Returns whether you may still start work on a record that you took earlier. If this returns `false`, skip the
+    /// record: it is already finished, or it will be redelivered to this or another consumer.
     ///
-    /// Returns at once while the [lease](Options::lease) is valid by the clock of this process. Otherwise it
-    /// waits until the backend responds, or the consumer has closed. Cancel safe.
+    /// Returns immediately while the [lease](Options::lease) is valid according to this process's clock. Otherwise it
+    /// waits until the backend responds or the consumer closes. Cancel safe.
     pub async fn may_handle(&self, delivery: &Delivery) -> bool {
         loop {
             // Created before the check, so that no notification is missed in between.
@@ -220,24 +222,22 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges an entry: it is not delivered to this group again. Returns at once;
-    /// [`flush`](Self::flush) waits until acknowledgements are stored.
+    /// Acknowledges a record, so that it is not delivered to this group again. The acknowledgement is stored in the
+    /// background. Call [`flush`](Self::flush) to wait for that.
     ///
-    /// Returns `false` if the acknowledgement is too late: the entry was handled for longer than
-    /// [`Options::ack_timeout`] says, or its partition moved to another consumer. The entry is then handled
-    /// again, here or there. [`Stats::late`] counts these, and [`try_ack`](Self::try_ack) returns an error
-    /// for them.
+    /// Returns `false` if the acknowledgement is too late, because you exceeded [`Options::ack_timeout`] or the
+    /// partition moved to another consumer. In that case the record is redelivered. [`Stats::late`] counts late
+    /// acknowledgements, and [`try_ack`](Self::try_ack) turns them into errors.
     pub fn ack(&self, delivery: &Delivery) -> bool {
         self.ack_all([delivery]) == 1
     }
 
-    /// Acknowledges an entry as [`ack`](Self::ack) does, for callers that must not overlook a late
-    /// acknowledgement.
+    /// Acknowledges a record like [`ack`](Self::ack), but returns an error if the acknowledgement is too late.
     ///
     /// # Errors
     ///
-    /// [`Conflict`](backends::ErrorKind::Conflict) if the acknowledgement is too late and the entry is
-    /// handled again.
+    /// [`Conflict`](backends::ErrorKind::Conflict) if the acknowledgement is too late and the record will be
+    /// redelivered.
     pub fn try_ack(&self, delivery: &Delivery) -> Result<()> {
         if self.ack(delivery) {
             return Ok(());
@@ -250,7 +250,7 @@ impl Consumer {
         Err(Error::new(ErrorKind::Conflict, self.shared.backend, "ack", text).with_retry(Retry::Never))
     }
 
-    /// Acknowledges many entries, and returns how many of them were in time.
+    /// Acknowledges several records, and returns how many of the acknowledgements were in time.
     pub fn ack_all<'a>(&self, deliveries: impl IntoIterator<Item = &'a Delivery>) -> usize {
         let mut queue = self.shared.queue.lock();
         let had_acks = queue.has_acks();
@@ -271,8 +271,8 @@ impl Consumer {
         let needs_driver = queue.needs_driver();
         drop(queue);
 
-        // The driver stores all acknowledgements that have come by the time it wakes up, so it is not woken
-        // for each: only for the first, for a full batch, and when other entries wait for it.
+        // The driver stores all pending acknowledgements when it wakes up. So wake it only for the first one, for a
+        // full batch, or when other entries are waiting for it.
         let has_filled_batch = unstored / ACKS_PER_WAKEUP > unstored_before / ACKS_PER_WAKEUP;
         if !had_acks || needs_driver || has_filled_batch {
             self.shared.driver_wakeup.notify_one();
@@ -296,27 +296,31 @@ impl Consumer {
         acked
     }
 
-    /// Reports that an entry could not be handled. It is delivered again after a pause, while others of its
-    /// key wait, or goes to the dead letters with the first 1,000 bytes of `reason`.
+    /// Reports that an attempt to handle a record failed. The record is redelivered after a backoff, and later
+    /// records with its key wait for it.
     ///
-    /// Returns `false` if this consumer no longer holds the entry.
+    /// After its last attempt, the record becomes a dead letter, with the first 1,000 bytes of `reason`.
+    ///
+    /// Returns `false` if this consumer no longer holds the record.
     pub fn fail(&self, delivery: &Delivery, reason: &str) -> bool {
         self.end_attempt(delivery, Outcome::Failed, reason)
     }
 
-    /// Reports that no attempt can succeed: the entry goes to the dead letters at once. Without a stream for
-    /// them, this is the same as [`fail`](Self::fail), so that the entry is not lost.
+    /// Moves a record to the dead letters without further attempts. If there is no dead-letter stream, this acts like
+    /// [`fail`](Self::fail), so that the record is not lost.
     ///
-    /// Returns `false` if this consumer no longer holds the entry.
+    /// Returns `false` if this consumer no longer holds the record.
     pub fn reject(&self, delivery: &Delivery, reason: &str) -> bool {
         self.end_attempt(delivery, Outcome::Rejected, reason)
     }
 
-    /// Delivers an entry again after `delay`, also across restarts, without using one of its attempts. Others
-    /// of its key wait. This suits `Retry-After` and open circuits. To give up at some point, look at
+    /// Redelivers a record after `delay`, without using one of its attempts. The delay survives a restart, and later
+    /// records with the same key wait.
+    ///
+    /// Use this for a `Retry-After` header or an open circuit breaker. To give up eventually, check
     /// [`Delivery::postponements`].
     ///
-    /// Returns `false` if this consumer no longer holds the entry.
+    /// Returns `false` if this consumer no longer holds the record.
     pub fn retry_after(&self, delivery: &Delivery, delay: Duration) -> bool {
         self.postpone(delivery, delay, "the handler has asked for a delay")
     }
@@ -349,10 +353,10 @@ impl Consumer {
         is_held
     }
 
-    /// Restarts the time limit of an entry, as a heartbeat of its handler: it may be handled for another
-    /// [`Options::ack_timeout`]. The entries that were taken with it wait meanwhile.
+    /// Gives you another [`Options::ack_timeout`] from now to handle a record. Call this periodically from a
+    /// long-running handler. The other records of the same batch do not time out in the meantime.
     ///
-    /// Returns `false` if this consumer no longer holds the entry.
+    /// Returns `false` if this consumer no longer holds the record.
     pub fn extend(&self, delivery: &Delivery) -> bool {
         self.shared
             .queue
@@ -381,17 +385,18 @@ impl Consumer {
         (queue.len() as u64, queue.keys().collect())
     }
 
-    /// Waits until all earlier acknowledgements and failures are stored. While the backend fails, it keeps
-    /// waiting. It does not wait for entries of partitions that the consumer has lost, which their new owner
-    /// handles again.
+    /// Waits until all earlier acknowledgements and failures are stored.
+    ///
+    /// If the backend is failing, this keeps waiting. It does not wait for records in partitions that the consumer
+    /// has lost, because their new owner handles them again.
     ///
     /// # Errors
     ///
-    /// [`Closed`](backends::ErrorKind::Closed) when the consumer ended before that.
+    /// [`Closed`](backends::ErrorKind::Closed) if the consumer stopped before they were stored.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the acknowledgements are stored nevertheless.
+    /// Cancel safe: the acknowledgements are stored even if you drop the call.
     pub async fn flush(&self) -> Result<()> {
         // Each call gets a number. The driver publishes the highest one that it has completed.
         let flush_number = self.shared.flushes_requested.fetch_add(1, Ordering::AcqRel) + 1;
@@ -413,7 +418,7 @@ impl Consumer {
         }
     }
 
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let counts = &self.shared.counts;
@@ -431,7 +436,8 @@ impl Consumer {
         }
     }
 
-    /// The size of the records that the consumer holds now. See [`Options::max_buffered_bytes`].
+    /// Returns the size in bytes of the records that the consumer currently holds. See
+    /// [`Options::max_buffered_bytes`].
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.shared.queue.lock().buffered_bytes()
@@ -468,20 +474,21 @@ impl Consumer {
             .check_progress(shared.now(), shared.backend, &shared.group)
     }
 
-    /// Stops taking entries, waits for those that are being handled, for up to [`Options::drain`], and leaves
-    /// the group. Entries that were only fetched go back to it without using an attempt. For entries that are still
-    /// being handled then, the stop counts neither as a failure nor as a crash.
+    /// Shuts down gracefully: stops delivering records, waits up to [`Options::drain`] for running handlers, and
+    /// leaves the group.
+    ///
+    /// Records that were fetched but not taken return to the group without using an attempt. If a handler is still
+    /// running at the deadline, that counts as neither a failure nor a crash.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](backends::ErrorKind::Timeout) if entries were still being handled, or acknowledgements
-    /// could not be stored. Other members receive these entries again.
-    /// [`Closed`](backends::ErrorKind::Closed) if the consumer had ended before, because its stream was
-    /// closed or its group removed.
+    /// [`Timeout`](backends::ErrorKind::Timeout) if handlers were still running, or acknowledgements could not be
+    /// stored. The affected records are redelivered to other members. [`Closed`](backends::ErrorKind::Closed) if the
+    /// consumer had already stopped, because its stream was closed or its group was removed.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the consumer closes nevertheless.
+    /// Cancel safe: the consumer closes even if you drop the call.
     pub async fn close(&self) -> Result<()> {
         self.shared.request_close();
 
@@ -494,8 +501,8 @@ impl Consumer {
                 return result.as_ref().copied().map_err(Error::clone_without_source);
             }
 
-            // The driver's task may have been aborted, for example with its runtime, and would then never
-            // report the end. So this checks it once a second, and records the end in its place.
+            // If the driver's task was aborted, for example because its runtime shut down, it never reports that it
+            // has stopped. So check once a second, and report it on the driver's behalf.
             let next_check = Instant::now() + Duration::from_secs(1);
             if timeout_at(next_check, acks_stored).await.is_err() && self.driver.is_finished() {
                 self.shared.mark_closed(Err(self.shared.unclean_close_error()));
@@ -503,12 +510,13 @@ impl Consumer {
         }
     }
 
-    /// Ends as after a crash: does not leave the group, and forgets all entries. For tests of recovery.
+    /// Simulates a crash, so that you can test recovery. The consumer forgets all records and stops without leaving
+    /// its group.
     pub fn abandon(self) {
         self.crash();
     }
 
-    /// Stops the driver at once, so that it stores nothing more and does not leave the group.
+    /// Stops the driver immediately, so that it stores nothing more and does not leave the group.
     pub(crate) fn crash(&self) {
         self.driver.abort();
         self.shared.mark_closed(Err(self.shared.unclean_close_error()));

@@ -28,7 +28,7 @@ const REASON: &str = "dead-reason";
 const RECIPIENT: &str = "dead-recipient";
 const MAX_REASON_BYTES: usize = 1_000;
 
-/// The origin of a dead letter, from its headers, whose names begin with `dead-`.
+/// Where a dead letter came from and why it failed. This is stored in the headers that start with `dead-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The stream it comes from.
@@ -45,7 +45,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The origin of a dead letter; `None` for any other record.
+    /// Returns the origin of a dead letter, or `None` for any other record.
     #[must_use]
     pub fn of(record: &Record) -> Option<Self> {
         let text = |name| {

@@ -4,8 +4,9 @@ use std::{ops::Deref, sync::Arc};
 
 use crate::{EntryId, Record};
 
-/// An entry for a consumer to handle. It dereferences to its [`Record`]. Acknowledge it, or report its
-/// failure, to the [`Consumer`](crate::Consumer) that returned it.
+/// A record that a consumer has received. It dereferences to its [`Record`].
+///
+/// If you got it from `take`, acknowledge it or report its failure to the same [`Consumer`](crate::Consumer).
 #[derive(Clone, Debug)]
 #[must_use = "a delivery that is not acknowledged is repeated"]
 pub struct Delivery {
@@ -27,30 +28,32 @@ pub(crate) struct Ticket {
 }
 
 impl Delivery {
-    /// The record that was appended.
+    /// Returns the record that was appended.
     #[must_use]
     pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// Its id in the stream, the same for each delivery.
+    /// Returns the record's id in the stream, which stays the same when it is redelivered.
     #[must_use]
     pub fn id(&self) -> EntryId {
         self.id
     }
 
-    /// The number of this attempt, from 1. It continues across restarts. A consumer that crashed after it had
-    /// fetched the entry counts as an attempt, and a [postponed](crate::Consumer::retry_after) attempt does
-    /// not. After an [orderly stop](crate::Consumer::close) has interrupted its handler, it is at least 2, but
-    /// further stops do not raise it.
+    /// Returns the number of this attempt, starting at 1. The count survives restarts.
+    ///
+    /// If a consumer crashes after fetching the record, that counts as an attempt. A
+    /// [postponed](crate::Consumer::retry_after) attempt does not count. If a [graceful
+    /// shutdown](crate::Consumer::close) has interrupted the handler, the number is at least 2, but further shutdowns
+    /// do not raise it.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// How often this consumer has [postponed](crate::Consumer::retry_after) the entry, so that a handler can
-    /// give up. The count is kept in memory, and restarts at 0 in another consumer. For a limit that survives
-    /// restarts, use [`Record::with_max_age`].
+    /// Returns how many times this consumer has [postponed](crate::Consumer::retry_after) the record, so that a
+    /// handler can give up. The count is kept in memory, and restarts at 0 in another consumer. For a limit that
+    /// survives restarts, use [`Record::with_max_age`].
     #[must_use]
     pub fn postponements(&self) -> u32 {
         self.postponements

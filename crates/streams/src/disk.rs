@@ -76,9 +76,9 @@ const MIGRATIONS: &[&str] = &[
 
 /// A stream in a local directory. Appended records survive `kill -9` and a power cut.
 ///
-/// It belongs to one process at a time. Another process that opens it waits for up to 10 s until the first
-/// one has ended. It has one partition: of several members of a group, one works and the others stand by. A
-/// clone is the same stream.
+/// Only one process can have the stream open. A second process waits up to 10 s for the first to exit. The stream has
+/// one partition, so if a group has several members, one works and the others stand by. Clones refer to the same
+/// stream.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -126,14 +126,14 @@ struct Group {
 }
 
 impl DiskStream {
-    /// Opens the stream of this name, or creates it. If this process has already opened it, the result is
-    /// another handle on the same stream.
+    /// Opens the stream with this name, or creates it. If this process has already opened it, the result is another
+    /// handle on the same stream.
     ///
     /// # Errors
     ///
-    /// The errors of the disk; [`Unavailable`](backends::ErrorKind::Unavailable) if another process uses the
-    /// stream and does not end; [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other
-    /// than letters, digits, dots, dashes, colons and underscores.
+    /// Fails on a disk error. Returns [`Unavailable`](backends::ErrorKind::Unavailable) if another process uses the
+    /// stream and does not exit in time, and [`Invalid`](backends::ErrorKind::Invalid) if the name has characters
+    /// other than letters, digits, dots, dashes, colons and underscores.
     ///
     /// # Cancel safety
     ///
@@ -213,7 +213,7 @@ impl DiskStream {
     ///
     /// # Errors
     ///
-    /// The errors of the disk.
+    /// Fails on a disk error.
     ///
     /// # Cancel safety
     ///

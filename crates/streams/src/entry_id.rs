@@ -4,12 +4,12 @@ use std::{fmt, str::FromStr};
 
 use backends::Error;
 
-/// The position of an entry in its partition. Later entries have greater ones. There are two numbers because
-/// Redis has two; on other backends the first one is 0.
+/// The position of a record in its partition. Later records have greater positions. There are two numbers because
+/// Redis ids have two parts. On other backends, the first is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64, pub u64);
 
-/// The id of an entry, which an append returns. It does not change for as long as the stream exists.
+/// The id of a record, as returned by an append. It does not change for as long as the stream exists.
 ///
 /// ```
 /// let id: streams::EntryId = "3/0-17".parse()?;
@@ -25,7 +25,7 @@ pub struct EntryId {
 }
 
 impl EntryId {
-    /// The id of the entry at this offset, for backends that number the entries of a partition.
+    /// Returns the id of the entry at this offset, for backends that number the entries of a partition.
     #[must_use]
     pub const fn at_offset(partition: u32, offset: u64) -> Self {
         Self {
@@ -39,9 +39,10 @@ impl EntryId {
         self.position.1
     }
 
-    /// Returns whether this is the receipt of a record that gets its position after the commit of its
-    /// transaction. The partition is final. The position is unique in the stream, but the record is delivered
-    /// with another one. Only `PostgresStream::append_in` returns such ids.
+    /// Returns whether this is a provisional id, for a record that gets its position after its transaction commits.
+    ///
+    /// The partition is final. The position is unique in the stream, but the record is delivered with a different
+    /// one. Only `PostgresStream::append_in` returns such ids.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX
@@ -80,7 +81,7 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// Reads what `Display` writes, such as `3/0-17`.
+/// Parses the `Display` format, such as `3/0-17`.
 impl FromStr for EntryId {
     type Err = Error;
 

@@ -12,12 +12,12 @@ use crate::Record;
 pub(crate) const EXPIRES_AT: &str = "streams-expires-at";
 
 impl Record {
-    /// Sets a maximum age, which counts from this call. A group that has not handled the record by then moves it
-    /// to its dead letters, without a further attempt. This bounds the backlog of a key that fails for good.
+    /// Sets a maximum age, measured from this call. If a group has not handled the record by then, it becomes a dead
+    /// letter without another attempt. This limits the backlog of a key that keeps failing.
     ///
-    /// The age is checked before each attempt, and during pauses. A consumer without a stream for dead letters
-    /// ignores it, and a letter that is sent back has none. The record gets the header `streams-expires-at`,
-    /// with milliseconds since 1970.
+    /// The age is checked before each attempt and while the record waits for a retry. A consumer without a
+    /// dead-letter stream ignores it, and a redriven letter has no maximum age. The deadline is stored in the
+    /// `streams-expires-at` header, in milliseconds since the Unix epoch.
     ///
     /// ```
     /// use std::time::Duration;

@@ -9,9 +9,9 @@ use crate::Stream;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Group {
-    /// Its name.
+    /// The name of the group.
     pub name: String,
-    /// How many records it has not handled.
+    /// How many records the group has not handled yet.
     pub waiting: u64,
     /// How many consumers it has.
     pub consumers: usize,
@@ -21,7 +21,7 @@ pub struct Group {
 pub(crate) const CAPACITY: usize = 1 << 20;
 
 impl Group {
-    /// For implementors of [`Stream`](crate::Stream).
+    /// Creates the description of a group. You need this only to implement [`Stream`](crate::Stream).
     #[must_use]
     pub fn new(name: impl Into<String>, waiting: u64, consumers: usize) -> Self {
         Self {

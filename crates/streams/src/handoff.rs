@@ -1,10 +1,10 @@
 //! Hinted handoff: messages for an unavailable target are stored, and delivered when it is back.
 //!
-//! `examples/textbook_handoff.rs` has the plain form, with the hints in one queue.
+//! `examples/textbook_handoff.rs` is a minimal version that keeps the hints in one queue.
 //!
-//! [`Handoff::send`] delivers a message to its [`Target`] at once if it can; that is a *live* message.
-//! Otherwise it appends the message to a stream, as a *hint*. A background task *replays* the hints. A *run*
-//! is the lifetime of one [`Handoff`]. It counts its own hints by key, and inherits those of earlier runs.
+//! [`Handoff::send`] delivers a message to its [`Target`] immediately if it can, as a *live* message. Otherwise it
+//! appends the message to a stream, as a *hint*. A background task *replays* the hints. A *run* is the lifetime of
+//! one [`Handoff`]. It counts its own hints by key, and inherits those of earlier runs.
 
 use std::{
     fmt,
@@ -43,15 +43,15 @@ mod schedule;
 use ledger::{Hint, Ledger};
 use live::LatencyMeans;
 
-/// The receiver of messages: another service, a node, a queue.
+/// The destination of a handoff's messages, such as another service, a node or a queue.
 pub trait Target: fmt::Debug + Send + Sync + 'static {
-    /// Delivers a message. A message may come more than once, because a response may get lost. An
-    /// [`Inbox`](crate::Inbox) at the target handles it once.
+    /// Delivers a message. The same message may be delivered more than once, because a response can get lost. Use an
+    /// [`Inbox`](crate::Inbox) at the target to deduplicate.
     ///
     /// # Errors
     ///
-    /// With [`Retry::Never`], the target refuses this message and is available. After any other error it
-    /// counts as unavailable, until it takes a message of any key.
+    /// Return an error with [`Retry::Never`] if the target is available but rejects this message. After any other
+    /// error, the target counts as unavailable until it accepts a message with any key.
     ///
     /// # Cancel safety
     ///
@@ -59,15 +59,15 @@ pub trait Target: fmt::Debug + Send + Sync + 'static {
     fn deliver(&self, record: &Record) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// Delivers messages to a target: at once while it is available, and later if it is not.
+/// Delivers messages to a target immediately if it is available, and stores them for later if it is not.
 ///
-/// While the target is unavailable, messages are stored as hints on a [`Stream`] and are as durable as its
-/// backend. When the target is back, the hints are replayed: one first, then more, and only as fast as live
-/// messages allow. A message whose key has hints queues behind them, so the order of each key is kept. Other
-/// messages are delivered at once.
+/// While the target is unavailable, messages are stored as hints on a [`Stream`] and are as durable as its backend.
+/// When the target is back, the hints are replayed, starting with one and speeding up as far as live traffic allows.
+/// A message whose key has hints queues behind them, so the order of each key is kept. Other messages are delivered
+/// immediately.
 ///
-/// A key whose deliveries keep failing holds up no other. Its first hint is retried at least every 10 s, until it
-/// expires. Up to 8,192 keys can fail in this way at a time.
+/// A key whose deliveries keep failing does not hold up other keys. Its first hint is retried at least every 10 s,
+/// until it expires. Up to 8,192 keys can fail in this way at a time.
 ///
 /// ```
 /// use streams::{Handoff, Memory, Record, Result, handoff::{Sent, Target}};
@@ -97,9 +97,9 @@ pub struct Handoff<T> {
 /// How a message was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The target has received it.
+    /// The target has received the message.
     Delivered,
-    /// It is stored, and will be delivered later.
+    /// The message is stored as a hint, and will be delivered later.
     Hinted,
 }
 
@@ -117,7 +117,7 @@ pub struct HandoffBuilder {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Messages that were delivered at once.
+    /// Messages that were delivered immediately.
     pub delivered: u64,
     /// Messages that became hints.
     pub hinted: u64,
@@ -125,13 +125,13 @@ pub struct Stats {
     pub replayed: u64,
     /// Hints that had expired when the target was back.
     pub expired: u64,
-    /// Hints that the target refused for good.
+    /// Hints that the target rejected permanently.
     pub refused: u64,
     /// Messages that could not be stored. [`Handoff::send`] returned an error for each.
     pub rejected: u64,
-    /// Hints of this run that the stream has lost, as in a restore.
+    /// Hints written by this handoff that the stream has lost, for example when a backup was restored.
     pub lost: u64,
-    /// Bytes of waiting hints.
+    /// The total size of the waiting hints in bytes.
     pub bytes: u64,
 }
 
@@ -139,13 +139,13 @@ struct Inner<T> {
     target: T,
     hints: Arc<dyn crate::DynStream>,
     settings: HandoffBuilder,
-    /// Identifies this run. The header `hint-run` of a hint is this text, followed by the number of the hint.
+    /// Identifies this run. The header `hint-run` of a hint is this string, followed by the number of the hint.
     run: Box<str>,
     /// Change its hints only through [`Inner::update`].
     ledger: Mutex<Ledger>,
-    /// When a message that is refused as a hint may next probe the target.
+    /// When a message that could not be stored as a hint may next probe the target.
     next_live_probe: Mutex<Instant>,
-    /// The results of deliveries. A live message that fails is left out, because its hint is tried at once.
+    /// The results of deliveries. A live message that fails is left out, because its hint is tried immediately.
     progress: Progress,
     /// Since when the replay has held hints that it cannot start, by the uptime of its consumer.
     waiting_since: Mutex<Option<Duration>>,
@@ -158,7 +158,7 @@ struct Inner<T> {
     counts: Counts,
 }
 
-/// What decides whether a message has to wait. Every message reads it.
+/// The state that decides whether a message has to wait. It is read for every message.
 #[derive(Debug, Default)]
 struct State {
     is_target_down: AtomicBool,
@@ -205,7 +205,7 @@ const RUN_HEADER: &str = "hint-run";
 const LINGER: Duration = Duration::from_millis(50);
 /// Hints that are read ahead.
 const PREFETCH: usize = 1_024;
-/// The pause between the probes by messages that are refused as hints.
+/// The delay between probes by messages that could not be stored as hints.
 const LIVE_PROBE_PAUSE: Duration = Duration::from_millis(500);
 
 impl Default for HandoffBuilder {
@@ -220,26 +220,29 @@ impl Default for HandoffBuilder {
 }
 
 impl HandoffBuilder {
-    /// Maximum number of bytes of waiting hints; 1 GiB by default. Further messages are refused as
-    /// [`Overloaded`](backends::ErrorKind::Overloaded).
+    /// Sets the maximum total size of the waiting hints in bytes. The default is 1 GiB. Messages beyond that are
+    /// rejected with [`Overloaded`](backends::ErrorKind::Overloaded).
     pub fn max_bytes(self, bytes: u64) -> Self {
         Self { bytes, ..self }
     }
 
-    /// How long after the oldest hint further ones are written; 3 h by default. Later messages are refused as
-    /// [`Unavailable`](backends::ErrorKind::Unavailable). The age is stored in the hint, so neither a restart
-    /// nor a flapping target resets it.
+    /// Sets how old the oldest waiting hint may get before new hints are rejected with
+    /// [`Unavailable`](backends::ErrorKind::Unavailable). The default is 3 h.
+    ///
+    /// Each hint stores its creation time, so neither a restart nor a flapping target resets the window.
     pub fn window(self, window: Duration) -> Self {
         Self { window, ..self }
     }
 
-    /// How long a hint remains valid; 24 h by default. It is checked at delivery, against the shorter of this
-    /// setting and the one that was in effect when the hint was written.
+    /// Sets how long a hint remains valid. The default is 24 h.
+    ///
+    /// Expiry is checked at delivery. If the hint was written with a different setting, the shorter one applies.
     pub fn expiry(self, expiry: Duration) -> Self {
         Self { expiry, ..self }
     }
 
-    /// The clock for window and expiry. Its time has to continue after a restart, as the system clock does.
+    /// Sets the clock for the window and the expiry. Like the system clock, it must not reset when the process
+    /// restarts.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
             clock: Arc::new(clock),
@@ -247,12 +250,14 @@ impl HandoffBuilder {
         }
     }
 
-    /// Starts the handoff, and replays what earlier runs left in `hints`. That stream must belong to this
-    /// target alone, and be used by one process at a time. Needs a Tokio runtime with time.
+    /// Starts the handoff, and replays any hints that earlier runs left in `hints`.
+    ///
+    /// Use that stream only for this target, and from only one process at a time. Needs a Tokio runtime with time
+    /// enabled.
     ///
     /// # Errors
     ///
-    /// The errors of the stream.
+    /// Returns any error from the `hints` stream.
     ///
     /// # Cancel safety
     ///
@@ -307,22 +312,22 @@ impl HandoffBuilder {
 }
 
 impl Handoff<()> {
-    /// A builder with the default limits.
+    /// Returns a builder with the default limits.
     pub fn builder() -> HandoffBuilder {
         HandoffBuilder::default()
     }
 }
 
 impl<T: Target> Handoff<T> {
-    /// Delivers a message, now or later. Messages of one key keep their order if each `send` starts after the
-    /// previous one has returned.
+    /// Delivers a message now, or stores it to be delivered later. Messages with the same key stay in order if you
+    /// wait for each `send` to return before you start the next.
     ///
     /// # Errors
     ///
-    /// The error of the target if it refuses the message; [`Overloaded`](backends::ErrorKind::Overloaded) and
-    /// [`Unavailable`](backends::ErrorKind::Unavailable) if it is unavailable and no more hints are accepted;
-    /// the errors of the stream of hints. After an [`Ambiguous`](Retry::Ambiguous) error the message may be
-    /// delivered nevertheless.
+    /// Returns the target's error if it rejects the message. Returns [`Overloaded`](backends::ErrorKind::Overloaded)
+    /// or [`Unavailable`](backends::ErrorKind::Unavailable) if the target is down and no more hints are accepted.
+    /// Errors from the hint stream are passed on. After an [`Ambiguous`](Retry::Ambiguous) error, the message may
+    /// still be delivered.
     ///
     /// # Cancel safety
     ///
@@ -371,18 +376,18 @@ impl<T: Target> Handoff<T> {
         Err(error)
     }
 
-    /// Checks whether messages get through, without calling the target or the stream. A key that fails while
-    /// others are delivered is no error.
+    /// Checks whether messages get through, without calling the target or the stream. The check passes if one key is
+    /// failing while others are delivered.
     ///
     /// # Errors
     ///
-    /// Each names its cause.
+    /// The message names the cause.
     ///
     /// | when | kind |
     /// |---|---|
     /// | hints have been waiting for 30 s without a successful delivery, because calls fail or hang | [`Unavailable`](ErrorKind::Unavailable) |
     /// | the latest request to the stream of hints has failed | `Unavailable` |
-    /// | the latest message could not be stored, within the last 30 s | that of the refusal |
+    /// | the latest message could not be stored, within the last 30 s | the kind of the error that `send` returned |
     /// | the stream of hints was closed | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
         let backend = self.consumer.backend;
@@ -409,20 +414,20 @@ impl<T: Target> Handoff<T> {
         self.shared.refusal.check(now)
     }
 
-    /// Whether the target counts as unavailable: a message has failed, and none has succeeded since. Further
-    /// failures of the same hint do not count.
+    /// Returns whether the target counts as unavailable, because a message has failed and none has succeeded since.
+    /// Repeated failures of the same hint do not count.
     #[must_use]
     pub fn is_target_down(&self) -> bool {
         self.shared.state.is_target_down.load(Ordering::Acquire)
     }
 
-    /// Whether hints are being delivered.
+    /// Returns whether hints are being delivered.
     #[must_use]
     pub fn is_replaying(&self) -> bool {
         self.shared.latencies.is_replaying()
     }
 
-    /// Number of waiting hints.
+    /// Returns the number of waiting hints.
     #[must_use]
     pub fn waiting(&self) -> u64 {
         self.shared.state.pending.load(Ordering::Acquire)
@@ -444,7 +449,7 @@ impl<T: Target> Handoff<T> {
         }
     }
 
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let counts = &self.shared.counts;
@@ -461,7 +466,7 @@ impl<T: Target> Handoff<T> {
         }
     }
 
-    /// The target.
+    /// Returns the target.
     #[must_use]
     pub fn target(&self) -> &T {
         &self.shared.target
@@ -489,7 +494,7 @@ impl<T> Drop for Append<'_, T> {
 }
 
 impl<T: Target> Inner<T> {
-    /// Delivers a message at once. A success is counted, and may be a sample of the latency.
+    /// Delivers a message immediately. A success is counted, and its latency may be sampled.
     async fn deliver_live(&self, consumer: &ConsumerState, record: &Record, key_hash: u64) -> Result<()> {
         let start = self
             .latencies
@@ -535,8 +540,8 @@ impl<T> Inner<T> {
                 || self.ledger.lock().may_have_key(key_hash))
     }
 
-    /// Whether a message may be delivered although the target is down: it overtakes no hint, and no other one
-    /// has just tried.
+    /// Whether a message may probe a target that is down. It must not overtake a hint, or follow another probe too
+    /// soon.
     fn may_probe(&self, key_hash: u64) -> bool {
         if self.ledger.lock().may_have_key(key_hash) {
             return false;
@@ -558,7 +563,7 @@ impl<T> Inner<T> {
         }
     }
 
-    /// The number of live messages that the target has taken, and of hints that it has taken or refused.
+    /// The number of live messages that the target has accepted, plus the hints that it has accepted or rejected.
     fn answered(&self) -> u64 {
         let counts = &self.counts;
         let answers = [&*counts.delivered, &counts.replayed, &counts.refused];

@@ -46,7 +46,7 @@ pub(crate) enum Activity {
 pub(crate) type ByActivity<T> = [T; 5];
 
 impl Watchlist {
-    /// Checks that the backend takes records, and that it serves all running consumers.
+    /// Checks that the backend accepts records and serves all running consumers.
     ///
     /// # Errors
     ///
@@ -68,7 +68,7 @@ impl Watchlist {
         self.appends.check(self.now())
     }
 
-    /// Notes the result of an append: `refusal` is its error if the backend was full.
+    /// Records the result of an append. Pass its error as `refusal` if the backend was full.
     pub fn note_append(&self, refusal: Option<&Error>) {
         let Some(error) = refusal else {
             return self.appends.accepted();

@@ -1,8 +1,8 @@
 //! Exact deduplication: each message is handled once, however often it is delivered.
 //!
-//! An [`Inbox`] *claims* a message in its store, runs the handler, and marks the message as handled. It renews
-//! the claim meanwhile, so the inboxes of other processes wait for the result. The store forgets a message
-//! after its *retention*, which has to be longer than the time in which a copy can still arrive.
+//! An [`Inbox`] *claims* a message in its store, runs the handler, and marks the message as handled. It renews the
+//! claim while the handler runs, so inboxes in other processes wait for the result. The store forgets a message after
+//! its *retention* period, so choose one that is longer than any duplicate can be delayed.
 
 use std::{
     convert::Infallible,
@@ -44,9 +44,9 @@ pub use crate::{deprecated::Seen, inbox::InboxStore as Handled};
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(10);
 const MIN_LEASE: Duration = Duration::from_millis(30);
-/// A claim is renewed this often within its lease, so that one renewal may fail.
+/// How many times a claim is renewed per lease, so that it survives one failed renewal.
 const RENEWALS_PER_LEASE: u32 = 3;
-/// The pauses between requests while another inbox has the claim, or the store fails.
+/// The backoff between requests while another inbox holds the claim, or the store is failing.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 
 /// The id of a message, set by its publisher. It is the same each time the message is sent.
@@ -54,11 +54,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_m
 pub struct Id {
     /// The publisher.
     pub publisher: u64,
-    /// The number of the message, counted by the publisher without gaps from 0 or 1.
+    /// The message's sequence number. Each publisher counts from 0 or 1, without gaps.
     pub sequence: u64,
 }
 
-/// Handles each message once, also if several processes get it at the same time.
+/// Deduplicates messages, so that each is handled once even if several processes receive it at the same time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -77,8 +77,9 @@ pub struct Id {
 /// # }
 /// ```
 ///
-/// The handler and the mark are two steps. The handler runs again if its process ends between them, or cannot
-/// renew its claim for a whole [lease](Self::lease). `PostgresInbox::once_in` makes them one transaction.
+/// Running the handler and marking the message as handled are separate steps. The handler runs again if its process
+/// dies between them, or cannot renew its claim for a whole [lease](Self::lease). To do both in one transaction, use
+/// `PostgresInbox::once_in`.
 pub struct Inbox<Store = Sequences> {
     store: Store,
     filter: Option<Bloom>,
@@ -100,14 +101,14 @@ pub struct Inbox<Store = Sequences> {
 pub struct InboxStats {
     /// Messages that were new.
     pub fresh: u64,
-    /// Repeated messages, which were not handled again.
+    /// Duplicates, which were not handled again.
     pub repeated: u64,
-    /// How many of the new ones the filter took for known.
+    /// The Bloom filter's false positives: new messages that it reported as already seen.
     pub filter: Observed,
 }
 
 impl<Store: InboxStore> Inbox<Store> {
-    /// An inbox that asks `store` about each message. Any number of inboxes can share a store.
+    /// Creates an inbox that looks up each message in `store`. Any number of inboxes can share a store.
     pub fn new(store: Store) -> Self {
         Self {
             store,
@@ -123,17 +124,18 @@ impl<Store: InboxStore> Inbox<Store> {
         }
     }
 
-    /// Opens an inbox that is the only writer of `store` while it exists. A message that anyone else stores
-    /// meanwhile is handled again.
+    /// Opens an inbox that must be the only writer of `store` for as long as it exists. If another writer marks a
+    /// message as handled, this inbox handles it again.
     ///
-    /// Such an inbox needs no claims, and a Bloom filter of the stored messages saves the look-up of most new
-    /// ones. Plan the filter for the messages until the next start: with more, it saves fewer look-ups.
+    /// An exclusive inbox needs no claims, and uses a Bloom filter to skip the lookup for most new messages. Size
+    /// `plan` for the messages that you expect until the next restart. With more messages, the filter saves fewer
+    /// lookups.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Overloaded`](backends::ErrorKind::Overloaded) if there is no memory for the filter; the errors of
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) if there is no memory for the filter, or an error from
     /// `store`.
     pub async fn open_exclusive(plan: Plan, store: Store) -> Result<Self> {
         Ok(Self {
@@ -142,8 +144,8 @@ impl<Store: InboxStore> Inbox<Store> {
         })
     }
 
-    /// An inbox like that of [`new`](Self::new). Others may write to the store, so the filter only feeds
-    /// [`stats`](Self::stats).
+    /// Opens an inbox that behaves like one from [`new`](Self::new). Because others may write to the store, the
+    /// filter is only used for [`stats`](Self::stats).
     #[doc(hidden)]
     pub async fn open(plan: Plan, store: Store) -> Result<Self> {
         let filter = Bloom::new(plan)?;
@@ -156,39 +158,40 @@ impl<Store: InboxStore> Inbox<Store> {
         })
     }
 
-    /// Sets how long other inboxes wait for a message after this one has fallen silent: 10 s by default, and
-    /// at least 30 ms. A handler may take longer.
+    /// Sets how long other inboxes wait for a message after this inbox stops renewing its claim. The default is 10 s,
+    /// and the minimum is 30 ms. Your handler may run for longer than the lease.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(MIN_LEASE, store::MAX_DURATION);
         self
     }
 
-    /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a repeated
-    /// message. While the message is being handled elsewhere, this waits for the result. A store with claims
-    /// needs a Tokio runtime with time, unless it is on disk.
+    /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a duplicate.
+    ///
+    /// If the message is being handled elsewhere, this waits for the result. A store with claims needs a Tokio
+    /// runtime with time enabled, unless it is on disk.
     ///
     /// # Errors
     ///
-    /// The errors of `handle` and of the store. After an error, the message counts as new.
+    /// Returns any error from `handle` or from the store. After an error, the message still counts as new.
     ///
     /// # Cancel safety
     ///
-    /// That of `handle`: a dropped call may have run it without marking the message as handled. Other inboxes
-    /// then wait for the end of the lease.
+    /// This is as cancel safe as `handle`. A dropped call may have run it without marking the message as handled. In
+    /// that case, other inboxes wait until the lease expires.
     pub async fn once<T>(&self, id: Id, handle: impl Future<Output = Result<T>> + Send) -> Result<Option<T>> {
         self.run(id, handle).await
     }
 
-    /// Does what [`once`](Self::once) does, for a handler that returns a [`HandlerResult`].
+    /// Like [`once`](Self::once), but for a handler that returns a [`HandlerResult`].
     ///
     /// # Errors
     ///
-    /// Those of `once`.
+    /// The same as `once`.
     ///
     /// # Cancel safety
     ///
-    /// That of `once`.
+    /// The same as `once`.
     pub async fn process<T>(
         &self,
         id: Id,
@@ -201,12 +204,12 @@ impl<Store: InboxStore> Inbox<Store> {
     ///
     /// # Errors
     ///
-    /// Those of [`InboxStore::health`].
+    /// The same as [`InboxStore::health`].
     pub async fn health(&self) -> Result<()> {
         self.store.health().await
     }
 
-    /// The counters so far.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn stats(&self) -> InboxStats {
         let fresh = self.fresh.load(Ordering::Relaxed);
@@ -222,13 +225,13 @@ impl<Store: InboxStore> Inbox<Store> {
         }
     }
 
-    /// The false-positive rate that theory predicts for the filter in its current state; 0 without a filter.
+    /// Returns the theoretical false-positive rate of the filter in its current state, or 0 if there is no filter.
     #[must_use]
     pub fn expected_rate(&self) -> f64 {
         self.filter.as_ref().map_or(0.0, Bloom::expected_rate)
     }
 
-    /// The exact store.
+    /// Returns the underlying store.
     pub fn store(&self) -> &Store {
         &self.store
     }
@@ -272,7 +275,7 @@ impl<Store: InboxStore> Inbox<Store> {
             Ok(output) => output,
             Err(error) => {
                 if is_claimed {
-                    // The error of the handler matters more. A claim that stays ends with its lease.
+                    // The handler's error matters more. A claim that is left behind expires with its lease.
                     let _ = self.store.release(id, self.owner).await;
                 }
                 return Err(error);
@@ -305,8 +308,9 @@ impl<Store: InboxStore> Inbox<Store> {
             let sent_at = Instant::now();
             match self.store.claim(id, self.owner, self.lease).await? {
                 Claim::Busy => self.store.pause(backoff.pause()).await,
-                // The claim has ended before its reply came, so another inbox may have the message. One more
-                // request tells. With a store that is always slower than the lease, no further one would.
+                // The claim expired before the reply arrived, so another inbox may have the message. Ask once more,
+                // but only once, because a store that is always slower than the lease would never give a usable
+                // answer.
                 Claim::Acquired if Instant::now() >= usable_until(sent_at, self.lease) && !was_late => {
                     was_late = true;
                 }
@@ -318,13 +322,13 @@ impl<Store: InboxStore> Inbox<Store> {
     async fn keep_claim(&self, id: Id) -> Infallible {
         loop {
             self.store.pause(self.lease / RENEWALS_PER_LEASE).await;
-            // A handler that has lost its claim goes on: to drop it would leave half of its effect.
+            // A handler that has lost its claim keeps running, because cancelling it would leave its work half done.
             let _ = self.store.claim(id, self.owner, self.lease).await;
         }
     }
 
-    /// Marks the message as handled. An error makes the handler run again, so a store with claims is tried for
-    /// as long as a lease lasts.
+    /// Marks the message as handled. An error would make the handler run again, so a store with claims is retried for
+    /// the length of a lease.
     async fn complete(&self, id: Id, is_claimed: bool) -> Result<()> {
         if !is_claimed {
             return self.store.complete(id).await;

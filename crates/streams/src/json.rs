@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Delivery, Record};
 
 impl Record {
-    /// A record whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature `json`.
+    /// Creates a record whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature `json`.
     ///
     /// ```
     /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -30,8 +30,8 @@ impl Record {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if JSON cannot hold the value, such as a map whose keys are
-    /// structs.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the value cannot be serialized as JSON, for example a map whose
+    /// keys are structs.
     pub fn from_json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         match json::to_vec_lenient(value) {
             Ok(payload) => Ok(Self::new(payload)),
@@ -43,12 +43,12 @@ impl Record {
 }
 
 impl Delivery {
-    /// Reads the payload as JSON. Feature `json`.
+    /// Parses the payload as JSON. Feature `json`.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if the payload is not JSON of this type. A handler that
-    /// returns this error sends the record to the dead letters at once.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the payload is not JSON of this type. If your handler returns
+    /// this error, the record becomes a dead letter without further attempts.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         json::from_slice(self.payload())
             .map_err(|error| Error::permanent(format_args!("the payload is not the expected json: {error}")))

@@ -49,7 +49,7 @@ use member::KafkaMember;
 
 const BACKEND: &str = "kafka";
 
-/// A stream on Apache Kafka, stored as a topic. A clone is the same handle.
+/// A stream on Apache Kafka, stored as a topic. Clones share one handle.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -113,7 +113,7 @@ impl Default for KafkaBuilder {
 }
 
 impl KafkaBuilder {
-    /// Number of partitions of a new topic; 16 by default.
+    /// Sets the number of partitions for a new topic. The default is 16.
     pub fn partitions(self, partitions: u16) -> Self {
         Self {
             partitions: partitions.max(1).into(),
@@ -121,7 +121,7 @@ impl KafkaBuilder {
         }
     }
 
-    /// Number of replicas of a new topic; by default the brokers choose.
+    /// Sets the replication factor for a new topic. By default, the brokers choose it.
     pub fn replication(self, replicas: u16) -> Self {
         Self {
             replication: replicas.max(1).into(),
@@ -129,13 +129,13 @@ impl KafkaBuilder {
         }
     }
 
-    /// Session timeout: a consumer that is silent for this long is removed from its group. The default is 6
-    /// s, the shortest one that brokers accept in their default configuration.
+    /// Sets how long a consumer may go without a heartbeat before it is removed from its group. The default is 6 s,
+    /// which is the shortest timeout that brokers accept by default.
     pub fn session_timeout(self, session: Duration) -> Self {
         Self { session, ..self }
     }
 
-    /// How long a record waits for others, to be sent in one batch; 1 ms by default.
+    /// Sets how long a record may wait to be batched with others. The default is 1 ms.
     pub fn linger(self, linger: Duration) -> Self {
         Self { linger, ..self }
     }
@@ -160,13 +160,13 @@ impl KafkaBuilder {
         self
     }
 
-    /// Opens the stream of this name. A missing topic is created; only that requires the permission to create
-    /// topics. Needs a Tokio runtime with time.
+    /// Opens the stream with this name, and creates its topic if it does not exist. You need permission to create
+    /// topics only in that case. Needs a Tokio runtime with time enabled.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes and underscores, or a [group id](Self::group_id) is empty; otherwise the errors of the brokers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes
+    /// and underscores, or a [group id](Self::group_id) is empty. Errors from the brokers are passed on.
     ///
     /// # Cancel safety
     ///
@@ -249,7 +249,7 @@ fn producer_config(kafka: &Kafka, linger: Duration, max_batch_bytes: usize) -> C
 }
 
 impl KafkaStream {
-    /// A builder with the defaults: 16 partitions, and as many replicas as the brokers choose.
+    /// Returns a builder with the defaults: 16 partitions, and as many replicas as the brokers choose.
     pub fn builder() -> KafkaBuilder {
         KafkaBuilder::default()
     }
@@ -268,7 +268,7 @@ impl KafkaStream {
     ///
     /// # Errors
     ///
-    /// The errors of the brokers.
+    /// Returns any error from the brokers.
     ///
     /// # Cancel safety
     ///

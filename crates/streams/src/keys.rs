@@ -21,7 +21,7 @@ const COMMAND: &str = "streams-command";
 /// The number of records that are read at once for their keys.
 const PAGE_RECORDS: usize = 128;
 
-/// A key that cannot go on in a group, as returned by [`Stream::blocked_keys`].
+/// A key that is blocked in a group, as returned by [`Stream::blocked_keys`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockedKey {
@@ -31,7 +31,7 @@ pub struct BlockedKey {
     pub id: EntryId,
     /// The attempts that this record has used.
     pub attempts: u32,
-    /// The time until its next attempt; zero if that is due.
+    /// The time until its next attempt, or zero if the attempt is due.
     pub retry_in: Duration,
 }
 
@@ -42,14 +42,14 @@ pub(crate) enum Command {
     Drop,
 }
 
-/// Ends the pause of the record that blocks `key` in `group`: its next attempt starts at once.
+/// Retries the record that blocks `key` in `group` immediately, skipping the rest of its delay.
 ///
-/// The call returns when the request is stored in the stream. The consumer of the key carries it out.
+/// The call returns once the request is stored in the stream. The consumer that owns the key then carries it out.
 ///
 /// # Errors
 ///
-/// [`Invalid`](backends::ErrorKind::Invalid) if the key is empty, or the stream has no such group; the errors
-/// of [`Stream::append`].
+/// [`Invalid`](backends::ErrorKind::Invalid) if the key is empty, or the stream has no such group. Also returns the
+/// errors of [`Stream::append`].
 ///
 /// # Cancel safety
 ///
@@ -58,8 +58,8 @@ pub async fn hurry_key(stream: &impl Stream, group: &str, key: impl Into<Bytes>)
     Command::Hurry.send(stream, group, key.into()).await
 }
 
-/// Discards all records of `key` that `group` has not handled, without dead letters. Records that are appended
-/// later are delivered as usual, and other groups are not affected.
+/// Discards all records of `key` that `group` has not handled, without turning them into dead letters. Records that
+/// are appended later are delivered as usual, and other groups are not affected.
 ///
 /// The call returns when the request is stored in the stream. The consumer of the key carries it out when it has
 /// read that far, and may deliver records of the key until then. [`Stats::dropped`](crate::Stats::dropped)
@@ -67,7 +67,7 @@ pub async fn hurry_key(stream: &impl Stream, group: &str, key: impl Into<Bytes>)
 ///
 /// # Errors
 ///
-/// The errors of [`hurry_key`].
+/// The same as [`hurry_key`].
 ///
 /// # Cancel safety
 ///

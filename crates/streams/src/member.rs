@@ -10,35 +10,33 @@ use clock::{Clock as _, Time, WallClock};
 
 use crate::{EntryId, Record, algorithm::attempts::Attempts, health::Watchlist, store::BoxFuture};
 
-/// A member of a group on its backend. A single task calls it. All calls are cancel safe unless stated
-/// otherwise.
+/// The backend's side of a consumer. Only one task calls it. All methods are cancel safe unless stated otherwise.
 pub trait Member: fmt::Debug + Send + 'static {
-    /// The heartbeat: renews the lease, and releases the partitions `given_up`, of which the member holds no
-    /// entries any more. Returns the partitions that it owns now. Must be called several times within a
-    /// lease.
+    /// Sends a heartbeat, which renews the lease and releases the partitions in `given_up`. The member must hold no
+    /// entries from those. Returns the partitions that it now owns. Must be called several times per lease.
     #[doc(alias = "heartbeat")]
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>>;
 
-    /// Stores acknowledgements and fetches the next entries. Of a new partition, entries that its previous
-    /// owner has left come first. After an error, the same call is repeated.
+    /// Stores acknowledgements and fetches the next entries. For a newly assigned partition, the entries that its
+    /// previous owner left unfinished come first. After an error, the consumer retries the same call.
     ///
-    /// Not cancel safe: fetched entries would be lost until the member ends.
+    /// Not cancel safe: fetched entries would be lost until the member leaves its group.
     #[doc(alias = "fetch")]
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>>;
 
     /// Returns when there may be new entries since the last exchange began.
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Ends the membership. Entries that are not acknowledged go to the other members. As after releasing a
-    /// partition, those without saved attempts count as never delivered.
+    /// Leaves the group. Entries that are not acknowledged go to the other members. As after releasing a partition,
+    /// those without saved attempts count as never delivered.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
-    /// Replaces the *attempts* of entries: how often each was delivered and has failed, and when it is due
-    /// again. They are kept until the entries are acknowledged. The next exchange stores them, or the call
-    /// that releases their partition. Entries of partitions that the member does not own are ignored.
+    /// Replaces the *attempts* of entries: how often each was delivered and has failed, and when it is due again.
+    /// They are kept until the entries are acknowledged. They are stored by the next exchange, or by the call that
+    /// releases their partition. Entries of partitions that the member does not own are ignored.
     ///
-    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and does
-    /// not wait for a pause before a retry to end.
+    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and does not wait
+    /// out the retry delay.
     fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
         let _ = attempts;
     }
@@ -62,7 +60,7 @@ pub trait Member: fmt::Debug + Send + 'static {
         let _ = interval;
     }
 
-    /// The time by a clock that all members of the group share. By default it is the time of day.
+    /// Returns the time from a clock that all members of the group share. The default is the wall clock.
     fn now(&self) -> Time {
         WallClock.now()
     }
@@ -73,14 +71,14 @@ pub trait Member: fmt::Debug + Send + 'static {
         None
     }
 
-    /// The way to read records again, if the backend has one. Without it, a consumer keeps the backlog of a
-    /// blocked key in memory. The answer must be the same for the whole life of the member.
+    /// Returns a reader that can fetch records again, if the backend supports that. Without it, a consumer keeps the
+    /// backlog of a blocked key in memory. The answer must be the same for the whole life of the member.
     fn rereader(&self) -> Option<&dyn Reread> {
         None
     }
 
-    /// The list by which [`Stream::health`](crate::Stream::health) learns of consumers that make no progress,
-    /// if the stream has one. The consumer adds itself.
+    /// Returns the list through which [`Stream::health`](crate::Stream::health) learns of consumers that make no
+    /// progress, if the stream has one. The consumer adds itself.
     fn watchlist(&self) -> Option<&Watchlist> {
         None
     }
@@ -103,8 +101,8 @@ pub type RereadRecord = (EntryId, Option<Record>);
 pub struct Assignment {
     /// All partitions that it owns.
     pub partitions: Vec<u32>,
-    /// The revoked ones among them, which other members should have. The member releases them once it holds
-    /// no entries of them.
+    /// The partitions that are being revoked for other members. The member releases each one once it holds no entries
+    /// from it.
     #[doc(alias = "revoked")]
     pub leaving: Vec<u32>,
 }
@@ -135,7 +133,7 @@ pub struct FetchResponse {
     pub entries: Vec<Entry>,
     /// Number of unhandled entries that were deleted.
     pub lost: u64,
-    /// Acknowledgements that could not be stored. The next [`FetchRequest`] repeats them.
+    /// Acknowledgements that could not be stored. The next [`FetchRequest`] includes them again.
     #[doc(alias = "unstored_acks")]
     pub unsettled: Vec<EntryId>,
 }

@@ -43,12 +43,12 @@ const PARTITIONS: u32 = 16;
 /// A partition reclaims after this many acknowledgements that have freed nothing, or at the next heartbeat.
 const MAX_IDLE_ACKS: usize = 4_096;
 
-/// An in-memory stream. A clone is the same stream.
+/// An in-memory stream. Clones refer to the same stream.
 ///
-/// It has 16 partitions and capacity for 1,048,576 records that some group has not handled, unless created by
-/// [`with_capacity`](Self::with_capacity). Further records are refused as
-/// [`Overloaded`](backends::ErrorKind::Overloaded). Once a call has a record refused, its later records are
-/// refused too.
+/// By default it has 16 partitions, and holds up to 1,048,576 records that some group has not handled yet. Use
+/// [`with_capacity`](Self::with_capacity) to change this. When the stream is full, appends fail with
+/// [`Overloaded`](backends::ErrorKind::Overloaded). Once one record in a call is rejected, the rest of that call's
+/// records are rejected too.
 ///
 /// ```
 /// let orders = streams::Memory::new("orders");
@@ -88,13 +88,13 @@ struct GroupMembers {
 }
 
 impl Memory {
-    /// An empty stream.
+    /// Creates an empty stream.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self::with_capacity(name, PARTITIONS, CAPACITY)
     }
 
-    /// An empty stream with this many partitions, which keeps up to `capacity` unhandled records.
+    /// Creates an empty stream with this many partitions, which keeps up to `capacity` unhandled records.
     #[must_use]
     pub fn with_capacity(name: &str, partitions: u32, capacity: usize) -> Self {
         Self(Arc::new(Inner {

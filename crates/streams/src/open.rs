@@ -19,17 +19,28 @@ use crate::{DynStream, Memory};
 #[cfg(feature = "redis")]
 mod redis;
 
-/// A stream on a backend that is chosen at run time, as [`open`] returns it. Clones are the same stream.
+/// A stream whose backend is chosen at run time, as returned by [`open`]. Clones refer to the same stream.
 ///
 /// Import [`Stream`](crate::Stream) for its methods. With [`DynStream`] in scope as well, calls are
 /// ambiguous.
+///
+/// ```
+/// use streams::{Backend, Record, SharedStream, Stream};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> streams::Result<()> {
+/// let orders: SharedStream = streams::open(&Backend::open("memory:").await?, "orders").await?;
+/// orders.append_one(Record::new("paid")).await?;
+/// # Ok(())
+/// # }
+/// ```
 pub type SharedStream = Arc<dyn DynStream>;
 
-/// Opens the stream `name` where `backend` says: in memory, in a directory, on Redis, Kafka or PostgreSQL. A
-/// missing stream is created.
+/// Opens the stream `name` on `backend`, and creates it if it does not exist. The backend can be memory, a directory,
+/// Redis, Kafka or PostgreSQL.
 ///
-/// The stream is the one that `DiskStream::open`, `KafkaStream::builder().open` and the others open under
-/// this name, or under its [substitute](Name::or_substitute) if they refuse the name.
+/// You get the same stream as from `DiskStream::open`, `KafkaStream::builder().open` and so on. If the backend does
+/// not allow the name, its [substitute](Name::or_substitute) is used instead.
 ///
 /// ```
 /// use streams::{Consumer, Options, Record, Stream};
@@ -51,10 +62,10 @@ pub type SharedStream = Arc<dyn DynStream>;
 ///
 /// # Errors
 ///
-/// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold streams, or its feature of this
-/// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that is no valid [`Name`];
-/// [`Conflict`](backends::ErrorKind::Conflict) on Redis for a new stream that would share a key with an
-/// existing one, as `orders:0` does with the first partition of `orders`; the errors of the storage.
+/// [`Unsupported`](backends::ErrorKind::Unsupported) if `backend` has no storage that supports streams, or this
+/// crate's feature for that storage is disabled. [`Invalid`](backends::ErrorKind::Invalid) if `name` is not a valid
+/// [`Name`]. On Redis, [`Conflict`](backends::ErrorKind::Conflict) if a new stream would share a key with an existing
+/// one, as `orders:0` would with the first partition of `orders`. Errors from the storage are passed on.
 ///
 /// # Cancel safety
 ///
@@ -63,13 +74,13 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
     open_boxed(backend, name).await
 }
 
-/// Opens the stream `name` as [`open`] does if it exists, with the number of partitions that it has. Returns
-/// `None` otherwise, and creates nothing. This suits tools, whose users may misspell a name.
+/// Opens the stream `name` like [`open`], but returns `None` instead of creating it. The stream can have any number
+/// of partitions. This is useful in tools, where a user may misspell a name.
 ///
 /// # Errors
 ///
-/// The errors of [`open`]. [`Unsupported`](backends::ErrorKind::Unsupported) in memory, where no other process
-/// can have created a stream.
+/// The same as [`open`]. [`Unsupported`](backends::ErrorKind::Unsupported) for the in-memory backend, because no
+/// other process can have created a stream there.
 ///
 /// # Cancel safety
 ///

@@ -1,4 +1,4 @@
-//! The settings of a consumer: leases, prefetching, retries, timeouts and dead letters.
+//! Consumer settings: leases, prefetching, retries, timeouts and dead letters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,10 +7,10 @@ use crate::{
     algorithm::{attempts::RetryPolicy, delivery_queue::Rules},
 };
 
-/// Longer times are reduced to a year, so that they can be added to any time.
+/// Longer durations are capped at a year, so that adding them to a time cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);
 const MAX_BUFFERED_BYTES: usize = 128 << 20;
-/// Kafka stores the attempts of a partition in 4 kB, which holds many only if neighbours are due together.
+/// Kafka has 4 kB for the attempts of a partition, so many fit only if neighbouring records are due together.
 const KAFKA_JITTER_SPAN: u64 = 1_024;
 /// Kafka removes a member that holds up a rebalance for five minutes.
 const KAFKA_MAX_HANDOVER: Duration = Duration::from_secs(240);
@@ -35,7 +35,7 @@ pub struct Options {
     /// `None` for the default of the backend.
     pub(crate) idle_poll_interval: Option<Duration>,
     pub(crate) drain: Duration,
-    /// How long a partition that is given up waits for a handler; `None` for its time limit.
+    /// How long to wait for a handler before releasing a partition. `None` means the handler's ack timeout.
     pub(crate) handover: Option<Duration>,
     /// `None` for the default, which depends on the backend.
     max_buffered_bytes: Option<usize>,
@@ -76,16 +76,16 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The defaults.
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How long a consumer may be silent before other members take over its partitions; 5 s by default. With
-    /// a shorter lease, a crash is detected sooner, and a consumer that is only slow is replaced more often.
-    /// Kafka uses its session timeout instead.
+    /// Sets how long a consumer may go without a heartbeat before other consumers take over its partitions. The
+    /// default is 5 s. Kafka uses its session timeout instead.
     ///
-    /// A consumer that cannot renew its lease delivers no entry after nine tenths of it, by its own clock.
+    /// A shorter lease detects a crash sooner, but is more likely to replace a consumer that is only slow. A consumer
+    /// that cannot renew its lease stops delivering records after 90% of the lease, measured by its own clock.
     pub fn lease(self, lease: Duration) -> Self {
         Self {
             lease: lease.clamp(Duration::from_millis(50), MAX_DURATION),
@@ -93,71 +93,79 @@ impl Options {
         }
     }
 
-    /// Maximum number of entries that are fetched ahead of their handling; 4,096 by default.
+    /// Sets how many records may be fetched ahead of your handlers. The default is 4,096.
     pub fn prefetch(mut self, entries: usize) -> Self {
         self.rules.prefetch = entries.max(1);
         self.rules.max_buffered = self.rules.max_buffered.max(self.rules.prefetch);
         self
     }
 
-    /// Maximum number of records that a consumer holds, including those that wait for others of their key;
-    /// 262,144 by default. Beyond half of it, the backlog of a key that is slow or waits for a retry stays on the
-    /// backend.
+    /// Sets how many records a consumer may hold, including records that are queued behind others with the same key.
+    /// The default is 262,144.
+    ///
+    /// Once the buffer is half full, the backlog of a key that is slow or waiting for a retry stays on the backend.
     pub fn max_buffered(mut self, entries: usize) -> Self {
         self.rules.max_buffered = entries.max(self.rules.prefetch);
         self
     }
 
-    /// Maximum size of the records that a consumer holds, in bytes; 128 MiB by default. A fetch is sized by the
-    /// recent records, so larger ones can exceed the limit once. The default limit does not count the records that
-    /// you have taken, so a batch can have any size. A limit that you set counts them too.
+    /// Sets the total size in bytes of the records that a consumer may hold. The default is 128 MiB.
     ///
-    /// Beyond half of it, records that cannot be delivered yet stay on the backend, and take 48 bytes each
-    /// here. If even these fill the buffer, other keys wait, and [`Consumer::health`](crate::Consumer::health)
-    /// says so. A backend that cannot [read records again](crate::backend::Reread) has no limit by default.
+    /// The size of a fetch is estimated from recent records, so unusually large records can exceed the limit once.
+    /// The default limit does not count records that you have already taken, so a batch can have any size. If you set
+    /// a limit yourself, it counts them too.
+    ///
+    /// Once the buffer is half full, records that cannot be delivered yet stay on the backend, and take 48 bytes each
+    /// in the buffer. If that still fills it, other keys wait, and [`Consumer::health`](crate::Consumer::health)
+    /// reports it. A backend that cannot [read records again](crate::backend::Reread) has no limit by default.
     pub fn max_buffered_bytes(mut self, bytes: usize) -> Self {
         self.max_buffered_bytes = Some(bytes.max(1));
         self.rules.limits_bytes_in_flight = true;
         self
     }
 
-    /// How often an entry may fail before it goes to the dead letters; 5 by default. Without a stream for
-    /// dead letters, it is retried forever.
+    /// Sets how many times a record may fail before it becomes a dead letter. The default is 5. Without a dead-letter
+    /// stream, the record is retried forever.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.rules.retry.max_attempts = attempts.max(1);
         self
     }
 
-    /// Pause before the second attempt, which doubles with each further one, and the longest pause; 100 ms
-    /// and 30 s by default. [`Consumer::process`](crate::Consumer::process) adds jitter, which lengthens each pause
-    /// by up to a quarter, within `max`. The end of a pause is stored with the group, so it holds across restarts.
+    /// Sets the exponential backoff between attempts. The delay starts at `first` and doubles up to `max`. The
+    /// defaults are 100 ms and 30 s.
+    ///
+    /// [`Consumer::process`](crate::Consumer::process) adds up to 25% of jitter to each delay, without exceeding
+    /// `max`. The time of the next attempt is stored with the group, so it survives a restart.
     pub fn retry_backoff(mut self, first: Duration, max: Duration) -> Self {
         self.rules.retry.first_pause = first;
         self.rules.retry.max_pause = max.max(first);
         self
     }
 
-    /// How long an entry may be handled before it counts as failed; 30 s by default. A handler that needs
-    /// longer [extends](crate::Consumer::extend) it. In a batch, the timeout of an entry starts when the
-    /// previous entry is finished, so it does not depend on the size of the batch.
+    /// Sets how long a handler may take before its attempt counts as failed. The default is 30 s.
+    ///
+    /// A handler that needs more time can [extend](crate::Consumer::extend) the timeout. In a batch, each record's
+    /// timeout starts when the previous record is finished, so you do not need to allow for the size of the batch.
     pub fn ack_timeout(mut self, time: Duration) -> Self {
         self.rules.ack_timeout = time.max(Duration::from_millis(1));
         self
     }
 
-    /// How many entries of one key may be delivered at the same time; 1 by default. With more, further
-    /// entries of a key are delivered before the first one is acknowledged, as long as no other key waits.
-    /// This suits handlers that work through their entries in order. When an entry fails, the later ones of
-    /// its key are taken back and delivered again after it; [`extend`](crate::Consumer::extend) returns
-    /// `false` for them, so a handler can check before it starts. [`Consumer::process`](crate::Consumer::process)
-    /// always has one entry of a key at a time.
+    /// Sets how many records with the same key may be in flight at the same time. The default is 1.
+    ///
+    /// With a higher limit, later records of a key are delivered before the first is acknowledged, as long as no
+    /// other key is waiting. Use this only if you handle records in the order in which you take them. When a record
+    /// fails, the later records of its key are revoked and redelivered after it. [`extend`](crate::Consumer::extend)
+    /// returns `false` for a revoked record, so you can check before you start on it.
+    ///
+    /// [`Consumer::process`](crate::Consumer::process) always handles one record per key at a time.
     pub fn max_in_flight_per_key(mut self, entries: usize) -> Self {
         self.rules.max_in_flight_per_key = entries.max(1);
         self
     }
 
-    /// How long acknowledgements may wait to be stored together; 0 by default. After a crash, entries that
-    /// were acknowledged within this time are delivered again.
+    /// Sets how long acknowledgements may be held back so that they can be stored in one batch. The default is 0.
+    /// After a crash, records that were acknowledged within this time are redelivered.
     pub fn linger(self, linger: Duration) -> Self {
         Self {
             linger: linger.min(MAX_DURATION),
@@ -182,9 +190,10 @@ impl Options {
         }
     }
 
-    /// How long a consumer that closes waits for entries that are being handled; 5 s by default. A consumer
-    /// that hands a partition to another one waits as long, or for the [time limit](Self::ack_timeout) of its
-    /// handlers if that is longer.
+    /// Sets how long a closing consumer waits for running handlers. The default is 5 s.
+    ///
+    /// When a consumer hands a partition over to another consumer, it waits for this long or for the [ack
+    /// timeout](Self::ack_timeout), whichever is longer.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DURATION),
@@ -192,8 +201,8 @@ impl Options {
         }
     }
 
-    /// How many entries [`Consumer::process`](crate::Consumer::process) handles at the same time, all with different
-    /// keys; 1 by default.
+    /// Sets how many records [`Consumer::process`](crate::Consumer::process) handles concurrently. The default is 1.
+    /// Records with the same key are never handled concurrently.
     pub fn parallel(self, entries: usize) -> Self {
         Self {
             parallel: entries.max(1),
@@ -201,8 +210,8 @@ impl Options {
         }
     }
 
-    /// Starts a new group with the records that are appended after [`Consumer::join`](crate::Consumer::join),
-    /// instead of the oldest one. A group that exists continues where it stopped.
+    /// Starts a new group with the records that are appended after [`Consumer::join`](crate::Consumer::join), instead
+    /// of the oldest one. An existing group continues where it stopped.
     ///
     /// The skipped records count as handled, so they are deleted unless another group waits for them. On Kafka,
     /// a group whose offsets have expired counts as new.
@@ -217,7 +226,7 @@ impl Options {
         }
     }
 
-    /// The stream for dead letters: entries that have used up their attempts.
+    /// Sets the dead-letter stream, which receives the records that have used up their attempts.
     pub fn dead_letters(self, stream: impl Stream + 'static) -> Self {
         Self {
             dead_letters: Some(Arc::new(stream)),
@@ -225,9 +234,9 @@ impl Options {
         }
     }
 
-    /// How long a partition that is given up waits for its handlers after the last sign of life.
+    /// How long to wait for the handlers of a revoked partition after their last activity.
     pub(crate) fn handover_timeout(&self, capability: &Capability) -> Duration {
-        // The queue notices the end of a time limit up to a quarter late.
+        // The queue may notice a timeout up to 25% late.
         let time_limit = self.rules.ack_timeout.min(MAX_DURATION) * 5 / 4;
         let max = if capability.leases {
             Duration::MAX
@@ -252,7 +261,7 @@ impl Options {
         };
 
         if self.dead_letters.is_none() {
-            // 0 stands for no limit: an entry that has nowhere to go is never given up.
+            // 0 means no limit, because without a dead-letter stream a record must be retried forever.
             rules.retry.max_attempts = 0;
         }
         rules

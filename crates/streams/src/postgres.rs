@@ -65,10 +65,11 @@ const MIGRATIONS: &[&str] = &[
     include_str!("postgres/streams2.sql"),
 ];
 
-/// A stream in PostgreSQL. A clone is the same handle.
+/// A stream in PostgreSQL. Clones share one handle.
 ///
-/// Concurrent appends share one transaction. [`append_in`](Self::append_in) appends in a transaction of
-/// yours, which makes the stream an outbox: a record is there if, and only if, your rows are.
+/// Concurrent appends are batched into one transaction. To use the stream as a transactional outbox, call
+/// [`append_in`](Self::append_in) with your own transaction. The records are then stored if and only if your rows
+/// are.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -104,14 +105,13 @@ struct GroupRow {
 }
 
 impl PostgresStream {
-    /// Opens the stream of this name, or creates it with 16 partitions. Creates the tables if they do not
-    /// exist.
+    /// Opens the stream with this name, or creates it with 16 partitions. Creates the tables if they do not exist.
     ///
     /// # Errors
     ///
-    /// [`Config`](backends::ErrorKind::Config) if it has another number of partitions;
-    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores; otherwise the errors of the connection.
+    /// [`Config`](backends::ErrorKind::Config) if the stream exists with a different number of partitions,
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
+    /// colons and underscores, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -125,7 +125,7 @@ impl PostgresStream {
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open).
+    /// The same as [`open`](Self::open).
     ///
     /// # Cancel safety
     ///
@@ -181,8 +181,8 @@ impl PostgresStream {
             .transpose()
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the tables and functions in `schema`, for use in your own migrations. The default
+    /// schema is `patterns`.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "streams", MIGRATIONS)
@@ -192,7 +192,7 @@ impl PostgresStream {
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Fails on a connection error.
     ///
     /// # Cancel safety
     ///
@@ -207,22 +207,22 @@ impl PostgresStream {
         self.0.query("remove", delete, &[]).await.map(drop)
     }
 
-    /// Appends records in the transaction `tx`, and returns their ids: your rows and the records are
-    /// committed together.
+    /// Appends records in the transaction `tx`, and returns their ids. Your rows and the records are committed
+    /// together.
     ///
-    /// The call locks the partitions of the records until the transaction ends, so append just before the
-    /// commit. Consumers see the records at most 50 ms after it. Other drivers call the function
-    /// `stream_append1` in the database.
+    /// The call locks the partitions of the records until the transaction ends, so append just before the commit.
+    /// Consumers see the records at most 50 ms after the commit, with the default `Options::idle_poll_interval`. If
+    /// you use another driver, call the SQL function `stream_append1` instead.
     ///
-    /// Any isolation level works, and any number of calls in one transaction. The first call under
-    /// `READ COMMITTED` waits for its partitions, and returns the ids at which the records are delivered.
-    /// Any other call returns [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot
-    /// lacks the last records of a partition. Such records get their positions after the commit.
+    /// You can use any isolation level, and call this several times in one transaction. The first call under
+    /// `READ COMMITTED` waits for its partitions, and returns the ids at which the records are delivered. Any other
+    /// call returns [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot is missing the latest
+    /// records of a partition. Such records get their positions after the commit.
     ///
     /// # Errors
     ///
-    /// The errors of [`Stream::append`], for all records. Roll the transaction back then.
-    /// [`Conflict`](backends::ErrorKind::Conflict) means to repeat all of it.
+    /// The same as [`Stream::append`], except that one error applies to all records. After an error, roll the
+    /// transaction back. After [`Conflict`](backends::ErrorKind::Conflict), retry the whole transaction.
     ///
     /// # Cancel safety
     ///

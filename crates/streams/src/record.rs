@@ -16,7 +16,7 @@ pub(crate) mod headers;
 /// The [`Record::key_hash`] of a record without a key.
 pub(crate) const NO_KEY_HASH: u64 = 0;
 
-/// What is appended to a stream: a payload, an optional key, and headers. Cheap to clone.
+/// A message in a stream: a payload, an optional key, and headers. Cloning is cheap.
 ///
 /// ```
 /// use streams::Record;
@@ -49,7 +49,7 @@ impl Body {
 }
 
 impl Record {
-    /// A record without a key or headers.
+    /// Creates a record without a key or headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self::from_body(Body {
             payload: payload.into(),
@@ -78,7 +78,7 @@ impl Record {
         &self.batch[self.index as usize]
     }
 
-    /// The body for a change, copied if other records share it.
+    /// Returns the body for modification, copying it first if other records share it.
     fn body_mut(&mut self) -> &mut Body {
         // After this, the slice has only this record's body, at index 0.
         if self.batch.len() > 1 {
@@ -87,7 +87,7 @@ impl Record {
         &mut Arc::make_mut(&mut self.batch)[0]
     }
 
-    /// Sets the key. Records of one key are handled in order, one at a time. An empty key counts as none.
+    /// Sets the key. Records with the same key are handled in order, one at a time. An empty key counts as no key.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
         self.body_mut().key = key.into();
@@ -101,7 +101,7 @@ impl Record {
         self
     }
 
-    /// Removes the headers whose names begin with `prefix`.
+    /// Removes the headers whose names start with `prefix`.
     #[must_use]
     pub fn without_headers(self, prefix: &str) -> Self {
         if !self.headers().any(|(name, _)| name.starts_with(prefix)) {
@@ -122,24 +122,24 @@ impl Record {
         })
     }
 
-    /// The key, if there is one.
+    /// Returns the key, if there is one.
     #[must_use]
     pub fn key(&self) -> Option<&Bytes> {
         Some(&self.body().key).filter(|key| !key.is_empty())
     }
 
-    /// The payload.
+    /// Returns the payload.
     #[must_use]
     pub fn payload(&self) -> &Bytes {
         &self.body().payload
     }
 
-    /// All headers, in the order in which they were added.
+    /// Returns all headers, in the order in which they were added.
     pub fn headers(&self) -> impl ExactSizeIterator<Item = (&str, &Bytes)> {
         self.body().headers.iter().map(|(name, value)| (&**name, value))
     }
 
-    /// The value of the header with this name.
+    /// Returns the value of the header with this name.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         self.headers()
@@ -147,7 +147,7 @@ impl Record {
             .map(|(_, value)| &value[..])
     }
 
-    /// The size of payload, key and headers in bytes.
+    /// Returns the total size of the payload, key and headers in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size_if(|_| true)
@@ -163,7 +163,7 @@ impl Record {
     /// A hash of the key, which two keys may share; [`NO_KEY_HASH`] without a key.
     #[inline]
     pub(crate) fn key_hash(&self) -> u64 {
-        // No key may have the hash 0, which stands for none.
+        // The hash 0 is reserved for records without a key.
         self.key().map_or(NO_KEY_HASH, |key| xxh3_64(key).max(1))
     }
 }

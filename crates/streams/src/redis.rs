@@ -64,7 +64,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of wake-ups that the subscription buffers.
 const WAKEUP_BUFFER: usize = 64;
 
-/// A stream on Redis or Valkey. A clone is the same handle.
+/// A stream on Redis or Valkey. Clones share one handle.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -115,16 +115,16 @@ struct Scripts {
 }
 
 impl RedisStream {
-    /// Opens the stream of this name, or creates it with 16 partitions. Needs a Tokio runtime.
+    /// Opens the stream with this name, or creates it with 16 partitions. Needs a Tokio runtime.
     ///
     /// The name is not a Redis key. If another program has a Redis stream under that key, its entries are not
     /// read, and a warning is logged.
     ///
     /// # Errors
     ///
-    /// [`Config`](backends::ErrorKind::Config) if it has another number of partitions;
-    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores; otherwise the errors of the connection.
+    /// [`Config`](backends::ErrorKind::Config) if the stream exists with a different number of partitions,
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
+    /// colons and underscores, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -138,7 +138,7 @@ impl RedisStream {
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open).
+    /// The same as [`open`](Self::open).
     ///
     /// # Cancel safety
     ///
@@ -204,7 +204,7 @@ impl RedisStream {
     ///
     /// # Errors
     ///
-    /// The errors of the connection. Parts of the stream may then be left.
+    /// Fails on a connection error, which may leave parts of the stream behind.
     ///
     /// # Cancel safety
     ///

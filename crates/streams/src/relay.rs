@@ -1,4 +1,4 @@
-//! Copies a stream to another one, such as from an outbox in PostgreSQL to Kafka.
+//! Copies one stream to another, for example from an outbox in PostgreSQL to Kafka.
 
 use std::{future::pending, pin::pin, time::Duration};
 
@@ -11,17 +11,18 @@ const ID_HEADER: &str = "relay-id";
 const REDELIVERED_HEADER: &str = "relay-redelivered";
 /// The maximum number of records of one append.
 const MAX_BATCH: usize = 1_000;
-/// The ack timeout and the drain time of the relay. It is very long, because appends have timeouts of their
-/// own. A partition then stays with this process until its appends have ended. Otherwise another process
-/// could copy a record again without marking the copy.
+/// The ack timeout and the drain time of the relay. It is very long, because appends have timeouts of their own. A
+/// partition then stays with this process until its appends have finished. Otherwise another process could copy a
+/// record again without marking the copy.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
 
-/// Appends the records of `from` to `to`, each at least once and in the order of its key, until `stop` is
-/// ready, such as `tokio::signal::ctrl_c()`, or `from` is closed. With an outbox in PostgreSQL, other
-/// services receive what a transaction has appended:
+/// Copies records from `from` to `to`, at least once and in order per key.
+///
+/// It runs until `from` is closed or `stop` completes, for example `tokio::signal::ctrl_c()`. Use it to forward the
+/// records of a PostgreSQL outbox to other services:
 ///
 /// ```no_run
 /// # async fn f(outbox: streams::Memory, topic: streams::Memory) -> streams::Result<()> {
@@ -29,16 +30,16 @@ const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
 /// # }
 /// ```
 ///
-/// Any number of processes may call it. They are consumers of `group`: they share the partitions of `from`,
-/// and take over those of a process that ends. If `from` has one partition, one process works and the others
+/// You can run the relay in any number of processes. They join `group` as consumers, so they divide the partitions of
+/// `from` and take over from a process that exits. If `from` has one partition, one process works and the others
 /// stand by.
 ///
-/// Each copy has the header `relay-id`, which is the same if a record is copied again. A copy that may not be
-/// the first one has the header `relay-redelivered`, too. A consumer that has to handle each record once
-/// looks up the ids of these alone.
+/// Each copy has a `relay-id` header, which stays the same if the record is copied again. A possible duplicate also
+/// has a `relay-redelivered` header. To handle each record once, a consumer only needs to look up the ids of records
+/// with that header.
 ///
-/// A record that `to` refuses is tried again, and the later ones of its key wait. With the feature `tracing`,
-/// each failure is a warning.
+/// If `to` rejects a record, it is retried, and later records with its key wait. With the `tracing` feature, failures
+/// are logged as warnings.
 ///
 /// # Errors
 ///
@@ -46,8 +47,7 @@ const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
 ///
 /// # Cancel safety
 ///
-/// Cancel safe. Other processes take over when the lease of 5 s has ended, and mark the copies that may be
-/// repetitions.
+/// Cancel safe. Other processes take over when the 5 s lease expires, and mark the copies that may be duplicates.
 pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl Future) -> Result<()> {
     let options = Options::new()
         .ack_timeout(APPEND_TIMEOUT)
@@ -57,11 +57,11 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     let consumer = &guard.0;
     let mut stop = pin!(stop);
 
-    // Records whose last append may or may not have succeeded. They are repeated until one surely has.
+    // Records whose last append may or may not have succeeded. They are retried until an append succeeds.
     let mut ambiguous: Vec<Delivery> = Vec::new();
     let mut backoff = BACKOFF;
     loop {
-        // The pause before ambiguous records are repeated. Without any, it never ends.
+        // The delay before ambiguous records are retried. If there are none, it never completes.
         let pause = async {
             let Some(first) = ambiguous.first() else {
                 return pending().await;
@@ -82,7 +82,7 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
             () = pause => Vec::new(),
         };
 
-        // Whoever has got a lost record marks its copy, and may have copied later ones of its key.
+        // The new owner of a lost record marks its own copy, and may already have copied later records of the key.
         ambiguous.retain(|delivery| consumer.shared.ownership(delivery) != Ownership::Lost);
 
         // The first `repeat_count` records of the batch are the ambiguous ones.
@@ -103,19 +103,19 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
                     consumer.ack(&delivery);
                     backoff = BACKOFF;
                 }
-                // `to` may have this record already, so every further copy needs the mark. This loop keeps
-                // the record and repeats it. It only logs the failure, without telling the consumer.
+                // `to` may have this record already, so every further copy needs the mark. This loop keeps the record
+                // and retries it. It only logs the failure, without telling the consumer.
                 Err(error) if was_ambiguous || error.retry() == Retry::Ambiguous => {
                     consumer
                         .shared
                         .telemetry
                         .failed(delivery.id(), delivery.attempt(), &error.to_string());
 
-                    // Restart its ack timeout, because this loop repeats the record itself.
+                    // Restart its ack timeout, because this loop retries the record itself.
                     consumer.extend(&delivery);
                     ambiguous.push(delivery);
                 }
-                // The record was certainly not appended. The consumer delivers it again after a pause.
+                // The record was certainly not appended. The consumer redelivers it after a backoff.
                 Err(error) => _ = consumer.fail(&delivery, &error.to_string()),
             }
         }
@@ -124,12 +124,12 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     if ambiguous.is_empty() {
         consumer.close().await
     } else {
-        // Dropping `guard` ends the consumer as a crash does, so that its successor marks these records.
+        // Dropping `guard` stops the consumer as if it had crashed, so that its successor marks these records.
         Ok(())
     }
 }
 
-/// A consumer that ends as after a crash, unless it was closed. Its successor then knows that records may
+/// A consumer that simulates a crash when dropped, unless it was closed. Its successor then knows that records may
 /// have been copied.
 struct CrashOnDrop(Consumer);
 

@@ -37,20 +37,20 @@ const TAKE_MODE: TakeMode = TakeMode {
 };
 
 impl Consumer {
-    /// Handles entries until the consumer or its stream is closed: takes them, calls `handle` with each, and
-    /// acknowledges those for which it returns `Ok`.
+    /// Calls `handle` for each record until the consumer or its stream is closed. A record is acknowledged when its
+    /// handler returns `Ok`.
     ///
-    /// | the handler | the entry |
+    /// | the handler | the record |
     /// |---|---|
-    /// | returns an error, or panics | is delivered again after a pause, and goes to the dead letters in the end, with the error as its reason |
-    /// | takes longer than [`Options::ack_timeout`](crate::Options::ack_timeout) | the same, once the handler is dropped |
+    /// | returns an error, or panics | is retried with backoff, and eventually becomes a dead letter, with the error as its reason |
+    /// | takes longer than [`Options::ack_timeout`](crate::Options::ack_timeout) | is treated the same way, after the handler is cancelled |
     /// | returns a [permanent](HandlerError::permanent) error | is [rejected](Self::reject) |
-    /// | returns an error [with a delay](HandlerError::with_retry_after) | is [delivered again](Self::retry_after) after it, without using an attempt |
+    /// | returns an error [with a delay](HandlerError::with_retry_after) | is [redelivered](Self::retry_after) after the delay, without using an attempt |
     ///
-    /// `?` converts any error to a [`HandlerError`]. An [`Error`](crate::Error) among its sources keeps its
-    /// meaning. [`Options::parallel`](crate::Options::parallel) sets how many entries are handled at the same
-    /// time, all with different keys. With the feature `tracing`, each call runs in the span
-    /// `patterns.streams.handle`, which has the record's header `traceparent` as a field.
+    /// `?` converts any error to a [`HandlerError`]. If an [`Error`](crate::Error) is among its sources, that error
+    /// decides whether and when to retry. Use [`Options::parallel`](crate::Options::parallel) to handle records with
+    /// different keys concurrently. With the `tracing` feature, each call runs in a `patterns.streams.handle` span,
+    /// which has the record's `traceparent` header as a field.
     ///
     /// ```
     /// use streams::{Consumer, Delivery, HandlerResult, Memory, Options, Record, Stream};
@@ -76,12 +76,12 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// The errors of [`close`](Self::close).
+    /// The same as [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops the handlers in progress. Their entries are delivered again when the time for
-    /// handling them is over, or when the consumer is dropped.
+    /// Dropping the call cancels the running handlers. Their records are redelivered when the ack timeout expires, or
+    /// when you drop the consumer.
     pub async fn process<Fut>(&self, handle: impl Fn(Delivery) -> Fut) -> Result<()>
     where
         Fut: Future<Output = HandlerResult>,
@@ -89,17 +89,18 @@ impl Consumer {
         self.process_until(pending::<()>(), handle).await
     }
 
-    /// Handles entries as [`process`](Self::process) does, until `stop` is ready, such as
-    /// `tokio::signal::ctrl_c()`. It then takes no more entries, waits for the handlers in progress, for up to
-    /// [`Options::drain`](crate::Options::drain), and [closes](Self::close) the consumer.
+    /// Handles records like [`process`](Self::process), and shuts down gracefully when `stop` completes.
+    ///
+    /// For example, pass `tokio::signal::ctrl_c()` as `stop`. The consumer then stops taking records, waits up to
+    /// [`Options::drain`](crate::Options::drain) for running handlers, and [closes](Self::close).
     ///
     /// # Errors
     ///
-    /// The errors of [`close`](Self::close).
+    /// The same as [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops the handlers in progress, as one of [`process`](Self::process) does.
+    /// Dropping the call cancels the running handlers, as with [`process`](Self::process).
     pub async fn process_until<Fut>(&self, stop: impl Future, handle: impl Fn(Delivery) -> Fut) -> Result<()>
     where
         Fut: Future<Output = HandlerResult>,

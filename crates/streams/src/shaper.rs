@@ -1,8 +1,8 @@
-//! The leaky bucket for consumers: entries arrive in bursts, and depart at a constant interval.
+//! A leaky bucket for consumers: records arrive in bursts, and are released at a constant interval.
 //!
-//! A [`Shaper`] leases windows of time from its [`Permits`], and lets entries depart only within them.
-//! Shapers with the same permits get windows that do not overlap, and so share one rate. A task, the *feeder*,
-//! takes the entries and leases the windows. A thread, the *pacer*, lets the entries depart on time.
+//! A [`Shaper`] leases time windows from its [`Permits`], and releases records only within them. Shapers that share
+//! permits get windows that do not overlap, so they share one rate. A task, the *feeder*, takes the records and
+//! leases the windows. A thread, the *pacer*, releases the records on time.
 
 use std::{
     fmt,
@@ -33,15 +33,15 @@ use pacer::Pacer;
 /// The channels between feeder and pacer hold several messages about each batch, so that neither side blocks.
 const CHANNEL_CAPACITY: usize = 4 * MAX_BATCHES;
 
-/// Leases windows of time in which entries may depart, one after the other. Shapers that share it share one
+/// Hands out consecutive time windows in which records may be released. Shapers that use the same permits share one
 /// rate.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
-    /// Leases the next free window of this length, and returns its start and end by [`PreciseClock`]. Time
-    /// that was not leased is lost.
+    /// Leases the next free window of this length, and returns its start and end according to [`PreciseClock`]. Time
+    /// that nobody leased cannot be used later.
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Fails on a connection error.
     ///
     /// # Cancel safety
     ///
@@ -55,7 +55,7 @@ impl<P: Permits> Permits for Arc<P> {
     }
 }
 
-/// Permits within a process. A clone shares the rate. [`Shaper`] has an example.
+/// Permits for shapers within one process. Clones share the rate. See [`Shaper`] for an example.
 #[derive(Clone, Debug, Default)]
 pub struct LocalPermits(Arc<Mutex<Timeline>>);
 
@@ -67,20 +67,19 @@ impl Permits for LocalPermits {
     }
 }
 
-/// Takes the entries of a consumer and lets them depart at a constant interval, however they arrived.
+/// Releases a consumer's records at a constant interval, even if they arrived in bursts.
 ///
-/// Any period of time has at most one departure more than the rate allows: a shaper does not catch up after a
-/// stall. All consumers with the same [`Permits`] share one rate. Keys take turns, so a key with a million
-/// entries does not hold up the others. Entries are acknowledged when they have departed. Waiting entries
-/// stay with the consumer for as long as it lives, without a time limit. None departs while the consumer
-/// cannot renew its lease.
+/// A shaper does not catch up after a stall, so in any period it releases at most one record more than the rate
+/// allows. All shapers with the same [`Permits`] share one rate. Keys take turns, so a key with a million records
+/// does not hold up the others. Records are acknowledged after their release. Until then they stay with the consumer,
+/// and the ack timeout does not apply. Nothing is released while the consumer cannot renew its lease.
 ///
-/// The next entry of a key waits until the previous one is acknowledged. If `sink` completes entries itself,
-/// set [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key): a single key can then use
-/// the whole rate.
+/// A key's next record waits until the previous one is acknowledged. If your `sink` finishes its work before it
+/// returns, raise [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key), so that a single key can
+/// use the whole rate.
 ///
-/// A dedicated thread sleeps until shortly before a departure and spins for the rest. At intervals below
-/// 60 µs it takes a whole CPU, and the time that it waits for one is lost from the rate.
+/// A dedicated thread sleeps until shortly before each release, and then spins. At intervals below 60 µs it uses a
+/// whole CPU, and any time that it spends waiting for a CPU lowers the rate.
 ///
 /// ```
 /// use std::time::Duration;
@@ -113,17 +112,18 @@ pub struct Shaper {
 /// The state that the shaper shares with its feeder and its pacer.
 #[derive(Debug, Default)]
 struct SharedState {
-    /// No more entries are taken.
+    /// Set when the shaper must stop taking entries.
     is_stopping: AtomicBool,
-    /// No more entries depart.
+    /// Set when the shaper must stop releasing entries.
     is_aborted: AtomicBool,
     departed: AtomicU64,
 }
 
 impl Shaper {
-    /// Starts to let the entries of `consumer` depart, one per `interval`. `sink` receives each entry with
-    /// its departure time, and has to return quickly. If it returns `true`, the entry is acknowledged.
-    /// Otherwise acknowledge it through [`consumer`](Self::consumer).
+    /// Starts releasing the records of `consumer` to `sink`, one per `interval`.
+    ///
+    /// `sink` receives each record with its release time, and must return quickly. If it returns `true`, the record
+    /// is acknowledged. Otherwise, acknowledge it yourself through [`consumer`](Self::consumer).
     ///
     /// # Errors
     ///
@@ -181,36 +181,36 @@ impl Shaper {
         })
     }
 
-    /// The consumer that the entries come from. Its [`health`](Consumer::health) is that of the shaper.
+    /// Returns the consumer that the records come from. Use its [`health`](Consumer::health) to check the shaper.
     #[must_use]
     pub fn consumer(&self) -> &Consumer {
         &self.consumer
     }
 
-    /// Number of departures so far.
+    /// Returns how many records have been released so far.
     #[must_use]
     pub fn departed(&self) -> u64 {
         self.shared.departed.load(Ordering::Relaxed)
     }
 
-    /// Stops taking entries, lets the waiting ones depart, and closes the consumer.
+    /// Stops taking records, releases the ones that are already queued, and closes the consumer.
     ///
     /// # Errors
     ///
-    /// The errors of [`Consumer::close`].
+    /// The same as [`Consumer::close`].
     ///
     /// # Cancel safety
     ///
     /// If the call is dropped, the consumer leaves its group without waiting.
     pub async fn stop(mut self) -> Result<()> {
         self.shared.is_stopping.store(true, Ordering::Release);
-        // The feeder ends when all waiting entries have departed. An error means that it panicked or was
-        // cancelled; the consumer is closed then too.
+        // The feeder exits when all queued entries are released. An error means that it panicked or was cancelled,
+        // and the consumer is closed in that case too.
         let _ = (&mut self.feeder).await;
         self.consumer.close().await
     }
 
-    /// Ends as after a crash, by [`Consumer::abandon`].
+    /// Simulates a crash, like [`Consumer::abandon`].
     pub fn abandon(self) {
         self.shared.is_aborted.store(true, Ordering::Release);
         self.consumer.crash();

@@ -1,7 +1,7 @@
-//! The contract of a backend: [`Stream`], and its object-safe twin [`DynStream`].
+//! The traits that every backend implements: [`Stream`], and its object-safe version [`DynStream`].
 //!
-//! The macro `backends::contract!` declares the trait, and also a macro `Stream!`. That one repeats the
-//! methods of the trait with boxed futures, so that the twin cannot differ from it.
+//! The macro `backends::contract!` declares the trait and also a macro `Stream!`, which repeats the trait's methods
+//! with boxed futures. This keeps the two traits in sync.
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
@@ -9,36 +9,52 @@ use backends::{Error, ErrorKind, Result};
 
 use crate::{BlockedKey, EntryId, Group, Record, backend::Member, groups::unsupported};
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// A stream: records that are kept until all consumer groups have handled them.
+    /// A queue that stores each record until every consumer group has handled it.
+    ///
+    /// Use this trait to append records and to inspect groups. To read records, use a [`Consumer`](crate::Consumer).
     ///
     /// # Contract
     ///
-    /// Each record is delivered to every group, including groups that join later, and kept until they have
-    /// handled it. A stream is divided into partitions. One member of a group owns a partition at a time.
-    /// Records of one key are in one partition, in the order in which they were appended. Implementors run
-    /// the cases of `streams::conformance` (feature `conformance`).
+    /// Each record is delivered to every group, including groups that join later, and is kept until they have handled
+    /// it. A stream is divided into partitions, and within a group each partition has one owner at a time. Records
+    /// with the same key go to the same partition, in the order in which they were appended. If you implement this
+    /// trait, run the tests in `streams::conformance` (feature `conformance`).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use streams::{Memory, Record, Stream};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> streams::Result<()> {
+    /// let orders = Memory::new("orders");
+    /// let id = orders.append_one(Record::new("paid").with_key("order-7")).await?;
+    /// println!("stored as {id}");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub trait Stream: fmt::Debug + Send + Sync {
-        /// Properties that differ between backends.
+        /// Returns what this backend supports.
         fn capability(&self) -> Capability;
 
-        /// Its name on the backend.
+        /// Returns the name of the stream on the backend.
         fn name(&self) -> &str;
 
-        /// Appends records in their order, and returns the receipt of each once the backend has stored them.
+        /// Appends records in order, and returns the id of each one once the backend has stored them.
         ///
         /// # Errors
         ///
-        /// For each record: [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close),
-        /// [`Overloaded`](backends::ErrorKind::Overloaded) if there is no space, otherwise the errors of the
-        /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the record may have been
-        /// appended. If you append it again, use an [`Inbox`](crate::Inbox) where it is handled.
+        /// Each record has its own result. It fails with [`Closed`](backends::ErrorKind::Closed) after
+        /// [`close`](Self::close), with [`Overloaded`](backends::ErrorKind::Overloaded) if there is no space, or with
+        /// a connection error. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the record may have been
+        /// appended. If you retry it, deduplicate in the consumer with an [`Inbox`](crate::Inbox).
         ///
-        /// A server may store a record although an earlier one of the call has failed. If the failed record
-        /// is appended again, it follows the stored one, even if both have the same key.
+        /// A server may store a record even though an earlier record in the same call failed. If you then retry the
+        /// failed record, it comes after the stored one, even if both have the same key.
         ///
         /// # Cancel safety
         ///
@@ -49,7 +65,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// The errors of [`append`](Self::append).
+        /// The same as [`append`](Self::append).
         ///
         /// # Cancel safety
         ///
@@ -58,31 +74,30 @@ backends::contract! {
             async move { single_result(self.append(vec![record]).await, self.capability().backend) }
         }
 
-        /// Adds a member to a group. A new group is created, and starts with the oldest record. A
-        /// [`Consumer`](crate::Consumer) calls this.
+        /// Adds a member to a group. If the group does not exist, it is created and starts at the oldest record. A
+        /// [`Consumer`](crate::Consumer) calls this for you.
         ///
         /// # Errors
         ///
-        /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close), otherwise the errors of the
-        /// connection.
+        /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close), or a connection error.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may leave a member, which is removed when its lease ends.
+        /// A dropped call may leave a member behind, which is removed when its lease expires.
         fn join(&self, group: &str, lease: Duration) -> impl Future<Output = Result<Box<dyn Member>>> + Send;
 
-        /// Creates a group that skips the records that were appended so far. A group that exists stays as it
-        /// is. A consumer with [`Options::start_at_end`](crate::Options::start_at_end) calls this before it
-        /// joins. The default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
+        /// Creates a group that skips the records that were appended so far. An existing group is left unchanged. A
+        /// consumer with [`Options::start_at_end`](crate::Options::start_at_end) calls this before it joins. The
+        /// default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
-        /// The errors of [`join`](Self::join). On Kafka, [`Conflict`](backends::ErrorKind::Conflict) if a group
-        /// with a custom id has members, but no offsets for this topic.
+        /// The same as [`join`](Self::join). On Kafka, [`Conflict`](backends::ErrorKind::Conflict) if a group with a
+        /// custom id has members, but no offsets for this topic.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have created the group, or a part of it. Call it again.
+        /// A dropped call may have created the group fully or partly. Call it again.
         fn create_group_at_end(&self, group: &str) -> impl Future<Output = Result<()>> + Send {
             async move {
                 let text = format!("this backend cannot start the group {group} at the end of a stream");
@@ -90,81 +105,83 @@ backends::contract! {
             }
         }
 
-        /// How many records the group has not handled, including those that its members hold. Cancel safe.
+        /// Returns how many records the group has not handled yet, including records that its consumers have already
+        /// fetched. Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of [`health`](Self::health).
+        /// The same as [`health`](Self::health).
         fn waiting(&self, group: &str) -> impl Future<Output = Result<u64>> + Send;
 
-        /// All groups, sorted by name. Cancel safe.
+        /// Returns all groups, sorted by name. Cancel safe.
         ///
         /// A group keeps the records that it has not handled, even if it has no consumers. The default
         /// implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
-        /// The errors of [`health`](Self::health).
+        /// The same as [`health`](Self::health).
         fn groups(&self) -> impl Future<Output = Result<Vec<Group>>> + Send {
             async { Err(unsupported(self.capability().backend, "groups")) }
         }
 
-        /// Removes a group, with the records that were kept for it alone, and returns whether it existed. The
-        /// default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
+        /// Removes a group, and deletes the records that were kept only for it. Returns whether the group existed.
+        /// The default implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
-        /// [`Conflict`](backends::ErrorKind::Conflict) while it has consumers, otherwise the errors of the
-        /// connection.
+        /// [`Conflict`](backends::ErrorKind::Conflict) if the group still has consumers, or a connection error.
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have removed the group, or a part of it. Call it again.
+        /// A dropped call may have removed the group fully or partly. Call it again.
         fn remove_group(&self, name: &str) -> impl Future<Output = Result<bool>> + Send {
             let _ = name;
             async { Err(unsupported(self.capability().backend, "remove_group")) }
         }
 
-        /// Up to `limit` keys whose oldest record waits for a retry in a group, or for the dead letters, sorted
-        /// by the id of that record. Cancel safe.
+        /// Returns up to `limit` keys that are blocked in a group, sorted by the id of the blocking record. A key is
+        /// blocked while its oldest record is waiting for a retry or to be moved to the dead letters. Cancel safe.
         ///
-        /// [`hurry_key`](crate::hurry_key) and [`drop_key`](crate::drop_key) let such a key go on. The default
+        /// [`hurry_key`](crate::hurry_key) and [`drop_key`](crate::drop_key) unblock a key. The default
         /// implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
         ///
-        /// The errors of the connection.
+        /// Fails on a connection error.
         fn blocked_keys(&self, group: &str, limit: usize) -> impl Future<Output = Result<Vec<BlockedKey>>> + Send {
             let _ = (group, limit);
             async { Err(crate::keys::unsupported(self.capability().backend)) }
         }
 
-        /// Checks whether the backend can serve requests, and the consumers of this handle make progress.
-        /// Cancel safe.
+        /// Checks that the backend can serve requests, and that the consumers that joined through this handle are
+        /// making progress. Cancel safe.
         ///
         /// # Errors
         ///
-        /// If it cannot, or soon will not: [`Overloaded`](backends::ErrorKind::Overloaded) names a group
-        /// without consumers for which too many records are kept, or says that the backend is full. Also the
-        /// errors of [`Consumer::health`](crate::Consumer::health), except that failing handlers are ignored, and
-        /// records that no handler takes are reported only after five minutes.
+        /// Fails if the backend cannot serve requests, or will soon be unable to.
+        /// [`Overloaded`](backends::ErrorKind::Overloaded) means that the backend is full, or that too many records
+        /// are kept for a group without consumers, which the message names.
+        ///
+        /// Also returns the errors of [`Consumer::health`](crate::Consumer::health), with two differences: failing
+        /// handlers are ignored, and records that no handler takes are reported only after five minutes.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the stream: later calls return [`Closed`](backends::ErrorKind::Closed), also those of its
-        /// members. Closing twice is not an error. Cancel safe.
+        /// Closes the stream. Later calls on the stream or its members return
+        /// [`Closed`](backends::ErrorKind::Closed). Closing twice is not an error. Cancel safe.
         ///
         /// # Errors
         ///
-        /// If calls in progress could not be completed.
+        /// Fails if calls in progress could not be completed.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }
 
-/// The object-safe twin of [`Stream`], for a backend that is chosen at run time. Every `Stream` implements
-/// it, and an `Arc<dyn DynStream>` is a `Stream` again.
+/// An object-safe version of [`Stream`], for a backend that is chosen at run time. Every `Stream` implements it, and
+/// an `Arc<dyn DynStream>` implements `Stream`.
 ///
-/// Both have the same methods, and importing both makes calls ambiguous. Import `Stream` alone and write
-/// `Arc<dyn streams::DynStream>`.
+/// Both traits have the same methods, so importing both makes calls ambiguous. Import only `Stream`, and use
+/// [`SharedStream`](crate::SharedStream) as the type.
 pub trait DynStream: fmt::Debug + Send + Sync {
     // Declares the methods of `Stream` with boxed futures.
     Stream!(declared);
@@ -181,15 +198,15 @@ impl Stream for Arc<dyn DynStream + '_> {
 }
 
 backends::capability! {
-    /// Properties that differ between backends.
+    /// Describes what a backend supports.
     pub struct Capability {
         /// The name of the backend, as used in errors and metrics.
         pub backend: &'static str,
-        /// Other processes can use the same stream and groups.
+        /// Whether other processes can use the same stream and groups.
         pub shared: bool = false,
-        /// Records survive a restart.
+        /// Whether records survive a restart.
         pub durable: bool = false,
-        /// A dead member is removed when its lease ends. Otherwise the servers determine the time.
+        /// Whether a dead member is removed when its lease expires. If not, the servers decide when to remove it.
         pub leases: bool = false,
         /// Number of partitions, which limits how many members of a group can work at the same time.
         pub partitions: u32,

@@ -7,8 +7,8 @@ use crate::backend::Assignment;
 
 /// The members of a group and their partitions, for backends whose servers do not assign them.
 ///
-/// A member keeps its partitions while it renews its lease. Partitions are spread evenly, with a difference
-/// of one at most. A member that has too many gives some up, once it holds no entries of them.
+/// A member keeps its partitions for as long as it renews its lease. Partitions are spread evenly, so members differ
+/// by at most one. A member with too many releases the surplus once it holds no entries from them.
 ///
 /// ```
 /// let mut assignor = streams::backend::Assignor::new(4);
@@ -36,7 +36,7 @@ struct Lease {
 }
 
 impl Assignor {
-    /// No members yet, and this many partitions.
+    /// Creates an assignor with this many partitions and no members.
     #[must_use]
     pub fn new(partitions: u32) -> Self {
         Self {
@@ -45,14 +45,14 @@ impl Assignor {
         }
     }
 
-    /// Whether the member is known. One whose lease has ended stays known until another member sends a
-    /// heartbeat; from then on, others may have had its partitions.
+    /// Returns whether the member is known. A member whose lease has expired stays known until another member sends a
+    /// heartbeat. After that, its partitions may have been reassigned.
     #[must_use]
     pub fn contains(&self, member: u64) -> bool {
         self.members.contains_key(&member)
     }
 
-    /// How many members have a valid lease.
+    /// Returns how many members have a valid lease.
     #[must_use]
     pub fn count_members(&self, now: u64) -> usize {
         // A lease lasts for at most its length from now, even if the clock was set back.
@@ -60,11 +60,11 @@ impl Assignor {
         self.members.values().filter(is_valid).count()
     }
 
-    /// Renews the lease of a member, takes back the partitions it has given up, and returns those that it has
-    /// from now on. `now` and `lease` may be in any unit, the same for both. If the clock was set back,
-    /// leases start again.
+    /// Renews a member's lease, frees the partitions that it has given up, and returns its new assignment.
+    ///
+    /// `now` and `lease` can be in any unit, as long as it is the same. If the clock was set back, leases restart.
     pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
-        // Shorten leases that a clock which was set back has made too long, and drop those that have ended.
+        // If the clock was set back, shorten the leases that are now too long. Drop the leases that have expired.
         self.members.retain(|_, Lease { end, length }| {
             *end = now.saturating_add(*length).min(*end);
             *end > now
@@ -86,7 +86,7 @@ impl Assignor {
         Assignment { partitions, leaving }
     }
 
-    /// Frees the partitions that `member` has given up, and those of members whose leases have ended.
+    /// Frees the partitions that `member` has given up, and those of members whose leases have expired.
     fn free_partitions(&mut self, member: u64, given_up: &[u32]) {
         for (partition, owner) in (0..).zip(&mut self.owners) {
             let is_given_up = *owner == Some(member) && given_up.contains(&partition);

@@ -1,11 +1,10 @@
-//! The queue of a consumer. It decides which entries may be delivered, which ones wait, and which ones are
-//! given up. It does no I/O: the consumer's background task, the *driver*, stores its acknowledgements and
-//! changed attempts.
+//! A consumer's in-memory queue, which decides whether each entry is delivered, waits or becomes a dead letter. It
+//! does no I/O. The consumer's background task, the *driver*, stores the acknowledgements and attempt counts.
 //!
 //! ```text
 //! push ─► lane ◄──── unloaded, read again ────► backlog      only the id stays in memory
 //!          │ the earlier entries of its key are done
-//!          ├─ it has earlier attempts ──► retries ◄──────┐   a pause, then the next attempt is stored
+//!          ├─ it has earlier attempts ──► retries ◄──────┐   a delay, then the next attempt is stored
 //!          ▼                                 │           │
 //!        ready ─ take ─► in_flight ◄─ take ──┘           │
 //!                          ├─ fail, postpone, time out ──┘
@@ -19,9 +18,9 @@
 //! An entry is *in progress* from when it leaves its lane until it is done, and *in flight* only while a
 //! handler has it. It is delivered *early* if an earlier one of its key is still in flight.
 //!
-//! The number of an attempt is stored before a retry starts, so a crash uses the attempt up. A *last chance*
-//! is an attempt in which a crash would make the entry a dead letter. It is stored only once a handler is
-//! free for it, so that the entry is not given up for a crash during which it only waited.
+//! The attempt number is stored before a retry starts, so a crash uses up that attempt. A *last chance* is an attempt
+//! during which a crash would make the entry a dead letter. It is stored only once a handler is free, so that a crash
+//! cannot turn an entry that was only waiting into a dead letter.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -56,17 +55,17 @@ use retries::Retries;
 
 /// The entries that a consumer holds.
 ///
-/// One entry of each key is in progress at a time; the others wait in the lane of the key. When it is done,
-/// the next one joins the end of the queue, so keys take turns regardless of how many entries they have. If
-/// no other key waits, [`Rules::max_in_flight_per_key`] allows further entries of a key to be delivered
-/// before the first one is done.
+/// One entry of each key is in progress at a time, and the others wait in that key's *lane*. When it is done, the
+/// next one joins the end of the queue, so keys take turns regardless of how many entries they have. If no other key
+/// waits, [`Rules::max_in_flight_per_key`] allows further entries of a key to be delivered before the first one is
+/// done.
 pub(crate) struct DeliveryQueue {
     rules: Rules,
     /// The partitions whose entries may be delivered.
     assigned: Vec<u32>,
     /// From this time on, other members may own these partitions.
     lease_end: Time,
-    /// Whether delivery is paused, because a caller has found that time to have passed.
+    /// Whether delivery is paused, because a caller noticed that `lease_end` has passed.
     is_paused: bool,
     /// New entries that may be delivered.
     ready: VecDeque<QueuedEntry>,
@@ -75,18 +74,18 @@ pub(crate) struct DeliveryQueue {
     /// Keys whose next entries may be delivered early. Some may no longer qualify.
     early_keys: VecDeque<u64>,
     retries: Retries,
-    /// Whether the pauses after failures get jitter.
+    /// Whether retry delays get jitter.
     has_jitter: bool,
     /// Attempts that have changed, and have to be stored.
     changed_attempts: BTreeMap<EntryId, Attempts>,
-    /// Entries that were given up, until they are in the dead letters.
+    /// Entries that are waiting to be written to the dead letters.
     dead: VecDeque<DeadEntry>,
     in_flight: InFlight,
     /// The entries that exceeded their time limit, each with the number of the attempt.
     timed_out: Vec<(EntryId, u32)>,
     /// When `tick` next looks for handlers that have exceeded their time limit.
     next_timeout_check: Time,
-    /// What all these collections take.
+    /// How much of the buffer all these collections use.
     usage: Usage,
     /// The size of recent records, by which fetches are limited.
     typical_bytes: usize,
@@ -94,9 +93,9 @@ pub(crate) struct DeliveryQueue {
     full_since: Option<(Time, u64)>,
     /// Keys whose next entry is in their backlog.
     starved_keys: VecDeque<u64>,
-    /// Entries whose pause is over, and whose records have to be read again.
+    /// Entries whose retry delay has elapsed, and whose records have to be read again.
     unloaded_retries: VecDeque<QueuedEntry>,
-    /// The time of the latest call that has told it.
+    /// The latest time that a caller has passed in.
     now: Time,
     outcomes: Outcomes,
     /// Acknowledgements that the driver has not taken yet.
@@ -131,7 +130,7 @@ pub(crate) struct Rules {
 /// How the entries of a batch are handled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TakeMode {
-    /// The time limit of each. The queue does not watch over entries with `Duration::MAX`.
+    /// The timeout for each entry. `Duration::MAX` disables it.
     pub(crate) ack_timeout: Duration,
     /// The caller handles entries in the order in which it takes them, so it may have several of one key.
     pub(crate) is_in_order: bool,
@@ -154,9 +153,9 @@ struct QueuedEntry {
     key_hash: u64,
     /// The earlier attempts. The one in progress is added when it ends.
     attempts: Attempts,
-    /// When it is given up for its age; [`NEVER`] for most entries.
+    /// When it exceeds its maximum age. This is [`NEVER`] for most entries.
     expires: Time,
-    /// If not, `record` has only the key.
+    /// Whether the record is in memory. If not, `record` holds only the key.
     is_loaded: bool,
     /// When it first failed in this consumer, or [`NEVER`].
     failing_since: Time,
@@ -164,7 +163,7 @@ struct QueuedEntry {
     postponements: u32,
 }
 
-/// An entry that was given up.
+/// An entry that is about to become a dead letter.
 #[derive(Clone, Debug)]
 pub(crate) struct DeadEntry {
     item: QueuedEntry,
@@ -173,9 +172,9 @@ pub(crate) struct DeadEntry {
 
 /// The expiry of an entry without a maximum age.
 pub(crate) const NEVER: Time = Time::from_nanos(u64::MAX);
-/// The reason of an entry that is given up for its age.
+/// The reason that is stored for an entry that exceeded its maximum age.
 const EXPIRY_REASON: &str = "it has exceeded its maximum age";
-/// The reason of a failure by the ack timeout.
+/// The reason that is stored for an entry that exceeded the ack timeout.
 pub(crate) const TIMEOUT_REASON: &str = "no answer within the time for handling it";
 
 impl DeliveryQueue {
@@ -211,7 +210,7 @@ impl DeliveryQueue {
         self.has_jitter = true;
     }
 
-    /// How many entries to fetch; 0 while a fetch would bring too few.
+    /// How many entries to fetch, or 0 if too few would fit to make a fetch worthwhile.
     pub(crate) fn fetch_capacity(&self) -> usize {
         let prefetch = self.rules.prefetch;
         let waiting = self.ready.len() + self.retries.due_count();
@@ -302,7 +301,7 @@ impl DeliveryQueue {
         self.take_new(max, mode, batch, &mut taken);
         self.take_early(max, batch, &mut taken);
 
-        // The batch was begun before it was known whether it would get any entry.
+        // The batch was created before we knew whether it would get any entries.
         self.in_flight.release_if_empty(batch);
         self.compact_early_keys();
         self.track_waiting(now);
@@ -350,9 +349,9 @@ impl DeliveryQueue {
         true
     }
 
-    /// Ends an attempt that did not succeed, and returns whether the entry is given up; `None` if this
-    /// consumer no longer holds it. Later entries of its key that were already delivered are taken back and
-    /// delivered again after it.
+    /// Ends an attempt that did not succeed, and returns whether the entry becomes a dead letter, or `None` if this
+    /// consumer no longer holds it. Later entries of its key that were already delivered are taken back and delivered
+    /// again after it.
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.end_delivery(ticket)?;
         self.now = now;
@@ -400,7 +399,7 @@ impl DeliveryQueue {
         self.in_flight.extend(ticket, now)
     }
 
-    /// When an entry has used up its time; `None` if this consumer no longer holds it.
+    /// When an entry times out, or `None` if this consumer no longer holds it.
     pub(crate) fn deadline(&mut self, ticket: Ticket) -> Option<Time> {
         Some(self.in_flight.timeout_start(ticket)? + self.rules.ack_timeout)
     }
@@ -411,8 +410,8 @@ impl DeliveryQueue {
             .start_timeouts(tickets, now, self.rules.ack_timeout);
     }
 
-    /// Queues entries whose pause is over, and fails those that have exceeded their time limit. Returns the
-    /// number of the latter.
+    /// Queues entries whose retry delay has elapsed, and fails entries that have timed out. Returns how many timed
+    /// out.
     pub(crate) fn tick(&mut self, now: Time) -> u64 {
         self.now = now;
         for item in self.retries.tick(now) {
@@ -433,7 +432,7 @@ impl DeliveryQueue {
         let in_order = self.rules.max_in_flight_per_key > 1;
         for TimedOut { ticket, is_handled } in self.in_flight.timed_out(now, in_order) {
             if is_handled {
-                // The id and the number of the attempt are read first, because `fail` ends the ticket.
+                // The id and the number of the attempt are read first, because `fail` invalidates the ticket.
                 let attempt = self.in_flight.attempt(ticket);
                 let failed = self.fail(ticket, now, Outcome::Failed, TIMEOUT_REASON);
                 count += u64::from(failed.is_some());
@@ -500,7 +499,7 @@ impl DeliveryQueue {
         !self.dead.is_empty()
     }
 
-    /// Entries that were given up and are not in the dead letters yet.
+    /// Entries that are waiting to be written to the dead letters.
     pub(crate) fn dead(&self) -> Vec<DeadEntry> {
         self.dead.iter().cloned().collect()
     }
@@ -550,8 +549,8 @@ impl DeliveryQueue {
         was_any_interrupted
     }
 
-    /// Takes the entries of the affected partitions away from their handlers, and drops their unwritten dead
-    /// letters. Unless this `is_orderly`, the attempts count as crashes. Returns whether any handler was interrupted.
+    /// Takes the entries of the affected partitions away from their handlers, and drops their unwritten dead letters.
+    /// Unless `is_orderly` is set, the attempts count as crashes. Returns whether any handler was interrupted.
     pub(crate) fn interrupt(&mut self, is_affected: impl Fn(u32) -> bool, is_orderly: bool) -> bool {
         let interrupted = self.in_flight.take_back(|item| is_affected(item.id.partition));
         for item in &interrupted {
@@ -646,7 +645,7 @@ impl DeliveryQueue {
         }
     }
 
-    /// Continues with an entry whose pause has ended or was cut short.
+    /// Continues with an entry whose retry delay has elapsed or was skipped.
     fn resume(&mut self, item: QueuedEntry) {
         if !item.is_loaded {
             self.unloaded_retries.push_back(item);

@@ -1,11 +1,13 @@
-//! The leaky bucket as a meter: tells which events conform to a rate, with bursts.
+//! The leaky bucket as a meter, which checks whether events conform to a rate.
 
 use std::time::Duration;
 
 use clock::Time;
 
-/// Tells which events conform to a rate, with bursts of up to `burst`: the Generic Cell Rate Algorithm (ITU-T
-/// I.371). It delays nothing; a [`Shaper`](crate::Shaper) does.
+/// Checks whether events conform to a rate, allowing bursts of up to `burst` events.
+///
+/// This is the Generic Cell Rate Algorithm (ITU-T I.371). It never delays an event. For that, use a
+/// [`Shaper`](crate::Shaper).
 ///
 /// ```
 /// use std::time::Duration;
@@ -18,7 +20,7 @@ use clock::Time;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meter {
-    /// In nanoseconds, as the other fields.
+    /// In nanoseconds, like the other fields.
     interval: u64,
     /// How long before its expected time an event still conforms.
     tolerance: u64,
@@ -27,7 +29,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Allows one event per `interval`, and up to `burst` at once.
+    /// Creates a meter that allows one event per `interval`, with bursts of up to `burst` events.
     #[must_use]
     pub fn new(interval: Duration, burst: u32) -> Self {
         let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
@@ -42,7 +44,7 @@ impl Meter {
         }
     }
 
-    /// Whether an event at this time conforms. An event that does not conform uses up nothing.
+    /// Returns whether an event at `now` conforms to the rate. An event that does not conform is not counted.
     pub fn conforms(&mut self, now: Time) -> bool {
         let now = now.as_nanos();
         // Idle time is not saved up: a late event counts as being on time.

@@ -1,7 +1,7 @@
 //! The leaky bucket as a queue: entries depart at a constant interval, without catching up.
 //!
-//! The idea is `next = max(next + interval, now)`. `examples/textbook_leaky_bucket.rs` of `rate_limiter` has
-//! the plain form of such a queue.
+//! The idea is `next = max(next + interval, now)`. `examples/textbook_leaky_bucket.rs` of `rate_limiter` is a minimal
+//! version of such a queue.
 //!
 //! Consumers that share a rate lease *windows* of time from one [`Timeline`], and each lets entries depart
 //! only within its own windows ([`Slots`]). All times are in nanoseconds.

@@ -47,7 +47,7 @@ impl ReplayThrottle {
         self.batch
     }
 
-    /// Whether neither failures nor live traffic hold the replay back.
+    /// Whether the replay runs at full speed, with no failures or live traffic to slow it down.
     pub(crate) const fn is_wide_open(&self) -> bool {
         self.batch == MAX_BATCH
     }

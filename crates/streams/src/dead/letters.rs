@@ -1,9 +1,9 @@
-//! What operators do with dead letters: list them, send them back, discard them.
+//! Lists, redrives and discards dead letters.
 //!
-//! A *dead letter* is a record that a consumer group has given up, stored in another stream with headers that
-//! name its origin. To *redrive* a letter is to append its record to the original stream again.
+//! A *dead letter* is a record that a consumer group has given up on, stored in another stream with headers that name
+//! its origin. To *redrive* a letter is to append its record to the original stream again.
 //!
-//! Each operation opens a `Reader`, which has the letters to itself until it is closed. `Reader::close`
+//! Each operation opens a `Reader`, which has exclusive access to the letters until it is closed. `Reader::close`
 //! passes the result of the operation on, so the reader is closed after an error, too.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
@@ -16,12 +16,14 @@ use crate::{DynStream, EntryId, Position, Record, Stream};
 /// The maximum number of letters that are moved before their acknowledgements are stored.
 const BATCH: usize = 256;
 
-/// The dead letters of a stream.
+/// Lists the dead letters of a stream, sends them back for another try, or discards them.
 ///
-/// A letter is kept until it is [sent back](Self::redrive) or [discarded](Self::discard), whatever other
-/// groups read it. Letters of other streams in the same dead-letter stream are left alone. One call works on
-/// the letters at a time; others wait for it, for up to 30 s. On Kafka, a waiting call can also make a long
-/// one stop with [`Conflict`](backends::ErrorKind::Conflict). The letters that it has not reached stay.
+/// A letter is kept until you [send it back](Self::redrive) or [discard](Self::discard) it, even if other groups read
+/// the dead-letter stream. Letters from other streams that share the dead-letter stream are left alone.
+///
+/// Only one call can work on the letters at a time, and other calls wait up to 30 s for it. On Kafka, a waiting call
+/// can also make a long-running call fail with [`Conflict`](backends::ErrorKind::Conflict). The letters that it has
+/// not reached stay where they are.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
@@ -50,13 +52,13 @@ pub struct DeadLetters<'a> {
     stream: &'a dyn DynStream,
 }
 
-/// A record that a group has given up.
+/// A record that a consumer group has given up on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeadLetter {
-    /// Its id among the dead letters, which does not change.
+    /// The letter's id in the dead-letter stream, which does not change.
     pub id: EntryId,
-    /// Where it failed, and why.
+    /// Where the record failed, and why.
     pub origin: Origin,
     /// The record as it was appended.
     pub record: Record,
@@ -68,30 +70,30 @@ pub struct DeadLetter {
 pub struct Redriven {
     /// Records that were moved back to their stream.
     pub back: u64,
-    /// Records of other streams. They stay among the dead letters.
+    /// Records that came from other streams. They stay in the dead-letter stream.
     pub others: u64,
 }
 
 /// Selects the letters that a call works on.
 type Filter<'a> = &'a mut (dyn FnMut(&DeadLetter) -> bool + Send);
 
-/// Sends all dead letters of `stream` back, each to the group that gave it up. [`DeadLetters`] lists them,
-/// and sends back some.
+/// Sends all dead letters of `stream` back, each to the group in which it failed. To list the letters or send back
+/// only some, use [`DeadLetters`].
 ///
 /// # Errors
 ///
-/// The errors of [`DeadLetters::redrive`].
+/// The same as [`DeadLetters::redrive`].
 ///
 /// # Cancel safety
 ///
-/// A dropped call has moved back any number of letters. Some of these may remain among the dead letters as
-/// well.
+/// A dropped call may have sent back any number of letters, and some of those may also remain in the dead-letter
+/// stream.
 pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result<Redriven> {
     DeadLetters::new(dead_letters, stream).redrive(|_| true).await
 }
 
 impl<'a> DeadLetters<'a> {
-    /// The letters that consumers of `stream` have written to `dead_letters`.
+    /// Creates a handle to the letters that consumers of `stream` have written to `dead_letters`.
     pub fn new(dead_letters: &'a impl Stream, stream: &'a impl Stream) -> Self {
         Self {
             letters: dead_letters,
@@ -99,13 +101,12 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
-    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. They stay where they
-    /// are.
+    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. The letters are not removed.
     ///
     /// # Errors
     ///
-    /// [`Conflict`](backends::ErrorKind::Conflict) if another call works on the letters for too long,
-    /// otherwise the errors of their stream.
+    /// [`Conflict`](backends::ErrorKind::Conflict) if another call keeps the letters locked for too long, or an error
+    /// from the dead-letter stream.
     ///
     /// # Cancel safety
     ///
@@ -120,38 +121,39 @@ impl<'a> DeadLetters<'a> {
         reader.close(listed).await
     }
 
-    /// Sends back the letters for which `filter` returns `true`. Call it when the cause of the failures is
-    /// fixed.
+    /// Sends back the letters for which `filter` returns `true`. Call it once you have fixed the cause of the
+    /// failures.
     ///
-    /// Each record is appended to its stream again, for the group that gave it up: other groups skip it. Its
-    /// attempts start anew. The call sends back the letters that were there when it began. A record that
-    /// fails again meanwhile stays among the dead letters.
+    /// Each record is appended to its stream again, with its attempts reset. Only the group in which it failed
+    /// receives it, and other groups skip it. The call covers the letters that existed when it started, so a record
+    /// that fails again during the call remains a dead letter.
     ///
     /// # Errors
     ///
-    /// The errors of [`list`](Self::list) and of appending. [`Invalid`](backends::ErrorKind::Invalid) if the
-    /// group of a letter was removed; the other letters are sent back. Letters that were not appended stay
-    /// where they are; after an error of the backend, those that were may be moved twice.
+    /// Returns the errors of [`list`](Self::list), and any error from appending. Returns
+    /// [`Invalid`](backends::ErrorKind::Invalid) if a letter's group was removed, but still sends back the other
+    /// letters. Letters that were not appended stay where they are. After a backend error, letters that were appended
+    /// may be sent back a second time.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved back any number of letters. Some of these may remain among the dead letters
-    /// as well.
+    /// A dropped call may have sent back any number of letters, and some of those may also remain in the dead-letter
+    /// stream.
     pub async fn redrive(&self, mut filter: impl FnMut(&DeadLetter) -> bool + Send) -> Result<Redriven> {
         let mut reader = Reader::open(self.letters).await?;
         let redriven = self.redrive_from(&mut reader, &mut filter).await;
         reader.close(redriven).await
     }
 
-    /// Deletes the letters for which `filter` returns `true`, and returns their number.
+    /// Deletes the letters for which `filter` returns `true`, and returns how many were deleted.
     ///
     /// # Errors
     ///
-    /// The errors of [`list`](Self::list).
+    /// The same as [`list`](Self::list).
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has deleted any number of the letters.
+    /// A dropped call may have deleted any number of the letters.
     pub async fn discard(&self, mut filter: impl FnMut(&DeadLetter) -> bool + Send) -> Result<u64> {
         let mut reader = Reader::open(self.letters).await?;
         let discarded = self.discard_from(&mut reader, &mut filter).await;
@@ -259,8 +261,8 @@ impl<'a> DeadLetters<'a> {
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    /// The names of the groups; `None` if the backend does not tell them, or keeps records for a time instead
-    /// of for groups.
+    /// The names of the groups. `None` if the backend cannot list them, or retains records by age rather than for
+    /// groups.
     async fn groups(&self) -> Result<Option<Vec<String>>> {
         if !self.stream.capability().leases {
             return Ok(None);
@@ -324,7 +326,7 @@ impl SentBack {
     }
 }
 
-/// The letters that were read at once.
+/// The letters from one read.
 struct Page {
     /// Those of this stream that match the filter.
     selected: Vec<DeadLetter>,

@@ -15,8 +15,8 @@ use super::{
     store::{MAX_DURATION, check_retention},
 };
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) in memory, and forgets each after a retention. A
-/// clone is the same store.
+/// Stores the handled messages of an [`Inbox`](super::Inbox) in memory, and forgets each after a retention period.
+/// Clones refer to the same store.
 #[derive(Clone)]
 pub struct MemoryInbox {
     messages: Arc<Mutex<Messages>>,
@@ -38,7 +38,7 @@ struct Message {
 }
 
 impl MemoryInbox {
-    /// An empty store.
+    /// Creates an empty store.
     ///
     /// # Errors
     ///

@@ -6,7 +6,7 @@ use backends::{Backend, Name, Result, Storage};
 
 use super::{Claim, Id, InboxStore, MemoryInbox};
 
-/// The store of an [`Inbox`](super::Inbox) on a backend that is chosen at run time. A clone is the same store.
+/// The store of an [`Inbox`](super::Inbox) on a backend that is chosen at run time. Clones refer to the same store.
 #[derive(Clone, Debug)]
 pub struct SharedInboxStore(Store);
 
@@ -22,16 +22,17 @@ enum Store {
 }
 
 impl SharedInboxStore {
-    /// Opens the store `name` where `backend` says: in memory, in a directory, on Redis or in PostgreSQL. It
-    /// keeps each handled message for at least `retention`.
+    /// Opens the store `name` on `backend`, which can be memory, a directory, Redis or PostgreSQL. The store
+    /// remembers each handled message for at least `retention`.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold inboxes, or its feature of
-    /// this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that is no valid
-    /// [`Name`]; [`Config`](backends::ErrorKind::Config) if `retention` is zero; the errors of the storage.
+    /// [`Unsupported`](backends::ErrorKind::Unsupported) if `backend` has no storage that supports inboxes, or this
+    /// crate's feature for that storage is disabled. [`Invalid`](backends::ErrorKind::Invalid) if `name` is not a
+    /// valid [`Name`]. [`Config`](backends::ErrorKind::Config) if `retention` is zero. Errors from the storage are
+    /// passed on.
     pub async fn open(backend: &Backend, name: &str, retention: Duration) -> Result<Self> {
         let name = Name::new(name)?;
 

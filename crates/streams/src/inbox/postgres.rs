@@ -33,11 +33,11 @@ const PAGE_ROWS: i64 = 5_000;
 /// The longest time between two clean-ups while messages are stored.
 const MAX_CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) in PostgreSQL, for all processes, and forgets each
-/// after a retention. A clone is the same store.
+/// Stores the handled messages of an [`Inbox`](super::Inbox) in PostgreSQL, for all processes, and forgets each after
+/// a retention period. Clones refer to the same store.
 ///
-/// With the feature `tokio-postgres-0_7`, `once_in` commits a message together with its effect. Other drivers
-/// call the functions `inbox_claim1` and `inbox_forget1`, which [`migration`](Self::migration) describes.
+/// With the feature `tokio-postgres-0_7`, `once_in` commits a message together with its effect. If you use another
+/// driver, call the SQL functions `inbox_claim1` and `inbox_forget1`, which [`migration`](Self::migration) describes.
 #[derive(Clone, Debug)]
 pub struct PostgresInbox(Arc<Inner>);
 
@@ -62,8 +62,8 @@ impl PostgresInbox {
     /// # Errors
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; [`Config`](crate::ErrorKind::Config) if `retention` is zero; the errors of the
-    /// connection.
+    /// colons and underscores; [`Config`](crate::ErrorKind::Config) if `retention` is zero. Connection errors are
+    /// passed on.
     pub async fn open(postgres: Postgres, name: &str, retention: Duration) -> Result<Self> {
         check_name(BACKEND, "inbox", name)?;
         let retention = check_retention(BACKEND, retention)?;
@@ -80,19 +80,19 @@ impl PostgresInbox {
         })))
     }
 
-    /// The SQL that creates the table and its functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the table and its functions in `schema`, for use in your own migrations. The
+    /// default schema is `patterns`.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, PATTERN, MIGRATIONS)
     }
 
-    /// Runs `effect` if the message is new, and marks the message as handled in the transaction `tx`. Returns
-    /// `None` for a repeated message. Roll the transaction back after an error.
+    /// Runs `effect` if the message is new, and marks the message as handled in the transaction `tx`. Returns `None`
+    /// for a duplicate. Roll the transaction back after an error.
     ///
-    /// An effect in `tx` is committed exactly once, whenever a process ends. While another transaction handles
-    /// the message, this waits for its end. Above READ COMMITTED, it then fails with an error that is safe to
-    /// retry.
+    /// Changes made in `tx` are committed exactly once, no matter when a process crashes. If another transaction is
+    /// handling the message, this waits for it to finish. At isolation levels above READ COMMITTED, it then fails
+    /// with an error that is safe to retry.
     ///
     /// ```no_run
     /// use backends::{HandlerResult, Postgres};
@@ -109,8 +109,8 @@ impl PostgresInbox {
     ///
     /// # Errors
     ///
-    /// The errors of `effect` and of the connection; one [with a delay](Error::with_retry_after) while an
-    /// [`Inbox`](super::Inbox) has a claim of the message.
+    /// Returns any error from `effect` or from the connection. While an [`Inbox`](super::Inbox) holds a claim on the
+    /// message, returns an error [with a retry delay](Error::with_retry_after).
     ///
     /// # Cancel safety
     ///

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::dead::check_name;
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) on Redis or Valkey, for all processes, and forgets
-/// each after a retention. A clone is the same store.
+/// Stores the handled messages of an [`Inbox`](super::Inbox) on Redis or Valkey, for all processes, and forgets each
+/// after a retention period. Clones refer to the same store.
 ///
-/// Set `maxmemory-policy noeviction`: a message that the server evicts, or loses in a failover, is handled
-/// again.
+/// Set `maxmemory-policy noeviction`, because a message is handled again if the server evicts it. The same happens if
+/// the server loses it in a failover.
 #[derive(Clone, Debug)]
 pub struct RedisInbox(Arc<Inner>);
 
@@ -37,7 +37,7 @@ struct Inner {
 }
 
 impl RedisInbox {
-    /// The store of the inbox with this name.
+    /// Creates the store for the inbox with this name.
     ///
     /// # Errors
     ///

@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use super::{Id, InboxStore};
 use crate::algorithm::progress::Progress;
 
-/// A store in memory for a fixed set of publishers that count without gaps.
+/// An in-memory store for a fixed set of publishers whose sequence numbers have no gaps.
 ///
-/// It has one bit for each sequence number of a publisher, and drops the bits below the lowest number that is
-/// not handled. So its size follows the publishers and not their messages, and it forgets nothing. For other
-/// ids, use a [`MemoryInbox`](super::MemoryInbox).
+/// It has one bit for each sequence number of a publisher, and drops the bits below the lowest number that is not
+/// handled. Its size therefore depends on the number of publishers rather than messages, and it never forgets a
+/// message. For other ids, use a [`MemoryInbox`](super::MemoryInbox).
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Publisher>>]>);
 

@@ -12,7 +12,7 @@ use super::Id;
 /// The longest retention or lease: about a century. Every store can add it to its time.
 pub(super) const MAX_DURATION: Duration = Duration::from_secs(36_500 * 86_400);
 
-/// An exact store of handled messages.
+/// Remembers exactly which messages have been handled.
 ///
 /// A store that several inboxes use at the same time also implements [`claim`](Self::claim),
 /// [`complete`](Self::complete) and [`release`](Self::release). The module `conformance` checks such a store.
@@ -24,8 +24,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     /// If the store cannot be read.
     fn contains(&self, id: Id) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Refuses a message that [`insert`](Self::insert) would refuse for its id. An [`Inbox`](super::Inbox) calls this
-    /// before the handler, so that such a message takes no effect. The default accepts every id.
+    /// Rejects an id that [`insert`](Self::insert) would reject. An [`Inbox`](super::Inbox) calls this before the
+    /// handler, so that such a message takes no effect. The default accepts every id.
     ///
     /// # Errors
     ///
@@ -35,8 +35,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Notes that a message is handled. If this writes the effect of the message in the same transaction, no
-    /// message takes effect twice, whenever the process ends.
+    /// Marks a message as handled. If this writes the message's effect in the same transaction, no message takes
+    /// effect twice, no matter when the process crashes.
     ///
     /// # Errors
     ///
@@ -77,8 +77,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         }
     }
 
-    /// Notes that a message is handled, and ends its claim, whoever has it. In a store with claims, a
-    /// repeated call succeeds. The default is [`insert`](Self::insert).
+    /// Marks a message as handled and releases its claim, whoever holds it. In a store with claims, calling this
+    /// again succeeds. The default calls [`insert`](Self::insert).
     ///
     /// # Errors
     ///
@@ -91,7 +91,7 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         self.insert(id)
     }
 
-    /// Ends the claim of a message if `owner` has it. The default does nothing.
+    /// Releases the claim on a message if `owner` holds it. The default does nothing.
     ///
     /// # Errors
     ///
@@ -99,14 +99,14 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have ended the claim.
+    /// A dropped call may have released the claim.
     fn release(&self, id: Id, owner: u64) -> impl Future<Output = Result<()>> + Send {
         let _ = (id, owner);
         async { Ok(()) }
     }
 
-    /// Waits for `duration` by the clock that ends the claims of this store. An inbox calls this between
-    /// renewals and retries. The default uses Tokio's timer. Cancel safe.
+    /// Waits for `duration` on the clock by which this store's claims expire. An inbox calls this between renewals
+    /// and retries. The default uses Tokio's timer. Cancel safe.
     fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send {
         tokio::time::sleep(duration)
     }
@@ -125,13 +125,13 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Claim {
-    /// The message is new, and the caller has its claim.
+    /// The message is new, and the caller now holds its claim.
     Acquired,
     /// The message is new. The store has no claims, so another inbox may handle it at the same time.
     Unguarded,
     /// Another owner has the claim.
     Busy,
-    /// The message is handled.
+    /// The message has already been handled.
     Handled,
 }
 

@@ -18,8 +18,8 @@ use crate::{dead::check_name, shaper::Permits};
 /// Permits on a Redis server: all [`Shaper`](crate::Shaper)s with the same name share one rate, in whatever
 /// process they run.
 ///
-/// The time is that of the server. A process knows it to within half of its fastest round trip, so departures
-/// of two processes may be closer to each other by that much.
+/// The permits use the server's clock. Each process knows that clock to within half of its fastest round trip, so
+/// releases by two processes may be too close together by that much.
 pub struct RedisPermits {
     redis: Arc<Redis>,
     /// Has the end of the last leased window.
@@ -59,7 +59,7 @@ const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(10);
 const MAX_DRIFT_NANOS: u128 = 100_000_000;
 
 impl RedisPermits {
-    /// The permits of this name.
+    /// Creates a handle to the permits with this name.
     ///
     /// # Errors
     ///
