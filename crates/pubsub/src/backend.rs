@@ -1,4 +1,4 @@
-//! What the writer of another backend needs. Users of a bus need nothing from here.
+//! Building blocks for writing your own backend. You do not need them to use a bus.
 //!
 //! A backend implements [`Bus`](crate::Bus) in three steps:
 //!

@@ -4,7 +4,24 @@ use std::fmt;
 
 use crate::Message;
 
-/// What a subscription yields. Losses are events too, and stand where they occurred among the messages.
+/// An item from a subscription: a message, a report of lost messages, or the end of the subscription.
+///
+/// A loss is reported at the point where the messages are missing.
+///
+/// ```
+/// use pubsub::Event;
+///
+/// fn describe(event: Event) -> String {
+///     match event {
+///         Event::Message(message) => format!("a message on {}", message.topic()),
+///         Event::Lagged(lost) => format!("{lost} messages were lost"),
+///         Event::Gap(cause) => format!("messages may be missing: {cause}"),
+///         Event::Closed => "no more events".to_owned(),
+///     }
+/// }
+///
+/// assert_eq!(describe(Event::Lagged(3)), "3 messages were lost");
+/// ```
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A message whose topic matches the pattern.
@@ -12,9 +29,9 @@ pub enum Event {
     /// Exactly this many matching messages are missing here, because the subscriber read more slowly than
     /// they arrived.
     Lagged(u64),
-    /// An unknown number of messages may be missing here. Later messages arrive again.
+    /// An unknown number of messages may be missing here. The subscription continues with later messages.
     Gap(Cause),
-    /// The subscription has ended; no event follows.
+    /// The subscription is closed. This is the last event.
     Closed,
 }
 
@@ -33,9 +50,9 @@ pub enum Cause {
     Overrun,
     /// The messages to replay are no longer stored.
     Expired,
-    /// The bus received data that is not a message, or a message in the format of a newer release.
+    /// The bus received data that is not a message, or a message in the format of a newer version.
     Unreadable,
-    /// This process is not authorized to read the topic. Its messages arrive once it is.
+    /// This process is not authorized to read the topic. Messages start to arrive once access is granted.
     Forbidden,
 }
 

@@ -7,7 +7,7 @@
 //!   Each reads every message.
 //! - A *queue* serves any other subscription, or a group. Each message is read once.
 //!
-//! This module is public only for the paths of 0.1.0. [`crate::backend`] shows its types.
+//! This module is public only for backward compatibility. Import its types from [`crate::backend`].
 
 use std::{
     collections::HashMap,
@@ -37,13 +37,12 @@ use matches::Match;
 use queue::Queue;
 use ring::Ring;
 
-/// The maximum number of messages that a reader takes at once.
+/// The maximum number of messages that a reader takes at a time.
 const MAX_READ_BATCH: usize = 32;
-/// Subscriptions with less capacity than this are woken at once, not at the end of a [`DeliveryBatch`].
+/// Subscriptions with less capacity than this are woken immediately, not at the end of a [`DeliveryBatch`].
 const SMALL_CAPACITY: usize = 1024;
 
-/// Routes messages to subscriptions. Dropping the hub ends them, after they have received the queued
-/// messages.
+/// Routes messages to subscriptions. Dropping the hub closes them, after they have received the queued messages.
 ///
 /// ```
 /// use pubsub::{Message, Options, backend::{DeliveryBatch, Hub}};
@@ -81,7 +80,7 @@ struct Channels {
 enum ChannelKey {
     /// Each subscription gets every message. The number is the capacity.
     Ring(Pattern, usize),
-    /// One subscription of the group gets each message. The text is the name of the group.
+    /// One subscription of the group gets each message. The string is the name of the group.
     Group(Pattern, Arc<str>),
     /// The channel is not shared. Its own number makes the key unique.
     Exclusive(Pattern, u64),
@@ -153,8 +152,8 @@ impl Hub {
         }))
     }
 
-    /// Subscribes to all messages delivered from now on. The subscription owns `hook`, and drops it when it
-    /// ends.
+    /// Subscribes to all messages delivered from now on. The subscription owns `hook`, and drops it when it is
+    /// dropped itself.
     ///
     /// # Errors
     ///
@@ -305,7 +304,7 @@ impl Hub {
         }
     }
 
-    /// Ends every subscription, after it has received its queued messages.
+    /// Closes every subscription, after it has received its queued messages.
     pub fn close(&self) {
         let mut channels = self.0.channels.lock();
         channels.is_closed = true;

@@ -26,8 +26,8 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the value has no JSON form, such as a map whose keys are
-    /// tuples.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be serialized as JSON, for example a map whose keys
+    /// are tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
         let payload = json::to_vec_lenient(value).map_err(|error| {
             let text = format!("{} has no JSON form: {error}", type_name::<T>());
@@ -41,8 +41,8 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the payload is not the JSON of a `T`. The subscription is
-    /// not affected.
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the payload cannot be parsed as a `T`. The subscription is not
+    /// affected.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         json::from_slice(self.payload()).map_err(|error| {
             let text = format!(

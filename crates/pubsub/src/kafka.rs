@@ -70,9 +70,8 @@ const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 
 /// A bus on Apache Kafka.
 ///
-/// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers
-/// receive their queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive
-/// it at once.
+/// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers receive their
+/// queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive `Closed` immediately.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {
@@ -119,7 +118,7 @@ impl KafkaBus {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Config`] if the driver refuses the settings of the connection.
+    /// [`ErrorKind::Config`] if the driver rejects the connection settings.
     pub fn new(kafka: Kafka) -> Result<Self> {
         Self::builder().build(kafka)
     }

@@ -65,9 +65,9 @@ impl Memory {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Bus::close).
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) when a subscription under
-    /// [`Overflow::Block`](crate::Overflow::Block) is full; no subscription has received the message then.
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Bus::close). [`Overloaded`](crate::ErrorKind::Overloaded)
+    /// when a subscription under [`Overflow::Block`](crate::Overflow::Block) is full. In that case, no subscription
+    /// has received the message.
     pub fn try_publish(&self, message: Message) -> Result<()> {
         let result = self.try_deliver(message);
         telemetry::count_published(CAPABILITY.backend, result.per_message());

@@ -68,8 +68,8 @@ pub struct Origin {
 
 /// Receives acknowledgements for messages. A backend that stores messages implements this.
 pub trait Acknowledge: fmt::Debug + Send + Sync {
-    /// Called before a subscriber receives the message at this position. Returns `false` if the message no
-    /// longer belongs to this process; no subscriber receives it then.
+    /// Called before a subscriber receives the message at this position. Returns `false` if the message no longer
+    /// belongs to this process, in which case it is not delivered.
     #[doc(alias = "claim")]
     fn take(&self, position: u64) -> bool {
         let _ = position;
@@ -109,8 +109,8 @@ impl Message {
         MessageBuilder::new(topic.clone(), payload.into(), Origin::default()).build()
     }
 
-    /// Sets the key, which names the subject of the message. Messages with the same key keep their order on
-    /// partitioned backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
+    /// Sets the key, which says what the message is about, such as an order id. Messages with the same key keep their
+    /// order on partitioned backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
     #[must_use]
     pub fn with_key(self, key: impl Into<Bytes>) -> Self {
         self.modify(|body| body.attributes_mut().key = Some(key.into()))
@@ -178,7 +178,7 @@ impl Message {
         self.0.origin
     }
 
-    /// Returns the id set by [`with_id`](Self::with_id), or the text of the [`Origin`] without one.
+    /// Returns the id set by [`with_id`](Self::with_id), or the [`Origin`] as a string if no id was set.
     #[must_use]
     pub fn id(&self) -> String {
         match self.explicit_id() {
@@ -333,7 +333,7 @@ impl fmt::Debug for Message {
     }
 }
 
-/// Numbers the messages of a handle from 1, under a random publisher number.
+/// Stamps each message with the handle's random id and a sequence number that starts at 1.
 #[derive(Debug)]
 pub struct Publisher {
     id: u64,

@@ -10,18 +10,17 @@ use crate::KafkaBus;
 use crate::RedisBus;
 use crate::{DynBus, Memory};
 
-/// A bus on a backend that is chosen at run time, as [`open`] returns it. Clones are the same bus.
+/// A bus whose backend is chosen at run time, as returned by [`open`]. Clones refer to the same bus.
 ///
 /// Import [`Bus`](crate::Bus) for its methods. With [`DynBus`] in scope as well, calls are ambiguous.
 pub type SharedBus = Arc<dyn DynBus>;
 
-/// Opens the bus `name` where `backend` says: on Redis, on Kafka, or in the memory of this process. A
-/// directory cannot carry messages, so a backend on disk gets a bus in memory.
+/// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. A directory cannot carry messages, so a
+/// disk backend gives you an in-memory bus, which is not shared between processes.
 ///
-/// Buses with different names on one server get none of each other's messages. On Redis, it is the bus of
-/// `RedisBus::with_prefix(redis, "name:")`; on Kafka, that of `KafkaBus::builder().prefix("name.")`. A name
-/// that these refuse is replaced by its [substitute](Name::or_substitute). Buses on different databases of a
-/// Redis server are separate as well.
+/// Buses with different names, or on different Redis databases, never receive each other's messages. You get the same
+/// bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If the backend does
+/// not allow the name, its [substitute](Name::or_substitute) is used instead.
 ///
 /// ```
 /// use pubsub::{Backend, Bus, Event, Message, Options, SharedBus};
@@ -41,10 +40,10 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can carry messages, or its feature of this
-/// crate is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`];
-/// [`Config`](crate::ErrorKind::Config) for a Redis database above 30, whose messages cannot be distinguished
-/// from those of other databases.
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that can carry messages, or this
+/// crate's feature for that storage is disabled. [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid
+/// [`Name`]. [`Config`](crate::ErrorKind::Config) for a Redis database above 30, because its messages cannot be kept
+/// apart from other databases.
 ///
 /// # Cancel safety
 ///

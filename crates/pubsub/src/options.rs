@@ -40,7 +40,7 @@ pub enum Overflow {
     /// The new message replaces the queued one with the same key. Messages without a key use their topic as
     /// the key. Each key takes one slot in the queue; a new key displaces the oldest message.
     Conflate,
-    /// The subscription ends after the queued messages.
+    /// The subscription is closed after you have read the queued messages.
     Disconnect,
 }
 
@@ -56,18 +56,18 @@ pub enum Start {
     Beginning,
     /// With the first message published at this time or later.
     At(SystemTime),
-    /// After the messages that another subscription had acknowledged, as given by its
+    /// After the last messages that an earlier subscription acknowledged, as given by its
     /// [position](crate::Subscription::position).
     After(Position),
 }
 
-/// What acknowledges a message. An acknowledged message is not delivered again after a crash.
+/// How messages are acknowledged. An acknowledged message is not redelivered after a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Acks {
-    /// The request for the next event.
+    /// Asking for the next event acknowledges the previous message.
     #[default]
     OnNext,
-    /// A call to [`Message::ack`](crate::Message::ack).
+    /// You acknowledge each message by calling [`Message::ack`](crate::Message::ack).
     Manual,
 }
 
@@ -85,15 +85,15 @@ impl Options {
         }
     }
 
-    /// Sets how many messages may be queued. In addition, a subscription that is being read takes up to 32
-    /// messages at once.
+    /// Sets how many messages may be queued. The default is 1,024. A subscription that you are reading also takes up
+    /// to 32 messages at a time out of its queue, and those do not count.
     #[must_use]
     pub fn capacity(self, capacity: usize) -> Self {
         Self { capacity, ..self }
     }
 
-    /// Sets what happens when the queue is full. By default the oldest message is dropped; backends that
-    /// store messages keep them until the queue has capacity.
+    /// Sets what happens when the queue is full. By default the oldest message is dropped, except on a backend that
+    /// stores messages, such as Kafka, which keeps them until the queue has capacity.
     #[must_use]
     pub fn overflow(self, overflow: Overflow) -> Self {
         Self {
@@ -102,8 +102,8 @@ impl Options {
         }
     }
 
-    /// Joins a group. Each message goes to one of the subscriptions with the same group and pattern. The
-    /// first one determines the capacity and the overflow policy of the group.
+    /// Joins a group. Each message goes to one of the subscriptions with the same group and pattern. The first
+    /// subscription to join sets the group's capacity and overflow policy.
     #[must_use]
     pub fn group(self, name: impl Into<Arc<str>>) -> Self {
         Self {
@@ -113,11 +113,11 @@ impl Options {
         }
     }
 
-    /// Joins a group as [`group`](Self::group) does, but on Kafka uses exactly this consumer group id, without
-    /// the prefix of the bus and the pattern. This takes over an existing group at its committed offsets. Stop
-    /// its former consumers first.
+    /// Joins a group as [`group`](Self::group) does, but on Kafka uses exactly this consumer group id, without adding
+    /// the bus's prefix or the pattern. This takes over an existing group at its committed offsets. Stop its former
+    /// consumers first.
     ///
-    /// All members need the same pattern, because each skips the messages that its own does not match.
+    /// All members need the same pattern, because each member skips the messages that do not match its own pattern.
     #[must_use]
     pub fn group_id(self, id: impl Into<Arc<str>>) -> Self {
         Self {
@@ -132,7 +132,7 @@ impl Options {
         Self { start, ..self }
     }
 
-    /// Sets what acknowledges a message.
+    /// Sets how messages are acknowledged.
     #[must_use]
     pub fn acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
@@ -144,7 +144,7 @@ impl Options {
     /// # Errors
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) for contradictory options, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for those that the backend does not have. The message
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) for options that the backend does not support. The message
     /// names the option.
     pub fn check(&mut self, capability: &Capability) -> Result<()> {
         let error = |kind, text: &str| Err(Error::new(kind, capability.backend, "subscribe", text));

@@ -1,6 +1,6 @@
 //! Patterns of topics.
 //!
-//! A pattern is compared with a topic token by token. `examples/textbook_wildcards.rs` has the plain form.
+//! A pattern is compared with a topic token by token. `examples/textbook_wildcards.rs` is a minimal version.
 
 use std::{
     fmt,
@@ -18,7 +18,14 @@ use crate::{Topic, topic::name::Name};
 /// matches `orders.eu` and `orders.eu.created`, but not `orders`. Within a longer token both are ordinary
 /// characters, so `fo*` is a token of three characters. This is the grammar of NATS.
 ///
-/// Cloning is cheap, because clones share the text.
+/// Cloning is cheap, because clones share the string.
+///
+/// ```
+/// let pattern = pubsub::Pattern::parse("orders.*")?;
+/// assert!(pattern.matches(&"orders.eu".parse()?));
+/// assert!(!pattern.matches(&"orders.eu.created".parse()?));
+/// # Ok::<(), pubsub::Error>(())
+/// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pattern(Arc<Name>);
 
@@ -32,7 +39,7 @@ impl Pattern {
         Name::parse(text, "pattern").map(Self)
     }
 
-    /// Returns the text of the pattern.
+    /// Returns the pattern as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()

@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
-/// How far a subscription has acknowledged the logs of a backend that stores messages. On Kafka, a log is a
-/// partition, such as `orders/0`. `Display` and `FromStr` convert it to and from text for storage.
+/// The point up to which a subscription has acknowledged messages, as an offset for each log.
+///
+/// On Kafka, a log is a partition, such as `orders/0`. To store a position, convert it to and from a string with
+/// `Display` and `FromStr`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position(BTreeMap<Arc<str>, u64>);
 

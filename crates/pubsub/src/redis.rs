@@ -46,8 +46,8 @@ const MAX_BYTES: usize = 8 << 20;
 /// Each clone is another publisher on the same connections. When the last clone is dropped, subscribers
 /// receive their queued messages and then [`Closed`](crate::Event::Closed).
 ///
-/// All subscriptions share connections that run on one Tokio runtime. When that runtime ends, the
-/// subscriptions end in the same way. The next subscription opens new connections on its own runtime.
+/// All subscriptions share connections that run on one Tokio runtime. When that runtime shuts down, the subscriptions
+/// are closed in the same way. The next subscription opens new connections on its own runtime.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {

@@ -26,8 +26,8 @@ const REPLY_TO: &str = "reply-to";
 
 /// Publishes requests, and waits for the first reply to each.
 ///
-/// Replies arrive on topics below an inbox of the requester. A service that receives a request publishes the
-/// message that [`reply`] creates from it.
+/// Each requester has an *inbox*, a topic prefix under which its replies arrive. To answer a request, create a
+/// message with [`reply`] and publish it.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build()?;
@@ -78,12 +78,12 @@ pub fn reply(request: &Message, payload: impl Into<Bytes>) -> Option<Message> {
 impl<B: Bus> Requester<B> {
     /// Creates a requester with a unique inbox. Needs a Tokio runtime with time enabled.
     ///
-    /// On Kafka, the inbox is a Kafka topic that remains afterwards. Use [`with_inbox`](Self::with_inbox) to
-    /// let several requesters share one.
+    /// On Kafka, the inbox is a Kafka topic that is not deleted when the requester is dropped. Use
+    /// [`with_inbox`](Self::with_inbox) to let several requesters share one.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, otherwise the error of the connection.
+    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -93,11 +93,11 @@ impl<B: Bus> Requester<B> {
         Self::with_inbox(bus, &Topic::parse(&inbox)?).await
     }
 
-    /// Creates a requester with an inbox below this topic.
+    /// Creates a requester whose replies arrive on subtopics of `inbox`.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, otherwise the error of the connection.
+    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -150,9 +150,8 @@ impl<B: Bus> Requester<B> {
             pending: &self.pending,
             number,
         };
-        // The task ends when the bus is closed. This check comes after the insert, so that no end is missed:
-        // a task that ends later drops its `Dispatcher`, which removes the sender and so fails the wait
-        // below.
+        // The task exits when the bus is closed. Check after the insert, so that we cannot miss that. If the task
+        // exits later, it drops its `Dispatcher`, which removes the sender and so fails the wait below.
         if self.task.is_finished() {
             return Err(self
                 .error(ErrorKind::Closed, "the bus was closed")
@@ -177,7 +176,7 @@ impl<B: Bus> Requester<B> {
         }
     }
 
-    /// An ambiguous error: the request may have been published and handled.
+    /// Creates an ambiguous error, because the request may have been published and handled.
     fn error(&self, kind: ErrorKind, text: &str) -> Error {
         Error::new(kind, self.bus.capability().backend, "request", text).with_retry(Retry::Ambiguous)
     }

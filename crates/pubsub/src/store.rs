@@ -6,7 +6,7 @@ use backends::Result;
 
 use crate::{Message, Options, Pattern, Subscription};
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
@@ -14,23 +14,39 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// A subscription receives each message whose topic matches its pattern once, starting when
-    /// [`subscribe`](Self::subscribe) returns. Messages with the same publisher and key arrive in order. A
-    /// loss is reported where it occurred, as [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap).
+    /// Once [`subscribe`](Self::subscribe) has returned, the subscription receives each matching message once.
+    /// Messages with the same publisher and key arrive in order. If messages are lost, you get a
+    /// [`Lagged`](crate::Event::Lagged) or [`Gap`](crate::Event::Gap) event in their place. On Kafka, a crash can
+    /// cause duplicates.
     ///
-    /// Implementors run the cases of `pubsub::conformance` (feature `conformance`).
+    /// If you implement this trait, run the tests in `pubsub::conformance` (feature `conformance`).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use pubsub::{Bus, Memory, Message, Options};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> pubsub::Result<()> {
+    /// let bus = Memory::new();
+    /// let mut prices = bus.subscribe(&"prices.*".parse()?, Options::new()).await?;
+    /// bus.publish(Message::new(&"prices.tea".parse()?, "3.50")).await?;
+    /// assert!(prices.next().await.is_some());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub trait Bus: fmt::Debug + Send + Sync {
         /// Returns the capabilities of this backend.
         fn capability(&self) -> Capability;
 
-        /// Publishes a message, and returns when the backend has accepted it. There may be no subscribers.
+        /// Publishes a message, and returns when the backend has accepted it. The call succeeds even if there are no
+        /// subscribers.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close),
-        /// [`Invalid`](crate::ErrorKind::Invalid) for a message that is too large, otherwise the error of the
-        /// connection. After an [`Ambiguous`](crate::Retry::Ambiguous) error the message may have been
-        /// published.
+        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), [`Invalid`](crate::ErrorKind::Invalid)
+        /// for a message that is too large, or a connection error. After an [`Ambiguous`](crate::Retry::Ambiguous)
+        /// error the message may have been published.
         ///
         /// # Cancel safety
         ///
@@ -52,10 +68,9 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](crate::ErrorKind::Unsupported) for options that the backend does not have,
-        /// [`Invalid`](crate::ErrorKind::Invalid) for contradictory options,
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), otherwise the error of the
-        /// connection.
+        /// [`Unsupported`](crate::ErrorKind::Unsupported) for options that the backend does not support,
+        /// [`Invalid`](crate::ErrorKind::Invalid) for contradictory options, [`Closed`](crate::ErrorKind::Closed)
+        /// after [`close`](Self::close), or a connection error.
         ///
         /// # Cancel safety
         ///
@@ -105,21 +120,21 @@ impl<B: Bus> Bus for Arc<B> {
 }
 
 backends::capability! {
-    /// The features in which backends differ.
+    /// Describes what a backend supports.
     pub struct Capability {
         /// The name of the backend in errors and metrics.
         pub backend: &'static str,
-        /// The bus connects several processes.
+        /// Whether the bus connects several processes.
         pub shared: bool = false,
-        /// Groups are supported, in which one subscription gets each message: [`Options::group`].
+        /// Whether the bus supports groups, in which each message goes to one subscription. See [`Options::group`].
         pub groups: bool = false,
-        /// Messages are stored and can be replayed: [`Options::start`].
+        /// Whether messages are stored and can be replayed. See [`Options::start`].
         pub replay: bool = false,
-        /// Messages can be acknowledged. When a member of a group ends, its unacknowledged messages go to
-        /// another member: [`Options::acks`].
+        /// Whether messages can be acknowledged, so that another member of a group gets the unacknowledged messages
+        /// of a member that stops. See [`Options::acks`].
         pub acks: bool = false,
-        /// [`Overflow::Block`](crate::Overflow::Block) is supported: publishers wait for subscribers, or
-        /// messages are stored until the subscriber has capacity.
+        /// Whether [`Overflow::Block`](crate::Overflow::Block) is supported. With it, publishers wait for
+        /// subscribers, or messages are stored until the subscriber has capacity.
         pub back_pressure: bool = false,
         /// The maximum size of a message in bytes, including its key, its headers and about a hundred bytes
         /// that the backend adds.

@@ -1,8 +1,7 @@
 //! The receiving end of a bus.
 //!
-//! A subscription takes several events at once from the hub, which queues the messages of this process, and
-//! returns them one by one. On a backend that stores messages, it also acknowledges each message when the
-//! next one is requested.
+//! A subscription takes a batch of events from the hub, which queues the messages of this process, and returns them
+//! one by one. On a backend that stores messages, it also acknowledges each message when the next one is requested.
 
 use std::{
     fmt,
@@ -21,8 +20,7 @@ use crate::{
     telemetry,
 };
 
-/// Receives the messages of a pattern. Losses are reported where they occurred. Dropping the subscription
-/// ends it.
+/// Receives the messages that match a pattern, and reports any losses between them. Drop it to unsubscribe.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -74,7 +72,7 @@ pub struct Stats {
     pub gaps: u64,
 }
 
-/// The backend's part of a subscription. Dropping it ends that part.
+/// The backend's state for a subscription. It is dropped when the subscription is.
 pub trait SubscriptionHook: fmt::Debug + Send + Sync {
     /// Returns how far the subscription has acknowledged, if the backend stores messages.
     fn position(&self) -> Option<Position> {
@@ -135,8 +133,8 @@ impl Subscription {
         }
     }
 
-    /// Returns how far the subscription has acknowledged, for [`Start::After`](crate::Start::After). Returns
-    /// `None` if the backend does not store messages.
+    /// Returns the position up to which messages are acknowledged. Pass it to [`Start::After`](crate::Start::After)
+    /// to resume from there. Returns `None` if the backend does not store messages.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         self.hook.as_ref()?.position()

@@ -20,6 +20,12 @@ use name::{Name, invalid};
 /// `._-`.)
 ///
 /// Parse a topic once and reuse it: parsing computes what matching needs. Clones share the result.
+///
+/// ```
+/// let topic = pubsub::Topic::parse("orders.eu.created")?;
+/// assert_eq!(topic.first_token(), "orders");
+/// # Ok::<(), pubsub::Error>(())
+/// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Topic(Arc<Name>);
 
@@ -42,7 +48,7 @@ impl Topic {
         }
     }
 
-    /// Returns the text of the topic.
+    /// Returns the topic as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()

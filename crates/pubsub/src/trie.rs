@@ -1,7 +1,7 @@
 //! Finds the patterns that match a topic.
 //!
-//! The plain way compares the topic with each pattern, as `examples/textbook_wildcards.rs` does. Its time
-//! grows with the number of patterns, which this index avoids.
+//! The simple approach compares the topic with each pattern, as `examples/textbook_wildcards.rs` does, and gets
+//! slower with every pattern. This index avoids that.
 //!
 //! A topic consists of tokens separated by dots. In a pattern, `*` (a *star*) matches one token, and a final
 //! `>` (the *tail*) matches one or more. Only a few patterns can match a given topic. For `a.b`, these
@@ -35,7 +35,7 @@ const NO_STARS: u32 = 0;
 /// A set of patterns, each with the values that were inserted with it. `T` is usually a handle to a
 /// subscriber.
 ///
-/// A match allocates nothing. Its time depends on the number of tokens in the topic and of wildcards in the
+/// Matching does not allocate. Its time depends on the number of tokens in the topic and of wildcards in the
 /// patterns, not on the number of patterns.
 ///
 /// ```
@@ -89,7 +89,7 @@ impl<T> Trie<T> {
         self.len == 0
     }
 
-    /// Adds `value` to `pattern`, even if the pattern already has an equal one.
+    /// Inserts `value` under `pattern`, even if the pattern already has an equal value.
     pub fn insert(&mut self, pattern: &Pattern, value: T) {
         self.len += 1;
         let name = pattern.name();

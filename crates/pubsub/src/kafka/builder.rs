@@ -120,7 +120,7 @@ impl KafkaBuilder {
         self
     }
 
-    /// Sets how many messages may be in flight to the brokers; 100,000 by default. Further calls that publish
+    /// Sets how many messages may be in flight to the brokers; 100,000 by default. Beyond that, calls to publish
     /// wait, and fail with [`Overloaded`](crate::ErrorKind::Overloaded) after the request timeout.
     pub fn in_flight(self, messages: u32) -> Self {
         Self {
@@ -149,8 +149,8 @@ impl KafkaBuilder {
         }
     }
 
-    /// Sets how often subscriptions look for new Kafka topics and partitions; 1 s by default. Topics that
-    /// this bus creates are found at once.
+    /// Sets how often subscriptions look for new Kafka topics and partitions; 1 s by default. Topics that this bus
+    /// creates are found immediately.
     ///
     /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a
     /// wildcard lists all topics of the brokers each time, so choose a longer interval if there are
@@ -180,9 +180,9 @@ impl KafkaBuilder {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) when the driver refuses the settings;
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a prefix that begins with `__`, as the names of Kafka's
-    /// internal topics do.
+    /// [`Config`](crate::ErrorKind::Config) when the driver rejects the settings.
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a prefix that starts with `__`, which Kafka uses for its internal
+    /// topics.
     pub fn build(self, kafka: Kafka) -> Result<KafkaBus> {
         telemetry::register(BACKEND);
         let mut config = kafka.client_config();

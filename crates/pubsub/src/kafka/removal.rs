@@ -16,8 +16,8 @@ impl KafkaBus {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a bus without a prefix, because its topics include those of
-    /// all other programs. Otherwise the error that the brokers report for the first topic that could not be
+    /// [`Invalid`](crate::ErrorKind::Invalid) for a bus without a prefix, because that would delete every other
+    /// program's topics too. Otherwise the error that the brokers report for the first topic that could not be
     /// deleted.
     pub async fn remove_topics(&self) -> Result<()> {
         self.ensure_open(OP)?;
