@@ -72,7 +72,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Self::Disconnected => "the connection was lost",
             Self::Moved => "the topic moved to another node",
-            Self::Overrun => "messages came faster than they were taken",
+            Self::Overrun => "messages arrived faster than they were read",
             Self::Expired => "the messages are no longer kept",
             Self::Forbidden => "this process may not read the topic",
             Self::Unreadable => "a message could not be read",

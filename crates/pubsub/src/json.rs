@@ -30,7 +30,7 @@ impl Message {
     /// are tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
         let payload = json::to_vec_lenient(value).map_err(|error| {
-            let text = format!("{} has no JSON form: {error}", type_name::<T>());
+            let text = format!("{} cannot be serialized as JSON: {error}", type_name::<T>());
             Error::new(ErrorKind::Invalid, "json", "encode", text)
         })?;
 
@@ -46,7 +46,7 @@ impl Message {
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         json::from_slice(self.payload()).map_err(|error| {
             let text = format!(
-                "a message of {} is no {}: {error}",
+                "cannot parse a message on {} as {}: {error}",
                 self.topic(),
                 type_name::<T>()
             );

@@ -385,13 +385,13 @@ fn validate(message: &Message) -> Result<()> {
     let key_len = message.key().map_or(0, Bytes::len);
     let bytes = message.payload().len() + key_len + message.headers().encoded().len();
     if bytes > max_bytes {
-        let text = format!("a message of {bytes} bytes; the maximum is {max_bytes}");
+        let text = format!("the message is too large: it has {bytes} bytes, and the maximum is {max_bytes}");
         return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
     }
 
     for (name, _) in message.headers().iter() {
         if name.contains(&0) || str::from_utf8(name).is_err() {
-            let text = "the name of a header is not UTF-8, or has a zero in it";
+            let text = "a header name is not UTF-8, or contains a NUL byte";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
         }
     }

@@ -165,7 +165,7 @@ impl RedisBus {
         let len = frame::len(&message);
         if len > MAX_BYTES {
             let text = format!(
-                "a message of {len} bytes, including its topic and headers; the maximum is {MAX_BYTES}"
+                "the message has {len} bytes with its topic and headers, but the maximum is {MAX_BYTES}"
             );
 
             return Err(Error::new(

@@ -68,7 +68,7 @@ impl Names {
     /// Creates the mapping for a prefix. Fails for a prefix that Kafka reserves for its internal topics.
     pub(super) fn new(prefix: String) -> Result<Self> {
         if prefix.starts_with(INTERNAL_PREFIX) {
-            let text = format!("the prefix {prefix:?} begins like the names of Kafka's internal topics");
+            let text = format!("the prefix {prefix:?} is reserved for the names of Kafka's internal topics");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }
 

@@ -507,7 +507,7 @@ fn creation_timeout() -> Error {
         ErrorKind::Timeout,
         BACKEND,
         "publish",
-        "a new topic did not appear",
+        "a new topic did not appear in time",
     )
     .with_retry(Retry::Safe)
 }

@@ -44,7 +44,7 @@ pub(crate) fn check_database(redis: &Redis) -> Result<()> {
     }
 
     let text = format!(
-        "a bus on database {database} would hear those on other databases: use one up to {MAX_DATABASE}, or \
+        "a bus on database {database} would get messages from other databases: use one up to {MAX_DATABASE}, or \
          RedisBus::with_prefix with a prefix of its own"
     );
     Err(Error::new(ErrorKind::Config, redis.backend(), "open", text))
@@ -68,7 +68,7 @@ impl ChannelNames {
                 ErrorKind::Invalid,
                 backend,
                 "connect",
-                "the prefix has a brace",
+                "the prefix must not contain a brace",
             ));
         }
 
