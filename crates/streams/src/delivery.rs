@@ -8,7 +8,7 @@ use crate::{EntryId, Record};
 ///
 /// If you got it from `take`, acknowledge it or report its failure to the same [`Consumer`](crate::Consumer).
 #[derive(Clone, Debug)]
-#[must_use = "a delivery that is not acknowledged is repeated"]
+#[must_use = "an unacknowledged record is redelivered"]
 pub struct Delivery {
     pub(crate) record: Record,
     pub(crate) id: EntryId,

@@ -131,7 +131,7 @@ impl Driver {
                 Err(error) => {
                     self.shared.report_error(Activity::Exchange, &error);
                     self.shared
-                        .refused(Activity::Exchange, format!("its backend fails: {error}"));
+                        .refused(Activity::Exchange, format!("its backend is failing: {error}"));
                     sleep(self.backoff.get_or_insert(BACKOFF).pause()).await;
                 }
             }
@@ -466,7 +466,7 @@ impl Driver {
         let sent_acks = mem::replace(&mut self.request.done, fetched.unsettled);
         match self.request.done.first() {
             Some(id) => {
-                let cause = format!("partition {} does not store acknowledgements", id.partition);
+                let cause = format!("partition {} failed to store acknowledgements", id.partition);
                 self.shared.refused(Activity::Acks, cause);
             }
             None => self.shared.accepted(Activity::Acks),

@@ -366,7 +366,7 @@ impl<T: Target> Handoff<T> {
 
         // An invalid message, such as one that is too large, says nothing about the next one.
         if error.kind() != ErrorKind::Invalid {
-            let text = format!("hints are refused: {error}");
+            let text = format!("hints cannot be stored: {error}");
             let refusal = Error::new(error.kind(), error.backend(), "health", text);
             shared.refusal.refused(self.consumer.uptime(), &refusal);
         }
@@ -596,7 +596,7 @@ impl<T> Inner<T> {
 
         match self.hints.append(vec![hint]).await.pop() {
             Some(stored) => stored?,
-            None => return Err(refusal((ErrorKind::Corrupt, "the stream gave no receipt"))),
+            None => return Err(refusal((ErrorKind::Corrupt, "the stream returned no result"))),
         };
 
         append.is_stored = true;

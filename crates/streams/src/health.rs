@@ -74,7 +74,7 @@ impl Watchlist {
             return self.appends.accepted();
         };
 
-        let text = format!("appends are refused for lack of space: {error}");
+        let text = format!("appends are rejected for lack of space: {error}");
         let error = Error::new(ErrorKind::Overloaded, error.backend(), "health", text);
         self.appends.refused(self.now(), &error);
     }
@@ -114,7 +114,7 @@ impl ConsumerState {
         let overdue = queue.lease_overdue(self.now());
         if overdue >= PERIOD {
             let cause = format!(
-                "its lease has ended {} s ago, and is not renewed",
+                "its lease has ended, and has not been renewed in the {} s since",
                 overdue.as_secs()
             );
             return Err(self.stalled(ErrorKind::Unavailable, cause));

@@ -328,7 +328,9 @@ impl Inner {
         // The headers that a dead letter adds do not count, so that any accepted record can become one.
         let bytes = record.size_if(|name| !name.starts_with(PREFIX));
         if bytes > MAX_RECORD_BYTES {
-            let text = format!("a record of {bytes} bytes; the maximum is {MAX_RECORD_BYTES}");
+            let text = format!(
+                "the record is too large: it has {bytes} bytes, and the maximum is {MAX_RECORD_BYTES}"
+            );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "append", text));
         }
 

@@ -156,7 +156,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, entries,
-            "entries were acknowledged too late, and are handled again"
+            "entries were acknowledged too late, and will be redelivered"
         );
     }
 
@@ -193,7 +193,7 @@ impl Telemetry {
         if entries > 0 {
             tracing::error!(
                 target: "patterns.streams", stream = &*self.stream, group = &*self.group, entries,
-                "entries were deleted before the group has handled them"
+                "entries were deleted before the group handled them"
             );
         }
     }
@@ -225,7 +225,7 @@ pub(crate) fn starts_from_oldest(group: &str, partitions: &[i32]) {
     #[cfg(feature = "tracing")]
     tracing::info!(
         target: "patterns.streams", group, ?partitions,
-        "no progress of the group is known: it is new, or its offsets have expired, and begins with the oldest records"
+        "no progress is stored for the group, because it is new or its offsets have expired: it starts at the oldest record"
     );
     let _ = (group, partitions);
 }

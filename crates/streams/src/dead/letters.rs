@@ -221,7 +221,7 @@ impl<'a> DeadLetters<'a> {
         };
 
         let text = format!(
-            "the stream {} has no group {group}: its letters stay, and {} others were sent back",
+            "the stream {} has no group {group}: its dead letters were kept, and {} others were sent back",
             self.stream.name(),
             redriven.back
         );

@@ -93,7 +93,7 @@ impl Lock {
                 LockAttempt::Held { .. } if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 LockAttempt::Held { process_id } => {
                     let text = format!(
-                        "the stream {stream} in {} belongs to the process {process_id}",
+                        "the stream {stream} in {} is locked by the process {process_id}",
                         directory.display()
                     );
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));

@@ -184,7 +184,7 @@ impl Inner {
             };
 
             if *is_full == 1 {
-                let text = "the server is full, and refuses records and dead letters: raise its maxmemory";
+                let text = "the server is full, and rejects records and dead letters: raise its maxmemory";
                 return Err(Error::new(ErrorKind::Overloaded, self.backend(), "health", text));
             }
 

@@ -216,7 +216,7 @@ impl<P: Permits> Feeder<P> {
                 Err(error) => {
                     consumer.refused(
                         Activity::Permits,
-                        format_args!("its shaper gets no permits: {error}"),
+                        format_args!("its shaper cannot get permits: {error}"),
                     );
                     sleep(POLL_INTERVAL).await;
                 }
