@@ -257,8 +257,8 @@ impl Follower {
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, store its
     ///   progress or hold its lease, or if events have waited for the handler of a reactor for 30 s without
     ///   any success, because its calls fail or all its slots hang. Postponed events, a few long calls, and
-    ///   streams that fail while others succeed do not count. Ignoring an event is a success too, so a reactor
-    ///   that ignores most events stays healthy while its real calls fail. Alert on the gauge
+    ///   streams that fail while others succeed do not count. Ignoring an event is a success too, so a
+    ///   reactor that ignores most events stays healthy while its real calls fail. Alert on the gauge
     ///   `patterns.cqrs.oldest_waiting_seconds` for that.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     /// - The errors of [`Feed::health`](crate::Feed::health).
@@ -281,8 +281,8 @@ impl Follower {
         self.shared.list_parked(Parked::is_given_up)
     }
 
-    /// Returns the streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another attempt,
-    /// or catch up after it. They continue by themselves.
+    /// Returns the streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another
+    /// attempt, or catch up after it. They continue by themselves.
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
         self.shared.list_parked(|parked| !parked.is_given_up())

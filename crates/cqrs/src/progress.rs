@@ -23,8 +23,8 @@
 //!    └──────────────────── no missed event is left ────────┘
 //! ```
 //!
-//! A call that takes more than 5 s counts as `Retry`, although it keeps running. A progress that is loaded has
-//! `Replay` in place of `Trial`, and `CatchUp` in place of `Running`.
+//! A call that takes more than 5 s counts as `Retry`, although it keeps running. A progress that is loaded
+//! has `Replay` in place of `Trial`, and `CatchUp` in place of `Running`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
 //! length (4).

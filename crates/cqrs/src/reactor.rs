@@ -133,8 +133,8 @@ impl Reactor {
     /// last positions that survived. The reactor handles all events after them, and keeps the streams that
     /// were parked or waiting before them. It skips nothing in a shard where it had not come that far.
     ///
-    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard that
-    /// is missing from `last` starts over. Later positions can make the reactor miss events.
+    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard
+    /// that is missing from `last` starts over. Later positions can make the reactor miss events.
     ///
     /// Returns `false` and changes nothing if the reactor reports no loss, so it is safe to retry the call.
     ///
@@ -158,13 +158,14 @@ impl Reactor {
     }
 
     /// Stops the reactor: begins no further event, waits for those that are being handled, for up to
-    /// [`ReactorBuilder::drain`], stores the progress, and lets another instance take over. Dropping the reactor
-    /// aborts the handlers instead, and the next owner repeats the events since the progress was last stored.
+    /// [`ReactorBuilder::drain`], stores the progress, and lets another instance take over. Dropping the
+    /// reactor aborts the handlers instead, and the next owner repeats the events since the progress was last
+    /// stored.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if calls were still running, whose events the next owner repeats;
-    /// the errors of the registers. The reactor has stopped all the same.
+    /// [`Timeout`](crate::ErrorKind::Timeout) if calls were still running, whose events the next owner
+    /// repeats; the errors of the registers. The reactor has stopped all the same.
     ///
     /// # Cancel safety
     ///

@@ -1,9 +1,9 @@
 //! The work of an instance during one term as the owner. All of it stops when the term is over.
 //!
-//! The follower adds new events to the [`Schedule`], and a task for each slot handles them (`calls.rs`). Three
-//! independent loops run next to those: one saves the progress (`save.rs`), one reads missed events, and one watches
-//! the lease and the timeouts. They share a [`State`], change it in [`Term::update`], and wait for each
-//! other in [`Term::until`].
+//! The follower adds new events to the [`Schedule`], and a task for each slot handles them (`calls.rs`).
+//! Three independent loops run next to those: one saves the progress (`save.rs`), one reads missed events,
+//! and one watches the lease and the timeouts. They share a [`State`], change it in [`Term::update`], and
+//! wait for each other in [`Term::until`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -143,8 +143,8 @@ impl Term {
             && self.context.lease.state().valid_term(now) == Some(self.number)
     }
 
-    /// Returns since when work has been waiting, for the health check. Calls beyond the concurrency count too,
-    /// because they could start only after all slots had timed out.
+    /// Returns since when work has been waiting, for the health check. Calls beyond the concurrency count
+    /// too, because they could start only after all slots had timed out.
     pub(super) fn waiting_since(&self) -> Option<Duration> {
         let (context, state) = (&*self.context, self.state.lock());
         let starts = state.schedule.calls().map(|start| start - context.started_at);
@@ -228,7 +228,8 @@ impl Term {
         self.context.wake.notify_one();
     }
 
-    /// Frees the slots that time out, and resumes the calls after a late renewal. Returns when the term is over.
+    /// Frees the slots that time out, and resumes the calls after a late renewal. Returns when the term is
+    /// over.
     async fn watch_lease_and_slots(self: &Arc<Self>) {
         let mut lease = self.context.lease.watch();
         while lease.borrow_and_update().term() == Some(self.number) {
@@ -264,7 +265,8 @@ impl Term {
 }
 
 impl State {
-    /// Returns the first missed event of a shard if there is room for it, preferring the shards from `shard` on.
+    /// Returns the first missed event of a shard if there is room for it, preferring the shards from `shard`
+    /// on.
     fn first_missed(&self, shard: u32) -> Option<Position> {
         if self.has_lost_events || !self.schedule.has_room_for_missed() {
             return None;

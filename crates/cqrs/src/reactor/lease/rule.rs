@@ -1,8 +1,8 @@
 //! Decides who holds the lease, without I/O and without a clock.
 //!
 //! The *owner* rewrites the register at intervals. Another instance takes over if the register is free, or
-//! has not changed for the duration stored in it. No clocks are compared: the owner counts from before it sent
-//! a write, and the others from after they read it, so the owner always stops first.
+//! has not changed for the duration stored in it. No clocks are compared: the owner counts from before it
+//! sent a write, and the others from after they read it, so the owner always stops first.
 //!
 //! The owner also stores a *claim*: the revision that the progress will have when its work is finished. A new
 //! instance that finds the progress at that revision takes over without waiting. That is safe because the

@@ -1,4 +1,5 @@
-//! The order of claims, calls and writes of the progress. Each test holds writes back to force an interleaving.
+//! The order of claims, calls and writes of the progress. Each test holds writes back to force an
+//! interleaving.
 
 use std::sync::{Arc, atomic::Ordering};
 
