@@ -637,7 +637,8 @@ mod tests {
 
     #[test]
     fn the_advice_to_add_memory_names_its_cost() {
-        let error = Backend::from_iter([]).choose_volatile("limits", &["memory", "redis"]);
+        let backend = Backend::from_iter([]);
+        let error = backend.choose_volatile("limits", &["memory", "redis"]);
         let text = error.unwrap_err().to_string();
         assert!(text.contains("memory: (not shared between processes"), "{text}");
     }

@@ -102,7 +102,7 @@ impl Term {
             state.retries.remove(stream);
             let edited = stream.to_owned();
             self.edit(state, move |progress| {
-                progress.record_behind(&edited, position.next())
+                progress.record_behind(&edited, position.next());
             });
             state.schedule.mark(Change::Result);
 
