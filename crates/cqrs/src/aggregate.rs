@@ -9,10 +9,11 @@ use crate::{Appended, Event, EventError, Position};
 #[cfg(feature = "http")]
 mod response;
 
-/// The rules of an entity such as an account or an order. A command leads to events, or is refused.
+/// The business rules of an entity such as an account or an order. An aggregate either rejects a command or turns it
+/// into events.
 ///
-/// Both functions must depend only on their arguments. They run again after a conflict, and whenever the
-/// state is loaded.
+/// Both methods must depend only on their arguments, because they run again after a conflict and whenever the state
+/// is loaded.
 pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     /// The category of its streams, such as `account`.
     const CATEGORY: &'static str;
@@ -20,40 +21,41 @@ pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     type Command: Send + Sync + 'static;
     /// The events.
     type Event: Event;
-    /// Why a command is refused.
+    /// The reason for rejecting a command.
     type Error: Send + 'static;
 
-    /// Decides a command on the current state. An empty list means that there is nothing to do.
+    /// Checks a command against the current state, and returns the events that it causes. Return an empty list if
+    /// there is nothing to do.
     ///
     /// # Errors
     ///
-    /// If the rules refuse the command.
+    /// Returns an error if your rules reject the command.
     fn handle(&self, command: &Self::Command) -> Result<Vec<Self::Event>, Self::Error>;
 
-    /// Applies an event to the state. This cannot fail, because the event has happened. If it panics on an
-    /// event of a new command, none of the events of that command are stored.
+    /// Applies an event to the state. This cannot fail, because the event has already happened. If it panics on an
+    /// event of a new command, none of that command's events are stored.
     fn apply(&mut self, event: &Self::Event);
 }
 
 /// An aggregate whose state can be stored, so that long streams need not be read from the beginning.
 pub trait Snapshot: Aggregate {
-    /// The version of the stored form, and of what [`apply`](Aggregate::apply) does. Snapshots of other
-    /// versions are ignored.
+    /// The version of the snapshot format. Increase it when you change the format or the behavior of
+    /// [`apply`](Aggregate::apply). Snapshots of other versions are ignored.
     const SCHEMA: u32;
 
-    /// Appends the stored form of the state to `bytes`.
+    /// Serializes the state and appends it to `bytes`.
     ///
     /// # Errors
     ///
-    /// If the state cannot be encoded. No snapshot is stored then, and neither is one that
-    /// [`decode_state`](Self::decode_state) refuses. Both are logged and counted.
+    /// Returns an error if the state cannot be encoded. In that case, or if [`decode_state`](Self::decode_state)
+    /// rejects the result, no snapshot is stored, and the failure is logged and counted.
     fn encode_state(&self, bytes: &mut Vec<u8>) -> Result<(), EventError>;
 
     /// Decodes a stored state.
     ///
     /// # Errors
     ///
-    /// If the bytes are not valid. The events are read instead.
+    /// Returns an error if the bytes are invalid. The state is then rebuilt from the events.
     fn decode_state(bytes: &[u8]) -> Result<Self, EventError>;
 }
 
@@ -61,15 +63,15 @@ pub trait Snapshot: Aggregate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommandResult<E> {
-    /// The events of the command. Empty if there was nothing to do. A repeated command returns all events of
-    /// its first execution. If this crate before version 0.1.0 has stored them, only the last one is
-    /// returned.
+    /// The events that the command caused, or an empty list if there was nothing to do. A repeated command returns
+    /// all events of its first execution, or only the last one if a release before 0.1.0 stored them.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.
     pub version: u64,
-    /// The position that a read has to wait for to see the result.
+    /// The position to wait for if a read must see this write.
     pub position: Position,
-    /// Whether a command with this id was done before. Version and position are then those of the first time.
+    /// Whether a command with this id was already executed. If so, `version` and `position` describe the first
+    /// execution.
     pub repeated: bool,
 }
 
@@ -107,15 +109,15 @@ pub struct Current<A> {
     pub position: Position,
 }
 
-/// Why a command was not done.
+/// The error returned when a command is rejected or fails.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CommandError<E> {
-    /// The aggregate refused the command.
+    /// The aggregate rejected the command.
     Refused(E),
-    /// The store failed, or other writers were first in every attempt
-    /// ([`Conflict`](backends::ErrorKind::Conflict)). After an [`Ambiguous`](crate::Retry::Ambiguous) error,
-    /// the command may have been done: send it again with its id.
+    /// The store failed, or every attempt conflicted with another writer
+    /// ([`Conflict`](backends::ErrorKind::Conflict)). After an [`Ambiguous`](crate::Retry::Ambiguous) error, the
+    /// command may have been executed, so retry it with the same id.
     Failed(Error),
 }
 
@@ -137,7 +139,7 @@ impl<E: fmt::Display> fmt::Display for CommandError<E> {
     }
 }
 
-/// The reason for a refusal need not be an error itself: a text will do.
+/// The reason for a rejection does not have to be an error type. For example, it can be a string.
 impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
@@ -158,8 +160,8 @@ impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     }
 }
 
-/// A refusal becomes an error of the kind [`Invalid`](backends::ErrorKind::Invalid), which is not retried.
-/// The error of a store stays as it is.
+/// Converts a rejected command into an [`Invalid`](backends::ErrorKind::Invalid) error, which is not retried. Store
+/// errors are passed through unchanged.
 impl<E: fmt::Display> From<CommandError<E>> for Error {
     fn from(error: CommandError<E>) -> Self {
         match error {

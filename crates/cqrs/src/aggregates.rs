@@ -1,12 +1,12 @@
 //! The write side: executes commands on aggregates of one type.
 //!
-//! The idea is to replay the events of an aggregate, decide, and append, as `examples/textbook_account.rs`
-//! does. Here the state is cached between commands.
+//! To execute a command, you replay the aggregate's events, run its rules, and append the new events, as
+//! `examples/textbook_account.rs` does. This module also caches the state between commands.
 //!
-//! [`Aggregates::execute`] takes one of two paths. `immediate.rs` serves stores that never wait, on the
-//! thread of the caller. `task.rs` serves all others by a task for each aggregate, which batches its
-//! commands. Both use optimistic concurrency: an append names the version and the last event that the
-//! decision was based on.
+//! [`Aggregates::execute`] takes one of two paths. If the store never waits, `immediate.rs` runs the command on the
+//! caller's thread. Otherwise, `task.rs` runs one task per aggregate, which batches its commands. Both use optimistic
+//! concurrency: an append only succeeds if the stream still has the version and the last event that the command was
+//! checked against.
 
 use std::{
     any::{TypeId, type_name},
@@ -36,11 +36,11 @@ use state_cache::StateCache;
 /// How many events are requested at a time while a state is loaded.
 const EVENTS_PER_READ: usize = 1_024;
 
-/// All aggregates of one type, by their keys. Clones share the loaded states.
+/// Executes commands on the aggregates of one type, each identified by a key. Clones share the cached states.
 ///
-/// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on
-/// the length of the stream. If another writer has appended meanwhile, the append fails, and the command is
-/// decided again on the new state.
+/// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on the length
+/// of the stream. If another writer has appended meanwhile, the append fails, and the command is retried on the new
+/// state.
 ///
 /// ```
 /// # use cqrs::*;
@@ -87,7 +87,7 @@ struct Inner<A: Aggregate, S> {
     /// Whether an append records and checks the fingerprint of the last event. That is wasted on a plain
     /// [`Memory`], which cannot lose events, unless a snapshot outlives it.
     needs_fingerprints: bool,
-    /// How often a command is decided again after a conflict.
+    /// How many times a command is retried after a conflict.
     retries: u32,
     snapshots: Option<Snapshots<A>>,
     states: StateCache<A>,
@@ -105,13 +105,13 @@ pub struct AggregatesBuilder<A: Aggregate, S> {
 }
 
 impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
-    /// Creates aggregates whose events are in `store`.
+    /// Creates a handle with default settings for the aggregates in `store`.
     #[must_use]
     pub fn new(store: &S) -> Self {
         Self::builder(store).build()
     }
 
-    /// Creates aggregates with settings.
+    /// Returns a builder that lets you change the settings.
     #[must_use]
     pub fn builder(store: &S) -> AggregatesBuilder<A, S> {
         AggregatesBuilder {
@@ -122,8 +122,8 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         }
     }
 
-    /// Returns a handle on the same aggregates that stores `metadata` with each event of its commands,
-    /// instead of any that this handle stores. It is cheap enough to be made for each request.
+    /// Returns a handle to the same aggregates that stores `metadata` with every event it appends. This replaces any
+    /// metadata set on the current handle. The call is cheap, so you can make it for each request.
     ///
     /// A repeated command keeps the metadata of its first execution. Commands fail with
     /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata has more than [`Metadata::MAX_BYTES`], and with
@@ -146,7 +146,8 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         }
     }
 
-    /// Executes a command on the aggregate with this key. An aggregate begins with its first event.
+    /// Executes a command on the aggregate with this key. You do not need to create an aggregate, because it exists
+    /// from its first event.
     ///
     /// # Errors
     ///
@@ -154,19 +155,22 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// # Panics
     ///
-    /// If [`Aggregate::handle`] panics, or [`Aggregate::apply`] on the new events. Nothing is stored then.
+    /// Panics if [`Aggregate::handle`] panics, or if [`Aggregate::apply`] panics on the new events. In that case,
+    /// nothing is stored.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the command was done, is still done later, or is not done. Give it an id to
-    /// repeat it safely.
+    /// If you drop the future, the command may or may not be executed, possibly later. Use `execute_once` if you need
+    /// to retry it safely.
     pub async fn execute(&self, key: &str, command: A::Command) -> Response<A> {
         self.send(key, command, None).await
     }
 
-    /// Executes a command only once, however often it is sent with this id. Later calls return the result of
-    /// the first, with its events. A command that was refused, or that had nothing to do, is decided again.
-    /// Later commands may have reversed those events, which the [current state](Self::current) shows.
+    /// Executes a command only once, no matter how often you send it with this id.
+    ///
+    /// Later calls return the result of the first, including its events. Other commands may have reversed those
+    /// events since, so check the [current state](Self::current) if that matters. A command that was rejected or
+    /// caused no events is evaluated again.
     ///
     /// # Errors
     ///
@@ -174,12 +178,13 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     ///
     /// # Panics
     ///
-    /// If [`Aggregate::handle`] panics, or [`Aggregate::apply`] on the new events. Nothing is stored then.
+    /// Panics if [`Aggregate::handle`] panics, or if [`Aggregate::apply`] panics on the new events. In that case,
+    /// nothing is stored.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the command was done, is still done later, or is not done. It is safe to
-    /// send it again.
+    /// If you drop the future, the command may or may not be executed, possibly later. It is safe to retry with the
+    /// same id.
     pub async fn execute_once(&self, id: CommandId, key: &str, command: A::Command) -> Response<A> {
         self.send(key, command, Some(id)).await
     }
@@ -222,14 +227,14 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         response
     }
 
-    /// Returns the state of an aggregate, including all events that were acknowledged before. An aggregate
+    /// Returns the state of an aggregate, including all events that were acknowledged before this call. An aggregate
     /// that does not exist has the default state, at version 0.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the store; [`Corrupt`](crate::ErrorKind::Corrupt) if an event cannot be read.
+    /// Returns [`Corrupt`](crate::ErrorKind::Corrupt) if an event cannot be read, or any error from the store.
     pub async fn current(&self, key: &str) -> Result<Current<A>> {
         let inner = &*self.inner;
         let stream = StreamId::new(A::CATEGORY, key)?;
@@ -363,7 +368,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         Self { capacity, ..self }
     }
 
-    /// Sets how often a command is decided again after a conflict. The default is 32.
+    /// Sets how many times a command is retried after a conflict. The default is 32.
     #[must_use]
     pub fn retries(self, retries: u32) -> Self {
         Self { retries, ..self }

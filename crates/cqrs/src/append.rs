@@ -23,13 +23,13 @@ use crate::{
 pub struct CommandId(pub u128);
 
 impl CommandId {
-    /// The id for a text that a client chose, such as the value of the header `Idempotency-Key`.
+    /// Derives an id from a string that a client chose, such as the value of the `Idempotency-Key` header.
     #[must_use]
     pub fn from_text(text: &str) -> Self {
         Self(xxh3_128(text.as_bytes()))
     }
 
-    /// An id that no other command has.
+    /// Generates a new, unique id.
     #[must_use]
     pub fn unique() -> Self {
         // The high half is a random number for this process, and the low half counts its calls.
@@ -39,8 +39,8 @@ impl CommandId {
         Self(u128::from(*PROCESS) << 64 | u128::from(count))
     }
 
-    /// The id of the command with the number `index` among those that follow from the event at `position`. It
-    /// is the same in every attempt. `source` names the sender.
+    /// Derives the id of a command that is sent in response to the event at `position`. `source` names the sender,
+    /// and `index` distinguishes several commands for one event. The same arguments always give the same id.
     ///
     /// After a restore, a new event can take the position of a lost one, and would get its ids. In a reactor,
     /// use [`CommandIds`](crate::CommandIds), which tells the two apart.
@@ -65,7 +65,7 @@ impl CommandId {
     }
 }
 
-/// Events for an append to one stream, of one or several commands. Either all are appended or none.
+/// A list of events, from one or more commands, that is appended to one stream atomically.
 #[derive(Clone, Debug, Default)]
 pub struct NewEvents {
     events: Vec<EventBounds>,
@@ -89,7 +89,7 @@ struct EventBounds {
 }
 
 impl NewEvents {
-    /// The largest event in its stored form, in bytes.
+    /// The maximum size of an encoded event, in bytes.
     pub const MAX_BYTES: usize = 1 << 20;
 
     /// An empty list.
@@ -243,9 +243,9 @@ impl NewEvents {
         self.base
     }
 
-    /// A random number below 2^63, by which the events of this append can be told from any others. A backend
-    /// calls this once for each append, and returns the number with each of its events by
-    /// [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp).
+    /// Returns a random number below 2^63 that distinguishes the events of this append from all others. A backend
+    /// calls this once per append, and passes the number to
+    /// [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) when it reads each of these events.
     #[must_use]
     pub fn stamp(&self) -> u64 {
         self.stamp.unwrap_or_else(random_stamp)
@@ -350,7 +350,7 @@ impl NewEvents {
     }
 }
 
-/// The end of an append, or of a command in it.
+/// The version and position of the last event of an append, or of one command in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Appended {
     /// The version of the stream after the last event.
@@ -369,7 +369,7 @@ pub enum AppendError {
         /// The version of the stream.
         version: u64,
     },
-    /// One of the commands was appended to this stream before. Nothing was appended now.
+    /// One of the commands was already appended to this stream, so this call appended nothing.
     Repeated {
         /// The id of the command.
         command: CommandId,

@@ -507,19 +507,19 @@ impl<'a> Recorded<'a> {
         as_utf8(key)
     }
 
-    /// The version of the stream with this event, from 1.
+    /// The version of the stream after this event. The first event has version 1.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// The name and version of the stored form.
+    /// The name and schema version of the event.
     #[must_use]
     pub const fn kind(&self) -> &'a Kind {
         self.kind
     }
 
-    /// The stored form.
+    /// The serialized event.
     #[must_use]
     pub const fn payload(&self) -> &'a [u8] {
         self.payload
@@ -540,9 +540,9 @@ impl<'a> Recorded<'a> {
         self.metadata
     }
 
-    /// The random number of the append that has stored the event. It tells the event from another one that
-    /// takes its position after a restore. It is 0 if the event was stored without one, and can be `None`
-    /// if the feed does not promise [stamps](crate::Capability::stamps).
+    /// The random number that identifies the append that stored this event. It distinguishes the event from one that
+    /// takes its position after a restore. It is 0 if the event was stored without a stamp, and can be `None` if the
+    /// feed does not guarantee [stamps](crate::Capability::stamps).
     #[must_use]
     pub const fn stamp(&self) -> Option<u64> {
         self.stamp

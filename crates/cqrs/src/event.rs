@@ -4,7 +4,7 @@ use std::{borrow::Cow, error, fmt};
 
 use backends::{Error, ErrorKind};
 
-/// An event of an aggregate. Events are stored for ever, so the stored form has a name and a version.
+/// An event of an aggregate. Events are kept forever, so each is stored with a name and a schema version.
 ///
 /// With the feature `json`, the macro `json_event!` implements this for an enum that supports serde.
 pub trait Event: Sized + Send + Sync + 'static {
@@ -14,7 +14,7 @@ pub trait Event: Sized + Send + Sync + 'static {
     /// Returns the name and the version of the stored form.
     fn kind(&self) -> Kind;
 
-    /// Appends the stored form to `payload`.
+    /// Serializes the event and appends it to `payload`.
     ///
     /// # Errors
     ///
@@ -61,15 +61,15 @@ impl Kind {
         &self.name
     }
 
-    /// The version of the stored form. Increase it with every change of the form.
+    /// The schema version. Increase it whenever you change how the event is serialized.
     #[must_use]
     pub const fn version(&self) -> u32 {
         self.version
     }
 }
 
-/// Converts an earlier stored form to a later one. It is a pure function, and runs whenever such an event is
-/// read.
+/// Converts a stored event from an older schema version to a newer one. The function must be pure, because it runs
+/// every time such an event is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Upcast {
     /// The name and version that the function converts.

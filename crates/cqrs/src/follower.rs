@@ -112,7 +112,7 @@ pub struct Status {
     /// The number of streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another
     /// attempt, or catch up after one. All others continue.
     pub waiting: usize,
-    /// The error that delays the reader, or one of its streams.
+    /// The error that is delaying the reader or one of its streams.
     #[doc(alias = "last_error")]
     pub trouble: Option<Arc<str>>,
 }
@@ -201,9 +201,9 @@ impl Follower {
         }
     }
 
-    /// Waits until this reader has caught up with the store for the first time since its start. A service
-    /// calls it before it serves reads from a new [`View`](crate::View), which is empty at first. A
-    /// reactor that stands by is ready once it has seen its owner at work.
+    /// Waits until this reader has caught up with the store for the first time. Call it before you serve reads from a
+    /// new [`View`](crate::View), which starts out empty. A reactor on standby is ready once it has seen that the
+    /// owner is active.
     ///
     /// Cancel safe.
     ///
@@ -242,9 +242,8 @@ impl Follower {
         })
     }
 
-    /// Checks that this reader can do its work. One parked stream is enough to fail, so use it for alerts,
-    /// and not to restart the process. A reactor that stands by is healthy if it can take over and nothing is
-    /// parked.
+    /// Checks that this reader can do its work. A single parked stream fails the check, so use it for alerts, not to
+    /// restart the process. A reactor that stands by is healthy if it can take over and nothing is parked.
     ///
     /// Cancel safe.
     ///
@@ -288,10 +287,11 @@ impl Follower {
         self.shared.list_parked(|parked| !parked.is_given_up())
     }
 
-    /// Retries all parked streams, each in order from the event that failed. A read model applies no new
-    /// events meanwhile. Returns the number of streams that still wait. Each start of a reader does this
-    /// once, too. An event for which an [`EventHandler`](crate::EventHandler) has named a delay keeps
-    /// waiting.
+    /// Retries all parked streams, each from the event that failed, and returns how many streams are still waiting. A
+    /// reader also does this once when it starts.
+    ///
+    /// A read model applies no new events during the replay. An event that an [`EventHandler`](crate::EventHandler)
+    /// has postponed keeps waiting for its delay.
     ///
     /// Cancel safe: streams that were not retried stay parked.
     ///

@@ -56,8 +56,8 @@ impl Memory {
         Self::with_shards(Self::SHARDS)
     }
 
-    /// An empty store with this number of shards, from 1 to [`Checkpoint::MAX_SHARDS`]. Other numbers are
-    /// replaced by the nearest valid one. With one shard, all events have one order.
+    /// Creates an empty store with this number of shards, clamped to the range from 1 to [`Checkpoint::MAX_SHARDS`].
+    /// With one shard, all events are totally ordered.
     #[must_use]
     pub fn with_shards(shards: u32) -> Self {
         static TAGS: AtomicU32 = AtomicU32::new(1);

@@ -14,11 +14,11 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 
-/// Opens the event store `name` where `backend` says: in memory, in a directory, on Redis, ScyllaDB,
-/// Cassandra or PostgreSQL. Stores of different names are separate.
+/// Opens the event store `name` on `backend`, which can be memory, a directory, Redis, ScyllaDB, Cassandra or
+/// PostgreSQL. Stores with different names are independent.
 ///
-/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or
-/// under its [substitute](Name::or_substitute) if they refuse the name.
+/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or under its
+/// [substitute](Name::or_substitute) if they reject the name.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -37,9 +37,9 @@ use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if no storage can hold events, or its feature of this crate
-/// is not enabled; [`Invalid`](crate::ErrorKind::Invalid) for a name that is no valid [`Name`]; the errors of
-/// the storage.
+/// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if none of the backend's storages can hold events, or if
+/// this crate's feature for that storage is disabled. Returns [`Invalid`](crate::ErrorKind::Invalid) if `name` is not
+/// a valid [`Name`]. Errors from the storage are passed through.
 ///
 /// # Cancel safety
 ///

@@ -20,7 +20,7 @@ pub struct Position {
 /// The last position that was seen in each shard. A client passes it from its writes to its reads, and
 /// readers use it as a checkpoint.
 ///
-/// Its text fits into a header or a cookie: `3:1202,7:99`.
+/// As a string, it fits into a header or a cookie, for example `3:1202,7:99`.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
     /// The last number seen, indexed by shard. Shards beyond the end count as 0.

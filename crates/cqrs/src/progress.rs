@@ -1,8 +1,8 @@
-//! The rule of all readers: which event is next, and which streams wait because an event failed.
+//! Tracks a reader's progress: which event comes next, and which streams are blocked by a failed event.
 //!
-//! A reader has a checkpoint, up to which it has seen the logs. A stream whose event failed is *parked* at
-//! that event, and lags behind the checkpoint. A *round* retries each parked stream once. Events are offered
-//! in a `Pass`, and `admits` says which of them to apply.
+//! A reader's checkpoint records how far it has read the logs. A stream whose event failed is *parked* at that event,
+//! and lags behind the checkpoint. A *round* retries each parked stream once. Events are delivered in a `Pass`, and
+//! `admits` decides which of them to apply.
 //!
 //! The two kinds of readers retry differently:
 //!
@@ -23,11 +23,11 @@
 //!    └──────────────────── no missed event is left ────────┘
 //! ```
 //!
-//! A call that takes more than 5 s counts as `Retry`, although it keeps running. A progress that is loaded
-//! has `Replay` in place of `Trial`, and `CatchUp` in place of `Running`.
+//! A call that takes more than 5 s counts as `Retry`, although it keeps running. When saved progress is loaded,
+//! `Trial` becomes `Replay`, and `Running` becomes `CatchUp`.
 //!
-//! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. A text follows its
-//! length (4).
+//! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. Each string is prefixed
+//! with its length (4).
 //!
 //! ```text
 //! progress: format (1), round (8), checkpoint as text, parked streams

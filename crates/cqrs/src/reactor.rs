@@ -29,12 +29,12 @@ pub use builder::ReactorBuilder;
 pub use handler::{CommandIds, EventHandler};
 use state::ReactorState;
 
-/// An [`EventHandler`] that follows a store, and resumes after a restart.
+/// Runs an [`EventHandler`] for each event in a store, and resumes where it left off after a restart.
 ///
-/// Any number of processes may start a reactor of the same name. One of them is its *owner*, and handles the
-/// events. The others stand by, and one takes over when the owner ends.
+/// Any number of processes may start a reactor of the same name. One of them is its *owner*, and handles the events.
+/// The others stand by, and one takes over when the owner stops.
 ///
-/// It is a [`Follower`], whose documentation says how to wait for it, and how to list the events that fail.
+/// A reactor is a [`Follower`]. See that type for how to wait for it, and how to list failed events.
 ///
 /// ```
 /// use cqrs::{CommandIds, EventHandler, HandlerResult, Memory, Reactor, Recorded};
@@ -59,12 +59,12 @@ pub struct Reactor {
 }
 
 impl Reactor {
-    /// Creates a reactor whose progress is stored under `name`.
+    /// Returns a builder for a reactor whose progress is stored under `name`.
     pub fn builder(name: &str) -> ReactorBuilder {
         ReactorBuilder::new(name)
     }
 
-    /// Returns whether this instance handles the events now. `false` while it stands by.
+    /// Returns `true` if this instance currently handles the events, and `false` if it is on standby.
     #[must_use]
     pub fn is_owner(&self) -> bool {
         self.state
@@ -75,23 +75,23 @@ impl Reactor {
             .is_some()
     }
 
-    /// Begins another attempt at the event that holds up `stream`, without waiting for the end of a pause or
-    /// for a replay. [`Follower::wait`] for the position of the event returns the result.
+    /// Retries the event that blocks `stream` now, without waiting for a delay or a replay. To get the result, call
+    /// [`Follower::wait`] with the position of the event.
     ///
     /// Returns `false` if the stream is neither [parked](Follower::parked) nor [waiting](Follower::waiting).
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if this instance stands by, or loses its lease
-    /// meanwhile; [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) if this instance is on standby or loses its lease
+    /// during the call, and [`Closed`](crate::ErrorKind::Closed) if the reactor was closed.
     pub async fn retry(&self, stream: &str) -> Result<bool> {
         let _paused = self.follower.pause_in_charge().await?;
         Ok(self.state.term()?.retry_now(stream))
     }
 
-    /// Gives up the event at `position`, which holds up `stream`. The later events of the stream are then
-    /// handled. An attempt at the event that is still running is aborted.
+    /// Skips the event at `position` that blocks `stream`, so that the stream's later events are handled. If the
+    /// handler is still running for this event, it is aborted.
     ///
     /// Returns `false` if the stream does not wait at this position, so a repeated call skips nothing else.
     ///
@@ -108,13 +108,13 @@ impl Reactor {
     ///
     /// # Errors
     ///
-    /// The errors of [`retry`](Self::retry), and those of the registers. After one of the latter, the event
-    /// is skipped, and the reactor keeps trying to store that.
+    /// Returns the same errors as [`retry`](Self::retry), or an error from the checkpoint store. If the checkpoint
+    /// store fails, the event is still skipped, and the reactor keeps trying to save its progress.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the event is skipped or not, and no other event is affected. It is safe to
-    /// repeat the call.
+    /// If you drop the future, the event may or may not be skipped. No other event is affected, and it is safe to
+    /// retry the call.
     pub async fn skip(&self, stream: &str, position: Position) -> Result<bool> {
         let paused = self.follower.pause_in_charge().await?;
         let Some(stored) = self.state.term()?.skip(stream, position) else {
@@ -140,7 +140,7 @@ impl Reactor {
     ///
     /// # Errors
     ///
-    /// The errors of [`retry`](Self::retry), of the store and of the registers.
+    /// The errors of [`retry`](Self::retry), of the event store and of the checkpoint store.
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if the store has no event at one of the positions.
     ///
     /// # Cancel safety
@@ -157,15 +157,16 @@ impl Reactor {
         Ok(true)
     }
 
-    /// Stops the reactor: begins no further event, waits for those that are being handled, for up to
-    /// [`ReactorBuilder::drain`], stores the progress, and lets another instance take over. Dropping the
-    /// reactor aborts the handlers instead, and the next owner repeats the events since the progress was last
-    /// stored.
+    /// Shuts the reactor down gracefully. It stops taking new events, gives running handlers up to
+    /// [`ReactorBuilder::drain`] to finish, saves its progress, and lets another instance take over.
+    ///
+    /// If you drop the reactor instead, running handlers are aborted, and the next owner repeats all events since the
+    /// progress was last saved.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if calls were still running, whose events the next owner
-    /// repeats; the errors of the registers. The reactor has stopped all the same.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if handlers were still running, in which case the next owner
+    /// repeats their events. Also returns errors from the checkpoint store. The reactor stops either way.
     ///
     /// # Cancel safety
     ///

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use crate::{Aggregate, read_event};
 
-/// Tests a command: the events before it, the command, and the expected result.
+/// A given-when-then test of an aggregate: the past events, a command, and the expected result.
 ///
 /// ```
 /// # use cqrs::{Aggregate, Event, EventError, Kind};
@@ -32,7 +32,7 @@ use crate::{Aggregate, read_event};
 /// Scenario::<Door>::given([DoorEvent::Opened]).when(DoorCommand::Open).then_refused(IsOpen);
 /// ```
 ///
-/// Each event is also encoded and decoded, so a scenario finds events that could not be read again.
+/// Each event is also encoded and decoded, so a scenario catches events that could not be read back.
 #[derive(Debug)]
 #[must_use = "a scenario begins with `when`"]
 pub struct Scenario<A> {

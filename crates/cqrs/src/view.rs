@@ -40,10 +40,11 @@ pub trait Projection: Send + Sync + 'static {
     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError>;
 }
 
-/// A [`Projection`] that follows a store. Readers always see the model together with its progress.
+/// An in-memory read model: a [`Projection`] that is kept up to date with a store. Reads always see a model that is
+/// consistent with its progress.
 ///
-/// It is a [`Follower`], whose documentation says how to wait for a write, and what happens to events that
-/// cannot be applied.
+/// A view is a [`Follower`]. See that type for how to wait for a write, and for what happens to events that cannot be
+/// applied.
 ///
 /// ```
 /// use std::time::Duration;
@@ -86,7 +87,8 @@ struct Model<P> {
 const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH_SIZE as u64;
 
 impl<P: Projection> View<P> {
-    /// Builds the model from all events of `store`, and follows the store. Needs a Tokio runtime.
+    /// Builds the model from all events in `store`, and keeps it up to date in the background. Requires a Tokio
+    /// runtime.
     #[must_use]
     pub fn follow(store: &(impl Feed + Clone + 'static), projection: P) -> Self {
         let feed: Arc<dyn DynFeed> = Arc::new(store.clone());
@@ -125,12 +127,13 @@ impl<P: Projection> View<P> {
         self
     }
 
-    /// Reads the current model. Events wait until `read` returns, so keep it short.
+    /// Calls `read` with the current model. No events are applied until it returns, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&P) -> T) -> T {
         read(&self.inner.model.read().projection)
     }
 
-    /// Reads the model after it has seen `goal`: the position of a write, or a [`Checkpoint`] of several.
+    /// Waits until the view has seen `goal`, and then reads the model. `goal` is the position of a write, or a
+    /// [`Checkpoint`] of several writes.
     ///
     /// Cancel safe.
     ///
@@ -147,18 +150,18 @@ impl<P: Projection> View<P> {
         Ok(self.read(read))
     }
 
-    /// Builds a new model from the first event on, while the old one still serves, and replaces the old one
-    /// when the new one has caught up. Readers never go back to an earlier state. Neither readers nor writers
-    /// are interrupted. If events arrive as fast as a model applies them, readers see new events later
-    /// meanwhile.
+    /// Rebuilds the model from the first event, without interrupting readers or writers.
+    ///
+    /// The old model serves reads until the new one has caught up, so readers never go back to an earlier state. If
+    /// events arrive as fast as a model can apply them, new events take longer to become visible during the rebuild.
     ///
     /// Returns the number of events that the new model has seen. Cancel safe: if the future is dropped, the
     /// old model stays.
     ///
     /// # Errors
     ///
-    /// The errors of the store; [`Overloaded`](crate::ErrorKind::Overloaded) if too many streams would be
-    /// parked.
+    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if too many streams would be parked, or any error from
+    /// the store.
     pub async fn rebuild(&self, projection: P) -> Result<u64> {
         let inner = &*self.inner;
         let _rebuilding = inner.rebuilding.lock().await;

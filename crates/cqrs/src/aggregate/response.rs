@@ -6,7 +6,8 @@ use backends::http::{IntoResponse, Response, StatusCode};
 
 use crate::{AppendError, CommandError};
 
-/// A refusal is 400, with its reason as the body. A failure is the response of its [`Error`](crate::Error).
+/// Responds to a rejected command with 400 and the reason as the body. A failure uses the response of its
+/// [`Error`](crate::Error).
 impl<E: Display> IntoResponse for CommandError<E> {
     fn into_response(self) -> Response {
         match self {
@@ -16,7 +17,7 @@ impl<E: Display> IntoResponse for CommandError<E> {
     }
 }
 
-/// A conflict and a repeated command are 409. A failure is the response of its [`Error`](crate::Error).
+/// Responds to a conflict or a repeated command with 409. A failure uses the response of its [`Error`](crate::Error).
 impl IntoResponse for AppendError {
     fn into_response(self) -> Response {
         match self {

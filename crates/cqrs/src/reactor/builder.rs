@@ -61,8 +61,8 @@ impl ReactorBuilder {
         }
     }
 
-    /// Lets a reactor whose name is new begin after the events that exist, instead of with the first one. A
-    /// name that has run before always continues from its progress.
+    /// Makes a new reactor skip the existing events, instead of starting at the first one. If a reactor with this
+    /// name has run before, it always resumes from its saved progress.
     pub fn start_at_end(self) -> Self {
         Self {
             starts_at_end: true,
@@ -92,9 +92,9 @@ impl ReactorBuilder {
         }
     }
 
-    /// Sets how often the handler may postpone one event by an error
-    /// [with a delay](crate::HandlerError::with_retry_after). The next such error parks the stream. The count
-    /// survives restarts, and begins again when a parked stream is retried. By default, there is no limit.
+    /// Sets how many times the handler may postpone an event by returning an error [with a
+    /// delay](crate::HandlerError::with_retry_after). The next such error parks the stream. The count survives
+    /// restarts, and begins again when a parked stream is retried. By default, there is no limit.
     pub fn max_postponements(self, max: u32) -> Self {
         Self {
             max_postponements: Some(max),
@@ -119,18 +119,18 @@ impl ReactorBuilder {
         }
     }
 
-    /// Starts to pass the events of `store` to `handler`, or to stand by for that. `checkpoints` keeps the
-    /// progress and the lease. Needs a Tokio runtime.
+    /// Starts the reactor, which passes the events in `store` to `handler`, or stands by if another instance is the
+    /// owner. Its progress and lease are stored in `checkpoints`. Requires a Tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for a setting that is out of range;
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the register of the progress contains something else; the
-    /// errors of the store and of the registers.
+    /// Returns [`Config`](crate::ErrorKind::Config) if a setting is out of range,
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the saved progress cannot be read, or any error from `store` or
+    /// `checkpoints`.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the next start may have to wait for one lease.
+    /// If you drop the future, the next start may have to wait for the lease to expire.
     pub async fn start(
         self,
         store: &(impl Feed + Clone + 'static),

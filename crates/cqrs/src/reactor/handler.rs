@@ -15,8 +15,9 @@ pub trait EventHandler: Send + Sync + 'static {
     /// Handles an event. The events of a stream arrive in order. Several streams are handled at the same
     /// time.
     ///
-    /// After a crash, some events arrive again. So commands and messages should have their ids from `ids`.
-    /// Calls need a timeout of their own: the other streams continue without a slow one, but nothing ends it.
+    /// After a crash, some events are delivered again, so take the ids of your commands and messages from `ids`. Give
+    /// your calls a timeout, because the reactor does not time out a slow handler. Other streams continue while it
+    /// runs.
     ///
     /// # Errors
     ///
@@ -25,8 +26,8 @@ pub trait EventHandler: Send + Sync + 'static {
     /// | if the handler | the event |
     /// |---|---|
     /// | returns an error [with a delay](HandlerError::with_retry_after) | is handled again after it, also across restarts, [unless that happens too often](crate::ReactorBuilder::max_postponements) |
-    /// | returns a [permanent](HandlerError::permanent) error, a refused command or an [`EventError`], or panics | is parked |
-    /// | returns any other error | is retried until it succeeds, with pauses of up to 5 s |
+    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`], or panics | is parked |
+    /// | returns any other error | is retried until it succeeds, with a backoff of up to 5 s |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
 }
@@ -55,9 +56,8 @@ impl CommandIds<'_> {
         self.stamp.map_or(id, |stamp| id.with_stamp(stamp))
     }
 
-    /// Returns an id by which the receiver of a message can recognize a repetition, such as
-    /// `3:1202:9f3c01aa`. It is unique within the store. For an event whose ids lack the stamp, it is the
-    /// text of the position.
+    /// Returns an id that lets the receiver of a message detect duplicates, such as `3:1202:9f3c01aa`. It is unique
+    /// within the store. If the event's ids do not include a stamp, this is just the position as a string.
     #[must_use]
     pub fn message(&self) -> String {
         match self.stamp {
