@@ -167,7 +167,7 @@ impl FromStr for Checkpoint {
                 ErrorKind::Invalid,
                 "token",
                 "parse",
-                "a token looks like 3:1202,7:99",
+                "invalid checkpoint: a token looks like 3:1202,7:99",
             )
         })
     }

@@ -57,10 +57,12 @@ impl StreamId {
         let length = category.len() + 1 + key.len();
 
         if category.is_empty() || key.is_empty() {
-            return invalid("a stream has a category and a key, and one of them is empty".to_owned());
+            return invalid("a stream needs a category and a key, but one of them is empty".to_owned());
         }
         if category.contains('-') {
-            return invalid(format!("the category {category:?} has a -, which ends it"));
+            return invalid(format!(
+                "the category {category:?} has a -, which is reserved as the separator before the key"
+            ));
         }
         if length > Self::MAX_BYTES {
             let max = Self::MAX_BYTES;

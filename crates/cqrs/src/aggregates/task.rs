@@ -111,7 +111,10 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         let (entry, _) = self.states.entry(&mut shard, hash, key)?;
         match &mut entry.waiting {
             Some(waiting) if waiting.len() >= MAX_WAITING => {
-                let text = format!("{MAX_WAITING} commands wait for {}", entry.stream);
+                let text = format!(
+                    "the queue is full: {MAX_WAITING} commands wait for {}",
+                    entry.stream
+                );
                 return Err(Error::new(ErrorKind::Overloaded, self.backend, "execute", text));
             }
             Some(waiting) => waiting.push_back(job),

@@ -171,7 +171,7 @@ impl Writer {
             return Ok(plan.responses);
         }
 
-        let text = format!("{MAX_CONFLICTS} appends of others came first");
+        let text = format!("the append conflicted with other writers {MAX_CONFLICTS} times");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
