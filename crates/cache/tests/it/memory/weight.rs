@@ -118,7 +118,8 @@ fn a_value_that_changes_in_place_counts_with_the_weight_that_it_was_stored_with(
     }
 
     // Each way for the value of key 0 to leave the store, and the weight that remains.
-    let removals: [(fn(&Sizes), u64); 5] = [
+    type Removal = (fn(&Sizes), u64);
+    let removals: [Removal; 5] = [
         (|store| store.remove_now(&0), 0),
         (|store| store.invalidate_now(&0, Floor::UNKNOWN, ms(1_000)), 0),
         (Sizes::clear, 0),
