@@ -17,6 +17,8 @@ struct Client {
     description: Value,
     /// Every state of an order that it was told.
     orders: Vec<Value>,
+    /// Every list of books that it was sent, including those that arrived while it waited for an order.
+    books: Vec<Value>,
 }
 
 async fn serve(site: &Site) -> SocketAddr {
@@ -55,6 +57,7 @@ impl Client {
             socket,
             description: site.get("", "/openapi.json").await,
             orders: Vec::new(),
+            books: Vec::new(),
         }
     }
 
@@ -95,6 +98,8 @@ impl Client {
                     .flatten()
                     .cloned(),
             );
+
+            self.books.extend(message.get("books").cloned());
 
             if let Some(found) = message.get(kind) {
                 return found.clone();
@@ -267,23 +272,15 @@ async fn a_slow_reader_gets_the_newest_state_and_every_answer() {
         ann.until(id, "filled").await;
     }
 
-    let mut books = 0;
-    loop {
-        books += 1;
-        let newest = ann.next("books").await;
-        let oak = newest
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|book| book["symbol"] == "OAK")
-            .unwrap();
-
-        if oak["volume"] == 400 {
-            break;
-        }
+    let is_newest = |books: &Value| {
+        let mut books = books.as_array().unwrap().iter();
+        books.any(|book| book["symbol"] == "OAK" && book["volume"] == 400)
+    };
+    while !ann.books.iter().any(is_newest) {
+        ann.next("books").await;
     }
 
-    assert!(books < 400, "{books}");
+    assert!(ann.books.len() < 400, "{}", ann.books.len());
 }
 
 #[tokio::test]
