@@ -76,7 +76,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--concurrency 0", "at least 1"),
         ("--concurrency 9999999", "too many"),
         ("--distribution zipf:-1", "use uniform, zipf"),
-        ("--algorithm leaky", "known: token-bucket, gcra"),
+        ("--algorithm leaky", "expected one of: token-bucket, gcra"),
         (
             "--algorithm fixed-window --quota '10/s burst 5'",
             "leave the burst out",

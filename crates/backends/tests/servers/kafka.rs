@@ -187,7 +187,7 @@ pub(crate) async fn a_topic_is_created_without_refused_optional_settings(url: &s
     assert!(
         warnings::about(&name)
             .unwrap()
-            .contains("refuse segment.bytes for")
+            .contains("reject segment.bytes for")
     );
     Ok(())
 }

@@ -336,7 +336,7 @@ async fn refusals(shop: &Shop) -> Result<(), Failed> {
 
         let cache: Rows<i64, Named> = shop.open(table).await?;
         let error = timeout(DEADLINE, cache.follow_changes()).await?.unwrap_err();
-        shop.run(remedy(&error, "no trigger notes writes")?.as_str())
+        shop.run(remedy(&error, "no trigger records writes")?.as_str())
             .await?;
     }
 
