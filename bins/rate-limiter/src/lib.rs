@@ -249,6 +249,6 @@ fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
     };
     vec![
         outcome("allowed", allowed, &format!("within {quota} per key")),
-        outcome("denied", decisions - allowed, "over the quota"),
+        outcome("denied", decisions - allowed, "requests were turned away"),
     ]
 }

@@ -65,6 +65,10 @@ fn every_default_report_fits_one_screen_and_names_the_result_of_its_pattern() {
             assert!(text.contains(&format!("\n  {name} ")), "{name}: {text}");
         }
         assert!(text.contains('█') && !text.contains('\x1b'), "{text}");
+        assert!(
+            !(text.contains(" in memory:") && text.contains("writes survive")),
+            "{text}"
+        );
 
         if has_phases {
             print(&format!("{command} --work create {json}"), &[]);

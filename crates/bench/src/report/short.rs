@@ -85,8 +85,13 @@ impl ExtendedReport {
 /// The verdict: `OK  cache on Redis: 10,000,000 requests in 75.2 s`.
 fn title(report: &ExtendedReport, screen: &Screen) -> String {
     let (word, style) = status(report);
+    let is_stored = report
+        .durability()
+        .is_some_and(|it| it.survives > Survives::Nothing);
     let place = match report.backend() {
         None => "",
+        // Some commands also use this backend for a directory.
+        Some("memory") if is_stored => " on disk",
         Some("memory") => " in memory",
         Some("redis") => " on Redis",
         Some("redis-cluster") => " on Redis Cluster",
