@@ -281,7 +281,8 @@ fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), 
         return Ok(());
     }
 
-    let reason = "an unused column may hold the old codes (an empty code: replaces them with new ones)";
+    let reason =
+        "an unused column may hold the old codes (to replace them with new codes, leave `code:` empty)";
     options.push((CODE, None));
     Err(table.ask_among(reason, &options))
 }
@@ -319,7 +320,7 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
         return Ok(());
     }
     let label = quote(&table.header()[position]);
-    let reason = format!("{label} may or may not hold the codes (an empty code: makes new ones)");
+    let reason = format!("{label} may or may not hold the codes (for new codes, leave `code:` empty)");
     let options = [(CODE, Some(position)), (TITLE, Some(position)), (CODE, None)];
     Err(table.ask_among(&reason, &options))
 }
