@@ -26,10 +26,12 @@ impl DeliveryQueue {
         self.settle_failures();
 
         let waiting_since = self.waiting_since(now).map(uptime);
-        let worker = format_args!("the group {group}");
-        self.outcomes
-            .progress
-            .check(uptime(now), waiting_since, backend, worker)
+        self.outcomes.progress.check(
+            uptime(now),
+            waiting_since,
+            backend,
+            format_args!("the group {group}"),
+        )
     }
 
     /// Since when entries have been waiting for a handler, rather than for a delay, a throttle or their key.
