@@ -52,7 +52,7 @@ pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -
 /// Redirects with 303, so that a page after a form can be reloaded.
 pub(crate) fn redirect(path: &str) -> Response {
     // The path of a parsed URL is always a valid header.
-    let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/"));
+    let location = HeaderValue::from_bytes(path.as_bytes()).unwrap_or(HeaderValue::from_static("/"));
     let headers = [
         (header::LOCATION, location),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
@@ -69,7 +69,7 @@ pub fn allow_any_origin(response: Response) -> Response {
 
 /// Sets a header, unless `value` is not valid in one.
 pub fn with_header(mut response: Response, name: HeaderName, value: &str) -> Response {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         response.headers_mut().insert(name, value);
     }
     response

@@ -54,7 +54,7 @@ async fn send(router: &Router, line: &str, headers: &[&str], body: &str) -> Resp
     let mut request = Request::builder().method(method).uri(uri).extension(peer);
     for header in headers {
         let (name, value) = header.split_once(": ").unwrap();
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
 
     let request = request.body(Body::from(body.to_owned())).unwrap();

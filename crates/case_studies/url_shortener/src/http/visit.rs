@@ -99,7 +99,7 @@ impl Service {
         };
 
         // Targets are a single line of ASCII, so this fails only for damaged data.
-        let Ok(location) = HeaderValue::from_str(url.as_deref().unwrap_or(&link.url)) else {
+        let Ok(location) = HeaderValue::from_bytes(url.as_deref().unwrap_or(&link.url).as_bytes()) else {
             return self.problem_page(&Problem::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the stored URL is damaged",
