@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, ErrorKind, Result, health::Refusal};
+use backends::{Backoff, Error, ErrorKind, Result};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
@@ -33,6 +33,7 @@ use crate::{
     Capability, Checkpoint, DynFeed, Position,
     history::History,
     progress::{Parked, Pass, Progress, first_per_shard},
+    requests::Requests,
     telemetry,
 };
 
@@ -74,9 +75,8 @@ struct Inner {
     polling: Mutex<idle::Polling>,
     /// Notified when a caller waits, which ends the pause of `linger`.
     caller_waits: Notify,
-    /// The result of the last pass, with times since `started_at`.
-    refusal: Refusal,
-    started_at: Instant,
+    /// The results of the passes.
+    passes: Requests,
     /// The last events that the sink has seen, which reveal a store that has lost events. It is
     /// replaced together with the model of a view.
     history: Mutex<Arc<History>>,
@@ -136,8 +136,7 @@ impl Follower {
             pause_lock: AsyncMutex::new(()),
             polling: Mutex::new(idle::Polling::new()),
             caller_waits: Notify::new(),
-            refusal: Refusal::default(),
-            started_at: Instant::now(),
+            passes: Requests::new(name),
             history: Mutex::default(),
             retry_parked_at: Instant::now() + retry_parked_after,
             has_retried_parked: AtomicBool::new(false),
@@ -344,7 +343,7 @@ impl Follower {
     pub(crate) fn set_history(&self, history: History) {
         *self.shared.history.lock() = Arc::new(history);
         // The error was about the old history. The reader may be backing off, and would clear it only later.
-        self.shared.refusal.accepted();
+        self.shared.passes.succeeded();
     }
 
     pub(crate) fn has_lost_events(&self) -> bool {
@@ -430,14 +429,13 @@ impl Inner {
                 Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) => {
-                    telemetry::held_up(&self.name, &error);
+                    self.passes.failed(&error);
                     if !had_loss && let Err(loss) = self.check_history() {
                         telemetry::lost(&self.name, &loss);
                     }
 
                     // The server may have restarted, or another one may have taken over.
                     self.history.lock().distrust();
-                    self.refusal.refused(self.started_at.elapsed(), &error);
                     self.notify();
                     sleep(backoff.pause()).await;
                 }
@@ -455,13 +453,13 @@ impl Inner {
     /// Applies the new events, and waits until there may be more to do.
     async fn apply_then_wait(&self, had_loss: bool) -> Result<()> {
         if let Turn::StandBy { has_owner } = self.begin_pass().await? {
-            self.refusal.accepted();
+            self.passes.succeeded();
             self.stand_by(has_owner).await;
             return Ok(());
         }
 
         let applied = self.pass().await?;
-        self.refusal.accepted();
+        self.passes.succeeded();
 
         // After a loss that turned out to be none, the sink has to learn that in the next pass.
         if applied > 0 || had_loss {
@@ -694,7 +692,7 @@ impl Inner {
 
     /// The error that delays all streams.
     fn reader_error(&self) -> Option<Arc<str>> {
-        match self.refusal.check(self.started_at.elapsed()) {
+        match self.passes.check() {
             Ok(()) => self.sink.trouble().map(Arc::from),
             Err(error) => Some(error.to_string().into()),
         }

@@ -70,6 +70,7 @@ mod reactor;
 #[cfg(feature = "redis")]
 mod redis;
 mod reexports;
+mod requests;
 mod scenario;
 #[cfg(feature = "scylla")]
 mod scylla;

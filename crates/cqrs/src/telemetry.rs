@@ -6,7 +6,7 @@ use std::fmt::Display;
 #[cfg(feature = "metrics")]
 use std::time::Duration;
 
-use backends::Error;
+use backends::{Error, outage::Report};
 #[cfg(feature = "metrics")]
 use backends::{
     ErrorKind,
@@ -21,7 +21,7 @@ pub(crate) fn register_aggregates(backend: &'static str) {
     {
         use ErrorKind::{Closed, Conflict, Corrupt, Invalid, Overloaded, Timeout, Unavailable};
 
-        kit::describe_counter("patterns.cqrs.commands", "Commands, by how they ended");
+        kit::describe_counter("patterns.cqrs.commands", "Commands, by outcome");
         let failures = [
             Invalid,
             Unavailable,
@@ -62,11 +62,11 @@ pub(crate) fn register_reader(reader: &str) {
         kit::describe_gauge("patterns.cqrs.parked_now", "Streams that are parked now");
         kit::describe_gauge(
             "patterns.cqrs.lag",
-            "Events from the oldest one that is due to the end of its log",
+            "Events between the oldest unhandled event and the end of its log",
         );
         kit::describe_gauge(
             "patterns.cqrs.oldest_waiting_seconds",
-            "The longest time for which a stream of a reactor has waited at one event",
+            "The longest time that a reactor has been waiting on a single event",
         );
         set_gauges(reader, 0, 0, Duration::ZERO);
     }
@@ -80,7 +80,7 @@ pub(crate) fn register_relay(reader: &str) {
         register("patterns.cqrs.held_up", "Failed attempts of a reader", label);
         register(
             "patterns.cqrs.lost",
-            "Losses of events or of progress that a reader has found",
+            "Times that a reader detected lost events or lost progress",
             label,
         );
     }
@@ -110,7 +110,7 @@ pub(crate) fn state_discarded(backend: &'static str, stream: &StreamId, version:
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.discarded", &[(BACKEND, backend)], 1);
     #[cfg(feature = "tracing")]
-    tracing::error!(backend, %stream, version, "the store has lost events of an aggregate, which is loaded anew");
+    tracing::error!(backend, %stream, version, "the store has lost events of an aggregate, so it is reloaded");
     let _ = (backend, stream, version);
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn upkeep_failed(op: &'static str, of: &str, error: &Error) {
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.upkeep_failed", &[(OP, op)], 1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(op, of, %error, "work in the background has failed");
+    tracing::warn!(op, of, %error, "a background task failed");
     let _ = (op, of, error);
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn lost(reader: &str, cause: &dyn Display) {
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.lost", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
-    tracing::error!(reader, %cause, "the store has lost what a reader had seen");
+    tracing::error!(reader, %cause, "the store has lost data that a reader had already read");
     let _ = (reader, cause);
 }
 
@@ -200,27 +200,48 @@ pub(crate) fn skipped(reader: &str, stream: &str, position: Position) {
 /// Reports that an instance of a reactor has become its owner, or stands by.
 pub(crate) fn role_changed(lease: &str, is_owner: bool) {
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "patterns::cqrs::lease", lease, is_owner, "the role of a reactor has changed");
+    tracing::info!(target: "patterns::cqrs::lease", lease, is_owner, "a reactor acquired or lost its lease");
     let _ = (lease, is_owner);
 }
 
-/// Reports an error that delays a reader.
-pub(crate) fn held_up(reader: &str, error: &Error) {
+/// Counts a failed request for a lease, and logs it if there is a `report`.
+pub(crate) fn lease_failed(lease: &str, error: &Error, report: Option<Report>) {
+    #[cfg(feature = "metrics")]
+    kit::count("patterns.cqrs.upkeep_failed", &[(OP, "lease")], 1);
+    #[cfg(feature = "tracing")]
+    if let Some(Report { seconds, failures }) = report {
+        tracing::warn!(lease, %error, seconds, failures, "a reactor cannot acquire or renew its lease");
+    }
+    let _ = (lease, error, report);
+}
+
+pub(crate) fn lease_recovered(lease: &str, Report { seconds, failures }: Report) {
+    #[cfg(feature = "tracing")]
+    tracing::info!(lease, seconds, failures, "a reactor can access its lease again");
+    let _ = (lease, seconds, failures);
+}
+
+/// Counts an error that delays a reader, and logs it if there is a `report`.
+pub(crate) fn held_up(reader: &str, error: &Error, report: Option<Report>) {
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(reader, %error, "a reader has failed, and tries again");
-    let _ = (reader, error);
+    if let Some(Report { seconds, failures }) = report {
+        tracing::warn!(reader, %error, seconds, failures, "a reader failed and will retry");
+    }
+    let _ = (reader, error, report);
+}
+
+pub(crate) fn recovered(reader: &str, Report { seconds, failures }: Report) {
+    #[cfg(feature = "tracing")]
+    tracing::info!(reader, seconds, failures, "a reader has recovered");
+    let _ = (reader, seconds, failures);
 }
 
 #[cfg(feature = "metrics")]
 fn register_upkeep() {
     for op in ["snapshot", "lease", "release", "discard"] {
-        register(
-            "patterns.cqrs.upkeep_failed",
-            "Failed work in the background",
-            (OP, op),
-        );
+        register("patterns.cqrs.upkeep_failed", "Failed background tasks", (OP, op));
     }
 }
 

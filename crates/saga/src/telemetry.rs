@@ -9,13 +9,66 @@
 //! Failures are events: `warn` for each failed attempt, `error` for a step that is given up or parked. They
 //! contain the saga, the step and the reason that the step gave, and nothing of the value.
 
-use backends::{Error, ErrorKind, Result};
+use std::time::Duration;
+
+use backends::{Error, ErrorKind, Result, outage::Outage};
 
 use crate::{Call, SagaId, SagaOutcome};
 
 // The outcomes of `patterns.saga.troubles`.
 const CLEANUP_FAILED: &str = "cleanup_failed";
 const LOST: &str = "lost";
+
+/// A kind of request that an engine sends to its log until it succeeds.
+#[derive(Clone, Copy)]
+pub(crate) enum Request {
+    Append,
+    List,
+    Cleanup,
+}
+
+/// Logs when each kind of request starts to fail, a reminder once a minute, and when it succeeds again. Times
+/// are in microseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Outages([Outage; 3]);
+
+impl Outages {
+    #[cold]
+    pub(crate) fn failed(&self, request: Request, name: &str, now: u64, error: &Error) {
+        let report = self.0[request as usize].failed(Duration::from_micros(now), error);
+
+        #[cfg(feature = "tracing")]
+        if let Some(report) = report {
+            let problem = match request {
+                Request::Append => "the saga log is not responding, so sagas are waiting for it",
+                Request::List => "the saga log cannot be searched, so recovery is delayed",
+                Request::Cleanup => "old sagas cannot be removed, so the log keeps growing",
+            };
+            tracing::warn!(name, %error, seconds = report.seconds, failures = report.failures, "{problem}");
+        }
+        let _ = (name, report);
+    }
+
+    pub(crate) fn succeeded(&self, request: Request, name: &str, now: u64) {
+        let report = self.0[request as usize].succeeded(Duration::from_micros(now));
+
+        #[cfg(feature = "tracing")]
+        if let Some(report) = report {
+            let recovery = match request {
+                Request::Append => "the saga log is responding again",
+                Request::List => "the saga log can be searched again",
+                Request::Cleanup => "old sagas can be removed again",
+            };
+            tracing::info!(
+                name,
+                seconds = report.seconds,
+                failures = report.failures,
+                "{recovery}"
+            );
+        }
+        let _ = (name, report);
+    }
+}
 
 /// Describes the metrics of an engine, and makes its counters visible before the first saga ends. An engine
 /// that runs a single saga is built often, so it skips the errors that its log cannot have.
@@ -111,9 +164,9 @@ pub(crate) fn attempt_failed<S>(call: &Call<S>, why: &str) {
 pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_parked: bool, why: &str) {
     #[cfg(feature = "tracing")]
     if is_parked {
-        tracing::error!(%saga, step, undo, attempt, why, "a saga was parked, and waits for an operator");
+        tracing::error!(%saga, step, undo, attempt, why, "a saga was parked and needs an operator");
     } else {
-        tracing::error!(%saga, step, undo, attempt, why, "a step was given up, and is undone");
+        tracing::error!(%saga, step, undo, attempt, why, "a step was given up and will be compensated");
     }
 
     let _ = (saga, step, undo, attempt, is_parked, why);
@@ -126,7 +179,7 @@ pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
     if error.kind() == ErrorKind::Conflict {
         tracing::warn!(%saga, %error, "a saga was taken over by another process");
     } else {
-        tracing::error!(%saga, %error, "a saga was left to recovery");
+        tracing::error!(%saga, %error, "a saga was interrupted and will resume when it is recovered");
     }
 
     let _ = (saga, error, ErrorKind::Conflict);
@@ -143,29 +196,10 @@ pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
     let _ = (saga, error, ErrorKind::Conflict);
 }
 
-/// Reports that the log cannot be searched for sagas that are due.
+/// Counts a failure to remove old sagas.
 #[cold]
-pub(crate) fn listing_failed(name: &str, error: &Error) {
-    #[cfg(feature = "tracing")]
-    tracing::warn!(name, %error, "the saga log cannot be searched: recovery resumes at the next interval");
-    let _ = (name, error);
-}
-
-/// Reports that a record cannot be stored, and is tried again.
-#[cold]
-pub(crate) fn append_failed(saga: &SagaId, error: &Error) {
-    #[cfg(feature = "tracing")]
-    tracing::warn!(%saga, %error, "the saga log is not responding: the saga is waiting for it");
-    let _ = (saga, error);
-}
-
-/// Reports that old sagas could not be removed.
-#[cold]
-pub(crate) fn cleanup_failed(backend: &'static str, name: &str, error: &Error) {
-    #[cfg(feature = "tracing")]
-    tracing::warn!(name, %error, "old sagas cannot be removed: the log grows");
+pub(crate) fn count_failed_cleanup(backend: &'static str, name: &str) {
     count_trouble(backend, name, CLEANUP_FAILED, 1);
-    let _ = error;
 }
 
 /// Reports that the log has lost acknowledged records of a saga that this process runs.

@@ -31,6 +31,7 @@ use crate::{
     Checkpoint, DynFeed, Feed, Position, Recorded,
     follower::{BATCH_SIZE, CONCURRENCY},
     history::History,
+    requests::Requests,
     telemetry,
 };
 
@@ -137,14 +138,15 @@ impl KafkaRelay {
     pub async fn run(&self) -> Result<()> {
         let mut backoff = BACKOFF;
         let mut had_loss = false;
+        let requests = Requests::new(&self.topic);
         loop {
             let started = Instant::now();
-            let Err(error) = self.copy().await;
+            let Err(error) = self.copy(&requests).await;
             if error.kind() == ErrorKind::Closed {
                 return Err(error);
             }
 
-            telemetry::held_up(&self.topic, &error);
+            requests.failed(&error);
             let has_loss = error.kind() == ErrorKind::Corrupt;
             if has_loss && !had_loss {
                 telemetry::lost(&self.topic, &error);
@@ -180,7 +182,7 @@ impl KafkaRelay {
     }
 
     /// Copies events from the ends of the partitions on, until an error occurs.
-    async fn copy(&self) -> Result<std::convert::Infallible> {
+    async fn copy(&self, requests: &Requests) -> Result<std::convert::Infallible> {
         // A new producer, since one that has failed for good cannot be reused.
         let producer = self
             .producer_config()
@@ -194,6 +196,8 @@ impl KafkaRelay {
         let history = History::default();
         loop {
             let has_moved = self.copy_batches(&sender, &history, &shards, &mut ends).await?;
+            requests.succeeded();
+
             if !has_moved {
                 // Everything is copied, so the relay waits until the feed has events after these ends.
                 let position = |(shard, end): (&u32, &TopicEnd)| Position {

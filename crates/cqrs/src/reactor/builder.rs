@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Checkpoint, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Follower, follower::POLL_INTERVAL,
-    log_ends::find_ends, progress::Progress,
+    log_ends::find_ends, progress::Progress, requests::Requests,
 };
 
 /// How long after its start a reactor retries the streams that were parked earlier. The delay lets new events
@@ -186,8 +186,9 @@ impl ReactorBuilder {
             signals: Arc::default(),
             wake,
             health: health::Progress::default(),
-            writes: health::Refusal::default(),
-            reads: health::Refusal::default(),
+            writes: Requests::new(name),
+            reads: Requests::new(name),
+            retry_reads: Requests::new(name),
             started_at: Instant::now(),
         }));
 

@@ -308,9 +308,10 @@ impl Term {
         let after = position.number.saturating_sub(1);
         let read = context.feed.read_shard(position.shard, after, 1).await;
         let batch = read.map_err(|error| {
-            telemetry::held_up(&context.settings.name, &error);
+            context.retry_reads.failed(&error);
             Failure::new(error, NextAttempt::AfterBackoff)
         })?;
+        context.retry_reads.succeeded();
 
         let begin = |state: &mut State| {
             let may_start = self.may_start(state, Instant::now());

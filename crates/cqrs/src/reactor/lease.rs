@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Backoff, Error, ErrorKind, Result};
+use backends::{Backoff, Error, ErrorKind, Result, outage::Outage};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -36,6 +36,9 @@ struct Inner {
     claim_changed: Notify,
     /// Notified when the role or the term changes.
     wake: Arc<Notify>,
+    /// The failed requests, with times since `started_at`.
+    outage: Outage,
+    started_at: Instant,
 }
 
 impl Lease {
@@ -56,6 +59,8 @@ impl Lease {
             state: watch::Sender::new(LeaseState::new(Record { id, duration, claim }, progress_revision)),
             claim_changed: Notify::new(),
             wake,
+            outage: Outage::default(),
+            started_at: Instant::now(),
         });
 
         let mut backoff = Backoff::new(FIRST_DELAY, (duration / 6).min(MAX_DELAY));
@@ -159,9 +164,13 @@ impl Inner {
             .as_ref()
             .err()
             .filter(|error| error.kind() != ErrorKind::Conflict);
+        let now = self.started_at.elapsed();
         if let Some(error) = error {
-            telemetry::upkeep_failed("lease", &self.name, error);
+            telemetry::lease_failed(&self.name, error, self.outage.failed(now, error));
+        } else if let Some(report) = self.outage.succeeded(now) {
+            telemetry::lease_recovered(&self.name, report);
         }
+
         self.update(|state| state.error = error.map(|error| error.to_string().into()));
         result.unwrap_or_else(|_| (None, backoff.pause()))
     }

@@ -58,7 +58,7 @@ impl Term {
             self.back_off(&error, &mut backoff).await?;
         }
 
-        self.context.writes.accepted();
+        self.context.writes.succeeded();
         self.update(|state| (state.is_claimed, state.is_save_failing) = (true, false));
         Some(())
     }
@@ -113,7 +113,7 @@ impl Term {
 
     /// Waits before a failed request is retried. Returns `None` if the term has to stop instead.
     async fn back_off(self: &Arc<Self>, error: &Error, backoff: &mut Backoff) -> Option<()> {
-        self.context.hold_up(&self.context.writes, error);
+        self.context.writes.failed(error);
         let phase = self.update(|state| {
             state.is_save_failing = true;
             state.phase

@@ -27,7 +27,7 @@ use crate::{
     Batch, BoxFuture, Checkpoint, DynFeed,
     follower::{EventSink, Round, Signals, Turn},
     progress::{Pass, Progress},
-    telemetry,
+    requests::Requests,
 };
 
 /// The part of a reactor that its follower drives. Dropping it aborts all calls.
@@ -54,11 +54,14 @@ pub(super) struct Context {
     pub(super) signals: Arc<Signals>,
     /// Wakes the follower when a term has to start or stop.
     pub(super) wake: Arc<Notify>,
-    /// The results of calls, of writes of the progress, and of reads of missed events, since `started_at`.
+    /// The results of calls, with times since `started_at`.
     pub(super) health: health::Progress,
-    pub(super) writes: health::Refusal,
-    pub(super) reads: health::Refusal,
     pub(super) started_at: Instant,
+    /// The writes of the progress, and the reads of missed events. If either fails, the reactor is unhealthy.
+    pub(super) writes: Requests,
+    pub(super) reads: Requests,
+    /// The reads of events that are retried. If one fails, that counts as a failure of its stream.
+    pub(super) retry_reads: Requests,
 }
 
 impl Context {
@@ -73,13 +76,8 @@ impl Context {
     pub(super) async fn write(&self, term: u64, claim: u64, stored: &mut StoredProgress) -> Result<()> {
         self.claim(term, claim).await?;
         self.register.save(stored).await?;
-        self.writes.accepted();
+        self.writes.succeeded();
         Ok(())
-    }
-
-    pub(super) fn hold_up(&self, requests: &health::Refusal, error: &Error) {
-        telemetry::held_up(&self.settings.name, error);
-        requests.refused(self.started_at.elapsed(), error);
     }
 }
 
@@ -178,7 +176,7 @@ impl ReactorState {
             (lease.role, lease.term())
         };
         let mut stored = context.register.load().await?;
-        context.writes.accepted();
+        context.writes.succeeded();
         context.published.lock().clone_from(&stored.progress);
         let Some(number) = number else {
             let has_owner = role == Role::Standby;
@@ -210,7 +208,7 @@ impl ReactorState {
         };
 
         self.stop_term();
-        let saved = context.writes.check(context.started_at.elapsed());
+        let saved = context.writes.check();
         saved.and(context.lease.release().await)?;
 
         if has_aborted_calls {
@@ -286,11 +284,10 @@ impl EventSink for ReactorState {
 
     fn trouble(&self) -> Option<String> {
         let context = &*self.context;
-        let now = context.started_at.elapsed();
-        if let Err(error) = context.writes.check(now) {
+        if let Err(error) = context.writes.check() {
             return Some(format!("the progress is not stored: {error}"));
         }
-        if let Err(error) = context.reads.check(now) {
+        if let Err(error) = context.reads.check() {
             return Some(error.to_string());
         }
 

@@ -251,10 +251,10 @@ impl Term {
 
             let after = first.number.saturating_sub(1);
             let read = self.context.feed.read_shard(first.shard, after, BATCH_SIZE).await;
-            match read.inspect_err(|error| self.context.hold_up(&self.context.reads, error)) {
+            match read.inspect_err(|error| self.context.reads.failed(error)) {
                 Ok(batch) if !batch.is_empty() => {
                     backoff = BACKOFF;
-                    self.context.reads.accepted();
+                    self.context.reads.succeeded();
                     self.update(|state| state.schedule.add_missed(first, batch.to_owned_events()));
                 }
                 // If the log is too short, the follower reports the loss.

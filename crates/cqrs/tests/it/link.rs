@@ -32,11 +32,15 @@ pub(crate) struct Link {
     pub(crate) is_slow: Arc<AtomicBool>,
     /// Whether the response to a read of a log takes 100 ms.
     pub(crate) has_slow_reads: Arc<AtomicBool>,
+    /// Whether all reads of logs and registers, and all writes of registers, fail.
+    pub(crate) is_down: Arc<AtomicBool>,
     /// Whether it reports that its calls never wait.
     pub(crate) is_immediate: bool,
     /// The number of reads of streams, and of the events that were read from logs.
     pub(crate) stream_reads: Arc<AtomicUsize>,
     pub(crate) events_read: Arc<AtomicUsize>,
+    /// The number of writes of a reactor's progress.
+    pub(crate) saves: Arc<AtomicUsize>,
 }
 
 impl Link {
@@ -59,6 +63,13 @@ impl Link {
     /// Appends an event with a stamp, as on a server.
     pub(crate) async fn deposit_stamped(&self, key: &str) -> Position {
         deposit(self, key).await
+    }
+
+    fn check_up(&self) -> Result<()> {
+        if self.is_down.load(Ordering::Relaxed) {
+            return Err(Error::transient("no connection"));
+        }
+        Ok(())
     }
 
     async fn respond(&self) {
@@ -85,6 +96,7 @@ impl Feed for Link {
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
+        self.check_up()?;
         let batch = self.store().read_shard(shard, after, limit).await?;
         self.events_read.fetch_add(batch.len(), Ordering::Relaxed);
         if self.has_slow_reads.load(Ordering::Relaxed) {
@@ -130,6 +142,7 @@ impl EventStore for Link {
 
 impl CheckpointStore for Link {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
+        self.check_up()?;
         self.store().load(name).await
     }
 
@@ -138,9 +151,13 @@ impl CheckpointStore for Link {
             sleep(SECOND).await;
         }
 
+        self.check_up()?;
         let revision = self.store().save(name, revision, value).await?;
+        let is_progress = name.starts_with("reactor/");
+        self.saves.fetch_add(is_progress.into(), Ordering::Relaxed);
+
         self.respond().await;
-        if name.starts_with("reactor/") && self.lacks_standby.load(Ordering::Relaxed) {
+        if is_progress && self.lacks_standby.load(Ordering::Relaxed) {
             return Err(Error::transient("no standby has confirmed it").with_retry(Retry::Ambiguous));
         }
         Ok(revision)

@@ -2,7 +2,10 @@
 
 #![expect(deprecated, reason = "these tests also cover `Reaction`")]
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering},
+};
 
 use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result, View};
 use parking_lot::Mutex;
@@ -14,7 +17,7 @@ use tracing::{
 
 use crate::{
     bank::{Account, Balances, BankCommand, SOON},
-    link::{Link, MINUTE},
+    link::{Link, MINUTE, SECOND},
 };
 
 /// Writes each event as a line: its level and its fields. A span is a line with its name and its fields.
@@ -148,4 +151,34 @@ async fn lost_events_are_an_error() {
     let errors: Vec<_> = lines.iter().filter(|line| line.starts_with("ERROR")).collect();
     assert_eq!(errors.len(), 2, "{lines:#?}");
     assert!(errors[0].contains("account-alice") && errors[1].contains("Balances"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
+    let _second = tracing::Dispatch::new(Lines::default());
+    let lines = Lines::default();
+    let _guard = tracing::subscriber::set_default(lines.clone());
+    let levels = |part: &str| {
+        let events = lines.events.lock();
+        let matching = events.iter().filter(|line| line.contains(part));
+        matching.map(|line| line[..4].to_owned()).collect::<Vec<_>>()
+    };
+
+    let link = Link::default();
+    let view = View::follow(&link, Balances::default());
+    let reactor = Reactor::start("mails", &link, &link, Mails::default()).await;
+    tokio::time::sleep(MINUTE).await;
+    assert!(lines.events.lock().is_empty());
+
+    link.is_down.store(true, Ordering::Relaxed);
+    let position = link.deposit("alice").await;
+    tokio::time::sleep(150 * SECOND).await;
+    link.is_down.store(false, Ordering::Relaxed);
+    view.wait(position, MINUTE).await.unwrap();
+    tokio::time::sleep(MINUTE).await;
+
+    for part in ["Balances", "reactor-lease/mails"] {
+        assert_eq!(levels(part), ["WARN", "WARN", "WARN", "INFO"], "{part}");
+    }
+    drop(reactor);
 }

@@ -15,7 +15,7 @@ use backends::{
 };
 
 use super::{Engine, Inner, Value, micros, recover::assess};
-use crate::{Key, ListFilter, SagaId, SagaLog};
+use crate::{Key, ListFilter, SagaId, SagaLog, telemetry::Outages};
 
 /// What an engine has noticed of its own work.
 #[derive(Debug, Default)]
@@ -32,6 +32,7 @@ pub(super) struct Vitals {
     /// The time at which `watch` should next look for due sagas. It is unset until `watch` is called.
     pub(super) next_sweep: Timestamp,
     pub(super) failed_cleanups: AtomicU64,
+    pub(super) outages: Outages,
 }
 
 /// The writes of one kind.

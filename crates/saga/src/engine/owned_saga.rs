@@ -27,7 +27,7 @@ use super::{
     Inner,
     restore::{OwnCopy, Records, restore},
 };
-use crate::{Append, Lease, Phase, SagaId, SagaLog, Stored, telemetry};
+use crate::{Append, Lease, Phase, SagaId, SagaLog, Stored, telemetry::Request};
 
 /// Attempts at a write while the log fails: about 10 s in total.
 const MAX_ATTEMPTS: u32 = 16;
@@ -189,14 +189,15 @@ impl OwnedSaga {
                 engine.vitals.appends.note(&result, || engine.now());
             }
 
+            let outages = &engine.vitals.outages;
             match result {
-                Ok(is_cancelled) => return Ok(self.update_head(&append, attempt, is_cancelled)),
+                Ok(is_cancelled) => {
+                    outages.succeeded(Request::Append, &engine.name, at);
+                    return Ok(self.update_head(&append, attempt, is_cancelled));
+                }
                 Err(error) if !should_retry(&error, attempt) => return Err(error),
                 Err(error) => {
-                    // Only the first failure of an append is reported.
-                    if attempt == 1 {
-                        telemetry::append_failed(&self.saga, &error);
-                    }
+                    outages.failed(Request::Append, &engine.name, at, &error);
                     sleep(backoff_delay(attempt)).await;
                 }
             }

@@ -30,13 +30,7 @@ pub(super) struct ParkedSagas {
 impl ParkedSagas {
     /// Continues the pass until its end, or for at most `limit` sagas. After an error, the next visit
     /// continues at the same saga.
-    pub(super) async fn visit<T: Value, S, L: SagaLog>(&mut self, engine: &Inner<T, S, L>, limit: usize) {
-        if let Err(error) = self.try_visit(engine, limit).await {
-            telemetry::listing_failed(&engine.name, &error);
-        }
-    }
-
-    async fn try_visit<T: Value, S, L: SagaLog>(
+    pub(super) async fn visit<T: Value, S, L: SagaLog>(
         &mut self,
         engine: &Inner<T, S, L>,
         mut limit: usize,

@@ -37,7 +37,7 @@ use crate::{
     crashes::{Crashes, is_owner, is_waiting, waiting_owner},
     recovery::{Orphan, Release, Takeover, decide, grace_start},
     replay::Replay,
-    telemetry,
+    telemetry::{self, Request},
 };
 
 /// The number of sagas that are recovered at a time, not counting those that wait for a step. Their writes
@@ -118,17 +118,16 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             loop {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
                 // sagas, which may take long.
-                if let Err(error) = self.sweep(Sweep::InBackground).await {
-                    telemetry::listing_failed(&engine.name, &error);
-                }
+                let mut listed = self.sweep(Sweep::InBackground).await.map(drop);
 
                 // Also recovers abandoned sagas whose leases are too long, because a clock was set back.
                 match skewed_leases.find_abandoned(engine).await {
                     Ok(heads) => recover_in_background(engine, heads).await,
-                    Err(error) => telemetry::listing_failed(&engine.name, &error),
+                    Err(error) => listed = listed.and(Err(error)),
                 }
 
-                parked_sagas.visit(engine, PARKED_PER_INTERVAL).await;
+                let visited = parked_sagas.visit(engine, PARKED_PER_INTERVAL).await;
+                log_outage(engine, Request::List, listed.and(visited));
                 forget_old_sagas(engine).await;
 
                 engine.vitals.next_sweep.set(engine.now() + micros(interval));
@@ -148,7 +147,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         let mut total = Recovered::default();
 
         if mode != Sweep::InBackground {
-            ParkedSagas::default().visit(engine, usize::MAX).await;
+            let visited = ParkedSagas::default().visit(engine, usize::MAX).await;
+            log_outage(engine, Request::List, visited);
         }
 
         let mut after: Option<SagaId> = None;
@@ -202,16 +202,26 @@ enum Sweep {
 /// Deletes the sagas whose retention has passed. After an error, the rest is left to the next call.
 async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) {
     let ended_before = engine.now().saturating_sub(micros(engine.retention));
-    let error = loop {
+    let result = loop {
         match engine.log.forget(ended_before, FORGET_BATCH).await {
-            Ok(forgotten) if forgotten < FORGET_BATCH => return,
-            Ok(_) => {}
-            Err(error) => break error,
+            Ok(forgotten) if forgotten >= FORGET_BATCH => {}
+            result => break result.map(drop),
         }
     };
 
-    engine.vitals.failed_cleanups.fetch_add(1, Ordering::Relaxed);
-    telemetry::cleanup_failed(engine.log.capability().backend, &engine.name, &error);
+    if result.is_err() {
+        engine.vitals.failed_cleanups.fetch_add(1, Ordering::Relaxed);
+        telemetry::count_failed_cleanup(engine.log.capability().backend, &engine.name);
+    }
+    log_outage(engine, Request::Cleanup, result);
+}
+
+fn log_outage<T, S, L: SagaLog>(engine: &Inner<T, S, L>, request: Request, result: Result<()>) {
+    let outages = &engine.vitals.outages;
+    match result {
+        Ok(()) => outages.succeeded(request, &engine.name, engine.now()),
+        Err(error) => outages.failed(request, &engine.name, engine.now(), &error),
+    }
 }
 
 /// Starts the recovery of these sagas, and does not wait for their ends.

@@ -1,11 +1,15 @@
 //! The log messages that explain why an order is not done.
 
-#[cfg(feature = "metrics")]
-use std::sync::atomic::Ordering;
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
-use saga::{Backoff, Call, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog as _, Step};
+use saga::{
+    Backoff, Call, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog as _, Step, TokioClock,
+};
 use tokio::time::timeout;
 use tracing::{
     Event, Metadata, Subscriber,
@@ -13,9 +17,10 @@ use tracing::{
     span,
 };
 
-use crate::left::{Leaves, act};
-#[cfg(feature = "metrics")]
-use crate::server::Server;
+use crate::{
+    left::{Leaves, act},
+    server::Server,
+};
 
 /// Writes each event as a line: its level and its fields.
 #[derive(Clone, Default)]
@@ -141,6 +146,38 @@ async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine(
             .all(|line| line.contains("WARN") && line.contains("orders")),
         "{lines:#?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
+    let log = Server::default();
+    let builder = Engine::builder(Saga::new([Step::new("seat", act)]), (), log.clone());
+    let engine = builder.clock(TokioClock::new()).build().unwrap();
+    let second = Duration::from_secs(1);
+    let (lines, _guard, _second) = collect();
+    let levels = |part: &str| {
+        let events = lines.0.lock();
+        let matching = events.iter().filter(|line| line.contains(part));
+        matching.map(|line| line[..4].to_owned()).collect::<Vec<_>>()
+    };
+
+    engine.execute("before", 1).await.unwrap();
+    timeout(5 * second, engine.watch(second)).await.unwrap_err();
+    assert!(lines.0.lock().is_empty());
+
+    log.is_down.store(true, Ordering::SeqCst);
+    for id in 0..100_u64 {
+        let engine = engine.clone();
+        tokio::spawn(async move { engine.execute(id, 1).await });
+    }
+    timeout(30 * second, engine.watch(second)).await.unwrap_err();
+    assert_eq!(levels("responding"), ["WARN"]);
+
+    timeout(120 * second, engine.watch(second)).await.unwrap_err();
+    log.is_down.store(false, Ordering::SeqCst);
+    timeout(60 * second, engine.watch(second)).await.unwrap_err();
+    assert_eq!(levels("old sagas"), ["WARN", "WARN", "WARN", "INFO"]);
+    assert_eq!(levels("responding again"), ["INFO"]);
 }
 
 #[cfg(feature = "metrics")]

@@ -175,6 +175,41 @@ async fn a_stream_with_more_events_than_fit_in_memory_delays_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_that_waits_for_slots_is_read_only_once() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    let mut written = Checkpoint::default();
+    for job in 0..100 {
+        written.advance(append(&link, &job.to_string(), 100, 10).await);
+    }
+
+    let reactor = service.start(&link, 2).await;
+    reactor.wait(written, MINUTE).await.unwrap();
+
+    // The checks for lost events read a few more.
+    let read = link.events_read.load(Ordering::Relaxed);
+    assert!((10_000..10_100).contains(&read), "{read} reads of 10,000 events");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_result_is_saved_immediately_and_those_of_a_backlog_share_writes() {
+    let (link, service) = (Link::default(), Service::new());
+    let reactor = service.start(&link, 16).await;
+    sleep(SECOND).await;
+    let single = append(&link, "single", 1, 1).await;
+    reactor.wait(single, 5 * MILLISECOND).await.unwrap();
+
+    let mut written = Checkpoint::default();
+    for job in 0..16 {
+        written.advance(append(&link, &job.to_string(), 200, 1).await);
+    }
+    reactor.wait(written, SECOND).await.unwrap();
+
+    let saves = link.saves.load(Ordering::Relaxed);
+    assert!((10..30).contains(&saves), "{saves} writes in 200 ms");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backlog_is_not_read_faster_than_it_is_handled() {
     let (link, service) = (Link::default(), Service::new());
     *link.store.lock() = Memory::with_shards(1);
