@@ -1,17 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`Backend`]: crate::Backend
-//! [`capability!`]: crate::capability!
-//! [`Config`]: crate::Config
-//! [`conformance`]: mod@crate::conformance
-//! [`contract!`]: crate::contract!
-//! [`docs/benchmarks.md`]: #files-in-the-repository
-//! [`docs/observability.md`]: #files-in-the-repository
-//! [`docs/servers.md`]: #files-in-the-repository
-//! [`Error`]: crate::Error
-//! [`HandlerError`]: crate::HandlerError
-//! [`Name`]: crate::Name
-//! [`Retry`]: crate::Retry
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), feature = "redis-1"), doc = include_str!("../README.md"))]
 //!

@@ -1,21 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`Cache`]: crate::Cache
-//! [`docs/cache.md`]: #files-in-the-repository
-//! [`docs/cql.md`]: #files-in-the-repository
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/postgresql.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`fill.lua`]: #files-in-the-repository
-//! [`invalidate.lua`]: #files-in-the-repository
-//! [`late_load.rs`]: #files-in-the-repository
-//! [`lease.lua`]: #files-in-the-repository
-//! [`load.rs`]: ../src/cache/load.rs.html
-//! [`shard.rs`]: ../src/cache/memory/shard.rs.html
-//! [`SimpleCache`]: crate::SimpleCache
-//! [`slot.rs`]: ../src/cache/slot.rs.html
-//! [`Source`]: crate::Source
-//! [`textbook_cache_aside.rs`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "redis", feature = "scylla")), doc = include_str!("../README.md"))]
 //!

@@ -1,15 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`ask.lua`]: #files-in-the-repository
-//! [`axum_proxy.rs`]: #files-in-the-repository
-//! [`Builder`]: crate::Builder
-//! [`CallError`]: crate::CallError
-//! [`CircuitBreaker`]: crate::CircuitBreaker
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`fleet.rs`]: ../src/circuit_breaker/fleet.rs.html
-//! [`rule.rs`]: ../src/circuit_breaker/rule.rs.html
-//! [`textbook_breaker.rs`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "tower", feature = "redis")), doc = include_str!("../README.md"))]
 //!

@@ -1,19 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`Aggregate`]: crate::Aggregate
-//! [`aggregates.rs`]: ../src/cqrs/aggregates.rs.html
-//! [`Aggregates`]: crate::Aggregates
-//! [`append.lua`]: #files-in-the-repository
-//! [`docs/cql.md`]: #files-in-the-repository
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/kafka.md`]: #files-in-the-repository
-//! [`docs/postgresql.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`progress.rs`]: ../src/cqrs/progress.rs.html
-//! [`Reactor`]: crate::Reactor
-//! [`stamps1.sql`]: #files-in-the-repository
-//! [`textbook_account.rs`]: #files-in-the-repository
-//! [`View`]: crate::View
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), feature = "json"), doc = include_str!("../README.md"))]
 //!

@@ -1,14 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`announce.lua`]: #files-in-the-repository
-//! [`bloom.rs`]: ../src/filters/bloom.rs.html
-//! [`BloomFilter`]: crate::BloomFilter
-//! [`docs/patterns.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`Membership`]: crate::Membership
-//! [`Plan`]: crate::Plan
-//! [`rule.rs`]: ../src/filters/blocked/rule.rs.html
-//! [`textbook_bloom.rs`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples in the README need this feature.
 #![cfg_attr(any(not(doctest), feature = "redis"), doc = include_str!("../README.md"))]
 //!

@@ -1,24 +1,7 @@
 //! Publish/subscribe in memory, on Redis and on Kafka.
 //!
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`Bus`]: crate::Bus
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/kafka.md`]: #files-in-the-repository
-//! [`docs/other-languages.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`Event`]: crate::Event
-//! [`hub.rs`]: ../src/pubsub/hub.rs.html
-//! [`Message`]: crate::Message
-//! [`Options::capacity`]: crate::Options::capacity
-//! [`Origin`]: crate::Origin
-//! [`Overflow`]: crate::Overflow
-//! [`pattern.rs`]: ../src/pubsub/pattern.rs.html
-//! [`Requester`]: crate::Requester
-//! [`SharedBus`]: crate::SharedBus
-//! [`Subscription`]: crate::Subscription
-//! [`textbook_wildcards.rs`]: #files-in-the-repository
-//! [`trie.rs`]: ../src/pubsub/trie.rs.html
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "json", feature = "kafka", feature = "redis")), doc = include_str!("../README.md"))]
 //!

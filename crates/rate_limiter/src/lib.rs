@@ -1,29 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`api_quota.rs`]: #files-in-the-repository
-//! [`axum_api.rs`]: #files-in-the-repository
-//! [`bucket.rs`]: ../src/rate_limiter/bucket.rs.html
-//! [`Decision`]: crate::Decision
-//! [`docs/cql.md`]: #files-in-the-repository
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/patterns.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`docs/servers.md`]: #files-in-the-repository
-//! [`fixed_window.lua`]: #files-in-the-repository
-//! [`fixed_window.rs`]: ../src/rate_limiter/fixed_window.rs.html
-//! [`leaky_bucket.rs`]: ../src/rate_limiter/leaky_bucket.rs.html
-//! [`Limit`]: crate::Limit
-//! [`Plan`]: crate::Plan
-//! [`RateLimiter`]: crate::RateLimiter
-//! [`sliding_window_counter.lua`]: #files-in-the-repository
-//! [`sliding_window_counter.rs`]: ../src/rate_limiter/sliding_window_counter.rs.html
-//! [`sliding_window_log.lua`]: #files-in-the-repository
-//! [`sliding_window_log.rs`]: ../src/rate_limiter/sliding_window_log.rs.html
-//! [`textbook_fixed_window.rs`]: #files-in-the-repository
-//! [`textbook_leaky_bucket.rs`]: #files-in-the-repository
-//! [`textbook_sliding_window.rs`]: #files-in-the-repository
-//! [`textbook_token_bucket.rs`]: #files-in-the-repository
-//! [`token_bucket.lua`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples of the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower", feature = "wait")), doc = include_str!("../README.md"))]
 //!

@@ -1,22 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`append.lua`]: #files-in-the-repository
-//! [`docs/cql.md`]: #files-in-the-repository
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/kafka.md`]: #files-in-the-repository
-//! [`docs/patterns.md`]: #files-in-the-repository
-//! [`docs/postgresql.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`docs/sagas.md`]: #files-in-the-repository
-//! [`drive.rs`]: ../src/saga/engine/drive.rs.html
-//! [`Engine`]: crate::Engine
-//! [`examples/tickets`]: #files-in-the-repository
-//! [`log1.sql`]: #files-in-the-repository
-//! [`rule.rs`]: ../src/saga/rule.rs.html
-//! [`Saga`]: crate::Saga
-//! [`SagaOutcome`]: crate::SagaOutcome
-//! [`Step`]: crate::Step
-//! [`textbook_saga.rs`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), all(feature = "disk", feature = "redis")), doc = include_str!("../README.md"))]
 //!

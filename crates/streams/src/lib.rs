@@ -1,35 +1,5 @@
-// The README links to files. In the API documentation, these lines take the place of its targets.
-//! [`assign.lua`]: #files-in-the-repository
-//! [`assignor.rs`]: ../src/streams/algorithm/assignor.rs.html
-//! [`Consumer`]: crate::Consumer
-//! [`DeadLetters`]: crate::DeadLetters
-//! [`delivery_queue.rs`]: ../src/streams/algorithm/delivery_queue.rs.html
-//! [`docs/extending.md`]: #files-in-the-repository
-//! [`docs/kafka.md`]: #files-in-the-repository
-//! [`docs/other-languages.md`]: #files-in-the-repository
-//! [`docs/postgresql.md`]: #files-in-the-repository
-//! [`docs/redis.md`]: #files-in-the-repository
-//! [`docs/streams.md`]: #files-in-the-repository
-//! [`handoff.rs`]: ../src/streams/handoff.rs.html
-//! [`Handoff`]: crate::Handoff
-//! [`Inbox`]: crate::Inbox
-//! [`max_buffered`]: crate::Options::max_buffered
-//! [`max_in_flight_per_key`]: crate::Options::max_in_flight_per_key
-//! [`Meter`]: crate::Meter
-//! [`Options`]: crate::Options
-//! [`outbox.rs`]: #files-in-the-repository
-//! [`pace.rs`]: ../src/streams/algorithm/pace.rs.html
-//! [`permits.lua`]: #files-in-the-repository
-//! [`Record`]: crate::Record
-//! [`relay`]: crate::relay()
-//! [`replay.rs`]: ../src/streams/algorithm/replay.rs.html
-//! [`Shaper`]: crate::Shaper
-//! [`SharedStream`]: crate::SharedStream
-//! [`Stream`]: crate::Stream
-//! [`streams2.sql`]: #files-in-the-repository
-//! [`textbook_handoff.rs`]: #files-in-the-repository
-//! [`textbook_leaky_bucket.rs`]: #files-in-the-repository
-//!
+// The README links to files. These targets replace its own, because the first definition of a link wins.
+#![doc = include_str!("doc_links.txt")]
 #![doc = include_str!("../README.md")]
 //!
 //! ## How a record travels
