@@ -15,11 +15,12 @@ mod response;
 /// Both methods must depend only on their arguments, because they run again after a conflict and whenever the state
 /// is loaded.
 pub trait Aggregate: Clone + Default + Send + Sync + 'static {
-    /// The category of its streams, such as `account`.
+    /// The prefix of this aggregate's stream names, such as `account` in `account-alice`. It must not be empty or
+    /// contain a `-`.
     const CATEGORY: &'static str;
-    /// The commands.
+    /// The commands that this aggregate handles, usually an enum.
     type Command: Send + Sync + 'static;
-    /// The events.
+    /// The events that this aggregate produces, usually an enum.
     type Event: Event;
     /// The reason for rejecting a command.
     type Error: Send + 'static;
@@ -37,7 +38,7 @@ pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     fn apply(&mut self, event: &Self::Event);
 }
 
-/// An aggregate whose state can be stored, so that long streams need not be read from the beginning.
+/// An aggregate whose state can be saved as a snapshot, so that loading it does not have to replay its whole stream.
 pub trait Snapshot: Aggregate {
     /// The version of the snapshot format. Increase it when you change the format or the behavior of
     /// [`apply`](Aggregate::apply). Snapshots of other versions are ignored.
@@ -51,7 +52,7 @@ pub trait Snapshot: Aggregate {
     /// rejects the result, no snapshot is stored, and the failure is logged and counted.
     fn encode_state(&self, bytes: &mut Vec<u8>) -> Result<(), EventError>;
 
-    /// Decodes a stored state.
+    /// Deserializes a state that [`encode_state`](Self::encode_state) wrote.
     ///
     /// # Errors
     ///
@@ -59,16 +60,17 @@ pub trait Snapshot: Aggregate {
     fn decode_state(bytes: &[u8]) -> Result<Self, EventError>;
 }
 
-/// The result of a command.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommandResult<E> {
-    /// The events that the command caused, or an empty list if there was nothing to do. A repeated command returns
-    /// all events of its first execution, or only the last one if a release before 0.1.0 stored them.
+    /// The events that the command caused, or an empty list if there was nothing to do. For a duplicate command, these
+    /// are the events from its first execution. If a version of this crate before 0.1.0 stored them, only the last
+    /// event is returned.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.
     pub version: u64,
-    /// The position to wait for if a read must see this write.
+    /// The position of this write. Pass it to [`View::read_after`](crate::View::read_after) to read your own write.
     pub position: Position,
     /// Whether a command with this id was already executed. If so, `version` and `position` describe the first
     /// execution.
@@ -101,11 +103,11 @@ impl<E> CommandResult<E> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Current<A> {
-    /// The state.
+    /// The state of the aggregate.
     pub state: A,
-    /// The number of events that the state includes; 0 if the aggregate does not exist.
+    /// The number of events that were applied to the state, or 0 if the aggregate does not exist.
     pub version: u64,
-    /// The position of the last of these events.
+    /// The position of the last event that was applied to the state.
     pub position: Position,
 }
 

@@ -3,7 +3,7 @@
 //! To execute a command, you replay the aggregate's events, run its rules, and append the new events, as
 //! `examples/textbook_account.rs` does. This module also caches the state between commands.
 //!
-//! [`Aggregates::execute`] takes one of two paths. If the store never waits, `immediate.rs` runs the command on the
+//! [`Aggregates::execute`] takes one of two paths. If the store does no I/O, `immediate.rs` runs the command on the
 //! caller's thread. Otherwise, `task.rs` runs one task per aggregate, which batches its commands. Both use optimistic
 //! concurrency: an append only succeeds if the stream still has the version and the last event that the command was
 //! checked against.
@@ -38,9 +38,9 @@ const EVENTS_PER_READ: usize = 1_024;
 
 /// Executes commands on the aggregates of one type, each identified by a key. Clones share the cached states.
 ///
-/// The state of an aggregate stays in memory with its version, so the cost of a command does not depend on the length
-/// of the stream. If another writer has appended meanwhile, the append fails, and the command is retried on the new
-/// state.
+/// Each aggregate's state is cached in memory with its version, so the cost of a command does not depend on the length
+/// of the stream. If another writer has appended in the meantime, the append fails, and the command is retried on the
+/// new state.
 ///
 /// ```
 /// # use cqrs::*;
@@ -73,19 +73,19 @@ const EVENTS_PER_READ: usize = 1_024;
 /// ```
 pub struct Aggregates<A: Aggregate, S = Memory> {
     inner: Arc<Inner<A, S>>,
-    /// The stored form of the metadata for new events.
+    /// The encoded metadata to store with new events.
     metadata: Option<Arc<[u8]>>,
 }
 
 struct Inner<A: Aggregate, S> {
     store: S,
     backend: &'static str,
-    /// Whether the store responds without waiting.
+    /// Whether the store's futures complete on their first poll.
     is_immediate: bool,
-    /// Whether the store keeps stamps, and checks the event that an append builds on.
+    /// Whether the store saves a random stamp with each append, and can check that a stream's last event is unchanged.
     has_stamps: bool,
-    /// Whether an append records and checks the fingerprint of the last event. That is wasted on a plain
-    /// [`Memory`], which cannot lose events, unless a snapshot outlives it.
+    /// Whether appends record and check the fingerprint of the last event, which detects lost events. A plain
+    /// [`Memory`] cannot lose events, so it only needs this if a snapshot can outlive it.
     needs_fingerprints: bool,
     /// How many times a command is retried after a conflict.
     retries: u32,
@@ -96,7 +96,7 @@ struct Inner<A: Aggregate, S> {
 /// The response to a command.
 type Response<A> = Result<CommandResult<<A as Aggregate>::Event>, CommandError<<A as Aggregate>::Error>>;
 
-/// Settings of [`Aggregates`].
+/// A builder for [`Aggregates`], returned by [`Aggregates::builder`].
 pub struct AggregatesBuilder<A: Aggregate, S> {
     store: S,
     capacity: usize,
@@ -125,9 +125,9 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     /// Returns a handle to the same aggregates that stores `metadata` with every event it appends. This replaces any
     /// metadata set on the current handle. The call is cheap, so you can make it for each request.
     ///
-    /// A repeated command keeps the metadata of its first execution. Commands fail with
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata has more than [`Metadata::MAX_BYTES`], and with
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store cannot keep metadata.
+    /// A duplicate command keeps the metadata from its first execution. Commands fail with
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata is larger than [`Metadata::MAX_BYTES`], and with
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store does not support metadata.
     ///
     /// ```
     /// use cqrs::{Aggregate, Aggregates, Metadata};
@@ -146,8 +146,8 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         }
     }
 
-    /// Executes a command on the aggregate with this key. You do not need to create an aggregate, because it exists
-    /// from its first event.
+    /// Executes a command on the aggregate with this key. You do not need to create the aggregate first, because a new
+    /// one starts in its default state.
     ///
     /// # Errors
     ///
@@ -210,14 +210,13 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
             };
             match receiver.await {
                 Ok(Ok(response)) => response,
-                // The aggregate has panicked in the task. The panic continues in the caller that sent the
-                // command.
+                // The aggregate panicked in its task. Resume the panic here, in the caller that sent the command.
                 Ok(Err(panic)) => resume_unwind(panic),
                 Err(_) => inner.fail(inner.task_has_ended()),
             }
         };
 
-        // The store reports only where a repeated command ended, so its events are read here.
+        // For a duplicate command, the store only returns its last version and position, so read its events here.
         if let (Ok(result), Some(id)) = (&mut response, id)
             && result.repeated
         {
@@ -238,7 +237,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     pub async fn current(&self, key: &str) -> Result<Current<A>> {
         let inner = &*self.inner;
         let stream = StreamId::new(A::CATEGORY, key)?;
-        // The state in memory may lack events of other writers, so a copy of it is brought up to date.
+        // The cached state may be missing events from other writers, so bring a copy of it up to date.
         let mut loaded = inner.states.copy(&stream).unwrap_or_default();
         inner.load(&stream, &mut loaded).await?;
 
@@ -254,7 +253,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
 }
 
 impl<A: Aggregate, S: EventStore> Inner<A, S> {
-    /// Counts a command that has failed without a response from its task.
+    /// Records a failed command in the metrics. Use this for failures that the aggregate's task has not counted.
     fn fail(&self, error: Error) -> Response<A> {
         let response = Err(error.into());
         telemetry::command(self.backend, &response);
@@ -266,8 +265,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         Error::new(ErrorKind::Closed, self.backend, "execute", text).with_retry(Retry::Ambiguous)
     }
 
-    /// Returns the events of a command that was done before, and ended at the version `last`. Repeats reads
-    /// that fail, like an append whose outcome is unknown.
+    /// Returns the events of a command that was already executed. `last` is the version of its last event. Failed
+    /// reads are retried with the same backoff as an append whose outcome is unknown.
     async fn read_command_with_retries(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let mut backoff = task::BACKOFF;
         for _ in 0..task::MAX_RETRIES_IN_DOUBT {
@@ -280,11 +279,11 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         self.read_command(key, id, last).await
     }
 
-    /// Reads the events of the command `id` once. `last` is the version of its last event.
+    /// Makes one attempt to read the events of the command `id`. `last` is the version of its last event.
     async fn read_command(&self, key: &str, id: CommandId, last: u64) -> Result<Vec<A::Event>> {
         let stream = StreamId::new(A::CATEGORY, key)?;
-        // A command with several events stores its first one under an id derived from its own. If there is
-        // none, the command has one event, at `last`.
+        // If a command has several events, the first is stored under a second id, derived from the command's id. If
+        // that id is not found, the command has a single event, at `last`.
         let first = self
             .store
             .find(&stream, id.of_first_event())
@@ -317,8 +316,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         Ok(events)
     }
 
-    /// Applies the events of the store that `loaded` lacks, and returns whether the state has changed. If the
-    /// store has lost events that the state includes, rebuilds the state from the remaining ones.
+    /// Brings `loaded` up to date with the store, and returns whether it changed. If the store has lost events that
+    /// were applied to the state, rebuilds the state from the remaining events.
     async fn load(&self, stream: &StreamId, loaded: &mut LoadedState<A>) -> Result<bool> {
         let (last_event, fingerprint) = (loaded.last_event, loaded.fingerprint);
         if loaded.last_event.version == 0
@@ -339,12 +338,12 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
         Ok(loaded.last_event != last_event || !loaded.fingerprint.agrees_with(fingerprint))
     }
 
-    /// Reads from the last event of `loaded` on. Applies the further events if the store still has that one,
-    /// and clears the state otherwise. Returns whether the state is now complete.
+    /// Checks that the store still has the last event that was applied to `loaded`. If so, applies the next batch of
+    /// events, and otherwise resets the state. Returns whether the state is now up to date.
     async fn confirm_state(&self, stream: &StreamId, loaded: &mut LoadedState<A>) -> Result<bool> {
         let before_last = loaded.last_event.version - 1;
         let batch = match self.store.read(stream, before_last, EVENTS_PER_READ).await {
-            // Some stores report a stream that is shorter than the state in this way.
+            // Some stores return `Corrupt` if the stream is shorter than the requested version.
             Err(error) if error.kind() == ErrorKind::Corrupt => Batch::default(),
             read => read?,
         };
@@ -361,8 +360,8 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
 }
 
 impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
-    /// Sets how many states are kept in memory. The default is 2^20. Other states are loaded from their
-    /// events.
+    /// Sets how many aggregate states are cached in memory. The default is 2^20 (about a million). A state that is not
+    /// cached is loaded from the store when it is needed.
     #[must_use]
     pub fn capacity(self, capacity: usize) -> Self {
         Self { capacity, ..self }
@@ -374,8 +373,9 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         Self { retries, ..self }
     }
 
-    /// Stores the state of an aggregate in `checkpoints` after every `every` events. The snapshots are a
-    /// cache: if one is missing or not valid, the events are read instead.
+    /// Enables snapshots, which speed up loading long streams. An aggregate's state is saved to `checkpoints` once per
+    /// `every` events. Snapshots are only a cache, so if one is missing or invalid, the state is rebuilt from the
+    /// events.
     #[must_use]
     pub fn snapshots(self, checkpoints: &(impl CheckpointStore + Clone + 'static), every: u64) -> Self
     where
@@ -387,7 +387,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
         }
     }
 
-    /// Creates the aggregates.
+    /// Creates an [`Aggregates`] handle with these settings.
     #[must_use]
     pub fn build(self) -> Aggregates<A, S> {
         let Self {
@@ -404,7 +404,8 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
             backend: capability.backend,
             is_immediate: capability.immediate,
             has_stamps: capability.stamps,
-            // Decided by the type, because a wrapper that can lose events may report the capability of `Memory`.
+            // Check the type rather than the capability, because a wrapper around `Memory` may report the same
+            // capability and still lose events.
             needs_fingerprints: TypeId::of::<S>() != TypeId::of::<Memory>() || snapshots.is_some(),
             store,
             retries,

@@ -18,7 +18,7 @@ use crate::{
     stamp::{Base, Fingerprint, random_stamp},
 };
 
-/// Identifies a command, so that it takes effect only once, however often it is sent.
+/// An idempotency key for a command. A command with an id takes effect only once, no matter how often you send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u128);
 
@@ -39,11 +39,12 @@ impl CommandId {
         Self(u128::from(*PROCESS) << 64 | u128::from(count))
     }
 
-    /// Derives the id of a command that is sent in response to the event at `position`. `source` names the sender,
-    /// and `index` distinguishes several commands for one event. The same arguments always give the same id.
+    /// Derives an id for a command that you send in response to the event at `position`. `source` is the name of the
+    /// sender, and `index` distinguishes several commands for the same event. The same arguments always give the same
+    /// id.
     ///
-    /// After a restore, a new event can take the position of a lost one, and would get its ids. In a reactor,
-    /// use [`CommandIds`](crate::CommandIds), which tells the two apart.
+    /// After a restore, a new event can reuse the position of a lost event, and would get the same ids. In a reactor,
+    /// use [`CommandIds`](crate::CommandIds) instead, which gives the new event different ids.
     #[must_use]
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
@@ -65,7 +66,7 @@ impl CommandId {
     }
 }
 
-/// A list of events, from one or more commands, that is appended to one stream atomically.
+/// A list of events to append atomically to one stream. The events can come from one or more commands.
 #[derive(Clone, Debug, Default)]
 pub struct NewEvents {
     events: Vec<EventBounds>,
@@ -92,29 +93,31 @@ impl NewEvents {
     /// The maximum size of an encoded event, in bytes.
     pub const MAX_BYTES: usize = 1 << 20;
 
-    /// An empty list.
+    /// Creates an empty list.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the events of a command.
+    /// Encodes the events of one command and adds them to the list. If you pass an id as `command`, the store uses it
+    /// to detect duplicates.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if an event cannot be encoded, if it has more than
-    /// [`MAX_BYTES`](Self::MAX_BYTES), or if the list already contains the command. Nothing is added then.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if an event cannot be encoded or is larger than
+    /// [`MAX_BYTES`](Self::MAX_BYTES), or if the list already contains this command id. In that case, nothing is
+    /// added.
     pub fn add<E: Event>(&mut self, events: &[E], command: Option<CommandId>) -> Result<()> {
         self.add_encoded(events, command, &[])
     }
 
-    /// Adds the events of a command, each with `metadata`. A store keeps it if its
-    /// [`Capability`](crate::Capability) says so, as all stores of this crate do.
+    /// Like [`add`](Self::add), but also attaches `metadata` to each event. All stores in this crate keep metadata.
+    /// For any other store, check its [`Capability`](crate::Capability).
     ///
     /// # Errors
     ///
-    /// The errors of [`add`](Self::add); [`Invalid`](crate::ErrorKind::Invalid) if the metadata has more than
-    /// [`Metadata::MAX_BYTES`].
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the metadata is larger than [`Metadata::MAX_BYTES`], and in
+    /// the same cases as [`add`](Self::add).
     pub fn add_with_metadata<E: Event>(
         &mut self,
         events: &[E],
@@ -227,25 +230,27 @@ impl NewEvents {
         Ok(())
     }
 
-    /// Lets the append succeed only if the stream still ends with `last`. The version alone does not show
-    /// that: after a restore, the stream may have grown to the same length with other events.
-    /// [`Aggregates`](crate::Aggregates) does this for every command.
+    /// Makes the append fail with a conflict unless `last` is still the stream's last event. Checking the version is
+    /// not enough after a restore, because the stream may have reached the same version with different events.
+    /// [`Aggregates`](crate::Aggregates) makes this check for every command.
     ///
-    /// It has no effect on a store without [stamps](crate::Capability::stamps).
+    /// This has no effect if the store does not support [stamps](crate::Capability::stamps).
     pub fn build_on(&mut self, last: &Recorded<'_>) {
         let number = last.position().number;
         self.base = last.stamp().map(|stamp| Base { number, stamp });
     }
 
-    /// The event with which the stream has to end, if there is such a condition. For backends.
+    /// Returns the event that must be the stream's last for the append to succeed, or `None` if there is no such
+    /// condition. See [`build_on`](Self::build_on). You only need this to implement a backend.
     #[must_use]
     pub const fn base(&self) -> Option<Base> {
         self.base
     }
 
-    /// Returns a random number below 2^63 that distinguishes the events of this append from all others. A backend
-    /// calls this once per append, and passes the number to
-    /// [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) when it reads each of these events.
+    /// Returns a stamp for this append: a random number below 2^63 that distinguishes its events from all others.
+    ///
+    /// If you implement a backend, call this once per append and store the result with the events. When you read them,
+    /// pass it to [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) for each event.
     #[must_use]
     pub fn stamp(&self) -> u64 {
         self.stamp.unwrap_or_else(random_stamp)
@@ -259,13 +264,13 @@ impl NewEvents {
             .unwrap_or_default()
     }
 
-    /// Returns whether the list contains a command.
+    /// Returns whether the list contains a command with this id.
     #[must_use]
     pub fn has(&self, command: CommandId) -> bool {
         self.commands.iter().any(|(id, _)| *id == command)
     }
 
-    /// The number of events.
+    /// Returns the number of events in the list.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.events.len()
@@ -277,7 +282,7 @@ impl NewEvents {
         self.events.is_empty()
     }
 
-    /// The kinds and payloads, in order.
+    /// Returns an iterator over the kind and serialized payload of each event, in order.
     pub fn iter(&self) -> impl Iterator<Item = (&Kind, &[u8])> {
         let mut start = 0;
         self.events.iter().map(move |EventBounds { kind, end, .. }| {
@@ -287,8 +292,9 @@ impl NewEvents {
         })
     }
 
-    /// The stored metadata of each event, in order; empty for an event without any. A backend passes it
-    /// unchanged to [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata).
+    /// Returns an iterator over the encoded metadata of each event, in order. The slice is empty for an event without
+    /// metadata. A backend stores these bytes, and passes them unchanged to
+    /// [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata) when it reads the event.
     pub fn raw_metadata(&self) -> impl Iterator<Item = &[u8]> {
         self.events
             .iter()
@@ -301,7 +307,8 @@ impl NewEvents {
         self.raw_metadata().any(|metadata| !metadata.is_empty())
     }
 
-    /// The commands with an id, each with the number of events up to its last one.
+    /// Returns an iterator over the commands that have an id. Each item is the id and the number of events in the list
+    /// up to and including that command's last event.
     pub fn commands(&self) -> impl Iterator<Item = (CommandId, usize)> {
         self.commands.iter().copied()
     }
@@ -350,7 +357,7 @@ impl NewEvents {
     }
 }
 
-/// The version and position of the last event of an append, or of one command in it.
+/// The version and position of the last event that an append or a command stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Appended {
     /// The version of the stream after the last event.
@@ -359,25 +366,24 @@ pub struct Appended {
     pub position: Position,
 }
 
-/// Why an append failed.
+/// The error returned when an append fails.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// The stream is at another version than expected, or does not end with the event that the append
-    /// [builds on](NewEvents::build_on).
+    /// The stream is not at the expected version, or its last event is not the one passed to [`NewEvents::build_on`].
     Conflict {
-        /// The version of the stream.
+        /// The stream's current version.
         version: u64,
     },
     /// One of the commands was already appended to this stream, so this call appended nothing.
     Repeated {
-        /// The id of the command.
+        /// The id of the duplicate command.
         command: CommandId,
-        /// The last event of the command.
+        /// The version and position of the command's last event, from when the command was first appended.
         first: Appended,
     },
-    /// The store failed. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the events may have been
-    /// appended. It is safe to repeat the call if the commands have ids, since each id is stored only once.
+    /// The store failed. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the events may or may not have been
+    /// appended. It is safe to retry if the commands have ids, because each id is stored only once.
     Failed(Error),
 }
 

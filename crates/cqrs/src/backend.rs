@@ -1,7 +1,7 @@
-//! The types for implementing an [`EventStore`](crate::EventStore), a [`Feed`] or a
-//! [`CheckpointStore`] on another storage.
+//! The types that you need to implement [`EventStore`](crate::EventStore), [`Feed`] or [`CheckpointStore`] for your
+//! own backend.
 //!
-//! Test an implementation with the cases of `cqrs::conformance` (feature `conformance`).
+//! Test your implementation with `cqrs::conformance` (feature `conformance`).
 
 #[doc(inline)]
 pub use crate::{

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Event, EventError, Kind, Metadata, Position, read_event};
 
-/// Events that were read together. Clones are cheap.
+/// The events returned by one read from a store. Clones are cheap.
 #[derive(Clone, Default)]
 pub struct Batch {
     shard: u32,
@@ -21,7 +21,7 @@ pub struct Batch {
     server: Option<NonZeroU64>,
 }
 
-/// An event as it is stored.
+/// A stored event: its serialized payload, together with its stream, version, position and metadata.
 #[derive(Clone, Copy)]
 pub struct Recorded<'a> {
     position: Position,
@@ -78,7 +78,7 @@ pub(crate) struct Record {
 }
 
 impl Batch {
-    /// Starts a batch of events of `shard`. For backends.
+    /// Returns a builder for a batch of events from `shard`. You only need this to implement a backend.
     #[must_use]
     pub fn builder(shard: u32) -> BatchBuilder {
         BatchBuilder {
@@ -118,7 +118,7 @@ impl Batch {
         Self { server, ..self }
     }
 
-    /// The number of events.
+    /// Returns the number of events in the batch.
     #[must_use]
     pub fn len(&self) -> usize {
         self.range.len()
@@ -130,19 +130,19 @@ impl Batch {
         self.range.is_empty()
     }
 
-    /// Returns whether this batch reached the end of what could be read.
+    /// Returns `true` if the read reached the end of the stream or log, and `false` if more events may be available.
     #[must_use]
     pub const fn is_end(&self) -> bool {
         self.is_end
     }
 
-    /// The shard of the events.
+    /// Returns the shard that the events were read from.
     #[must_use]
     pub const fn shard(&self) -> u32 {
         self.shard
     }
 
-    /// The events in order.
+    /// Returns an iterator over the events, in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Recorded<'_>> {
         self.range.clone().map(|index| match &self.chunk {
             Some(chunk) => chunk.recorded(self.shard, index),
@@ -150,7 +150,7 @@ impl Batch {
         })
     }
 
-    /// Returns the event at this index of the batch.
+    /// Returns the event at `index`, or `None` if the index is out of bounds.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<Recorded<'_>> {
         let chunk = self.chunk.as_ref()?;
@@ -169,7 +169,7 @@ impl Batch {
         }
     }
 
-    /// Returns the last event.
+    /// Returns the last event, or `None` if the batch is empty.
     #[must_use]
     pub fn last(&self) -> Option<Recorded<'_>> {
         self.get(self.len().checked_sub(1)?)
@@ -217,7 +217,7 @@ pub(crate) fn stream_hash(stream: &[u8]) -> u64 {
     xxh3_64(stream)
 }
 
-/// Builds a [`Batch`].
+/// A builder for a [`Batch`], which a backend fills with the events that it has read.
 pub struct BatchBuilder {
     shard: u32,
     chunk: Chunk,
@@ -227,7 +227,11 @@ impl BatchBuilder {
     /// The size at which a batch is full, in bytes.
     pub(crate) const MAX_BYTES: usize = 8 << 20;
 
-    /// Adds an event. Returns `false` if the batch is full: build it, and start the next one with this event.
+    /// Adds an event. `number` is its number in the shard's log, `version` is its version in the stream, and `kind` is
+    /// its name and schema version.
+    ///
+    /// Returns `false` without adding the event if the batch is full. In that case, build this batch, and start the
+    /// next one with this event.
     #[must_use]
     pub fn push(
         &mut self,
@@ -240,8 +244,9 @@ impl BatchBuilder {
         self.push_with_metadata(number, stream, version, kind, payload, &[])
     }
 
-    /// Adds an event with the bytes that [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned
-    /// for it. Returns `false` if the batch is full.
+    /// Like [`push`](Self::push), but also adds the event's metadata. Pass the bytes that
+    /// [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned when the event was appended. Returns
+    /// `false` if the batch is full.
     #[must_use]
     pub fn push_with_metadata(
         &mut self,
@@ -277,8 +282,8 @@ impl BatchBuilder {
         true
     }
 
-    /// Gives the event that was added last the [stamp](crate::NewEvents::stamp) of its append, or 0 if it was
-    /// stored without one.
+    /// Sets the [stamp](crate::NewEvents::stamp) of the most recently added event. Pass the stamp that was saved when
+    /// the event was appended, or 0 if it was stored without one.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.chunk.set_stamp(stamp);
     }
@@ -325,7 +330,7 @@ impl BatchBuilder {
         self.build(true)
     }
 
-    /// Builds the batch. `is_end` says whether it reached the end of what could be read.
+    /// Builds the batch. Set `is_end` to `true` if the read reached the end of the stream or log.
     #[must_use]
     pub fn build(self, is_end: bool) -> Batch {
         let range = 0..self.chunk.len();
@@ -481,78 +486,83 @@ impl Chunk {
 }
 
 impl<'a> Recorded<'a> {
-    /// The position in the log of the shard.
+    /// Returns the position of this event in its shard's log.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.position
     }
 
-    /// The name of the stream, such as `account-alice`.
+    /// Returns the name of the event's stream, such as `account-alice`.
     #[must_use]
     pub fn stream(&self) -> &'a str {
         as_utf8(self.stream)
     }
 
-    /// The category of the stream, such as `account`.
+    /// Returns the category of the event's stream, such as `account` for `account-alice`.
     #[must_use]
     pub fn category(&self) -> &'a str {
         let (category, _) = self.category_and_key();
         as_utf8(category)
     }
 
-    /// The key of the stream, such as `alice`.
+    /// Returns the key of the event's stream, such as `alice` for `account-alice`.
     #[must_use]
     pub fn key(&self) -> &'a str {
         let (_, key) = self.category_and_key();
         as_utf8(key)
     }
 
-    /// The version of the stream after this event. The first event has version 1.
+    /// Returns the version of the stream after this event. A stream's first event has version 1.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// The name and schema version of the event.
+    /// Returns the name and schema version of the event.
     #[must_use]
     pub const fn kind(&self) -> &'a Kind {
         self.kind
     }
 
-    /// The serialized event.
+    /// Returns the serialized event. Use [`decode`](Self::decode) to deserialize it.
     #[must_use]
     pub const fn payload(&self) -> &'a [u8] {
         self.payload
     }
 
-    /// Decodes the metadata that the event was appended with. It has no entries if there was none.
+    /// Decodes the metadata that was stored with this event. The result is empty if the event has no metadata.
     ///
     /// # Errors
     ///
-    /// If the metadata is damaged, or in the format of a later release.
+    /// Returns an error if the metadata is corrupt, or if a newer version of this crate wrote it in an unknown format.
     pub fn metadata(&self) -> Result<Metadata, EventError> {
         Metadata::decode(self.metadata)
     }
 
-    /// The stored form of the metadata, for a feed that copies events; empty if there is none.
+    /// Returns the metadata as undecoded bytes, which are empty if the event has none. Use this to copy events from
+    /// one log to another.
     #[must_use]
     pub const fn raw_metadata(&self) -> &'a [u8] {
         self.metadata
     }
 
-    /// The random number that identifies the append that stored this event. It distinguishes the event from one that
-    /// takes its position after a restore. It is 0 if the event was stored without a stamp, and can be `None` if the
-    /// feed does not guarantee [stamps](crate::Capability::stamps).
+    /// Returns the event's stamp, a random number that identifies the append that stored it. If a restore loses this
+    /// event and a new event reuses its position, the two have different stamps.
+    ///
+    /// The stamp is 0 if the event was stored without one. It can be `None` if the feed does not support
+    /// [stamps](crate::Capability::stamps).
     #[must_use]
     pub const fn stamp(&self) -> Option<u64> {
         self.stamp
     }
 
-    /// Decodes the event, after the upcasts of its type.
+    /// Deserializes the event as an `E`. If it was stored with an older schema version, the [upcasts](Event::UPCASTS)
+    /// of `E` convert it first.
     ///
     /// # Errors
     ///
-    /// If the event cannot be read.
+    /// Returns an error if an upcast fails, if `E` has no event with this name and version, or if the payload is
+    /// invalid.
     pub fn decode<E: Event>(&self) -> Result<E, EventError> {
         read_event(self.kind.name(), self.kind.version(), self.payload)
     }

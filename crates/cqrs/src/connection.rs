@@ -1,7 +1,7 @@
-//! Connections to servers, and their settings. Each connection needs the feature of its backend.
+//! Connections to servers, and their settings. Each connection type requires its backend's feature.
 //!
-//! You need these types only to build a backend yourself, for example to change a timeout. Otherwise, pass
-//! a [`Backend`](crate::Backend) to [`open`](crate::open()).
+//! You only need these types to set up a connection yourself, for example to change a timeout. Otherwise, pass a
+//! [`Backend`](crate::Backend) to [`open`](crate::open()).
 
 pub use backends::Config;
 #[cfg(feature = "scylla")]

@@ -6,30 +6,33 @@ use backends::{Error, ErrorKind};
 
 /// An event of an aggregate. Events are kept forever, so each is stored with a name and a schema version.
 ///
-/// With the feature `json`, the macro `json_event!` implements this for an enum that supports serde.
+/// With the `json` feature, the `json_event!` macro implements this trait for an enum that supports serde.
 pub trait Event: Sized + Send + Sync + 'static {
-    /// Converts events that older versions of your program have stored.
+    /// The conversions for events that were stored with an older schema version. There are none by default.
     const UPCASTS: &'static [Upcast] = &[];
 
-    /// Returns the name and the version of the stored form.
+    /// Returns the name and schema version that this event is stored under.
     fn kind(&self) -> Kind;
 
     /// Serializes the event and appends it to `payload`.
     ///
     /// # Errors
     ///
-    /// If the event cannot be encoded. Its command then fails with [`Invalid`](crate::ErrorKind::Invalid).
+    /// Returns an error if the event cannot be encoded. The command that caused the event then fails with
+    /// [`Invalid`](crate::ErrorKind::Invalid).
     fn encode(&self, payload: &mut Vec<u8>) -> Result<(), EventError>;
 
-    /// Decodes the stored form of this name and version, after the [upcasts](Self::UPCASTS).
+    /// Deserializes an event from its name, schema version and payload. Any [upcasts](Self::UPCASTS) have already been
+    /// applied.
     ///
     /// # Errors
     ///
-    /// If the name or version is unknown, as in an event of a later release, or if the payload is not valid.
+    /// Returns an error if the payload is invalid, or if the name or version is unknown, for example because a newer
+    /// version of your program wrote the event.
     fn decode(name: &str, version: u32, payload: &[u8]) -> Result<Self, EventError>;
 }
 
-/// The name and the version of a stored event.
+/// The name and schema version that identify a type of event in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kind {
     name: Cow<'static, str>,
@@ -37,7 +40,7 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// A kind of event that this program writes.
+    /// Creates a kind from a static name and a schema version. Use this to implement [`Event::kind`].
     #[must_use]
     pub const fn new(name: &'static str, version: u32) -> Self {
         Self {
@@ -46,7 +49,7 @@ impl Kind {
         }
     }
 
-    /// A kind of event that was read from a store.
+    /// Creates a kind from a name that is only known at run time, such as one read from a store. The name is copied.
     #[must_use]
     pub fn stored(name: &str, version: u32) -> Self {
         Self {
@@ -55,13 +58,13 @@ impl Kind {
         }
     }
 
-    /// The name, such as `deposited`.
+    /// Returns the name of the event, such as `deposited`.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The schema version. Increase it whenever you change how the event is serialized.
+    /// Returns the schema version. Increase it whenever you change how the event is serialized.
     #[must_use]
     pub const fn version(&self) -> u32 {
         self.version
@@ -72,19 +75,20 @@ impl Kind {
 /// every time such an event is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Upcast {
-    /// The name and version that the function converts.
+    /// The name and schema version of the events to convert.
     pub from: (&'static str, u32),
-    /// The resulting name and version. Another upcast may continue from there.
+    /// The name and schema version after the conversion. If another upcast converts from these, it is applied next.
     pub to: (&'static str, u32),
-    /// Converts the payload.
+    /// The function that converts the old payload into the new one.
     pub change: fn(&[u8]) -> Result<Vec<u8>, EventError>,
 }
 
-/// Reads an event of any known version: applies the upcasts of `E`, and then calls [`Event::decode`].
+/// Deserializes an event that may have an older schema version. This applies the upcasts of `E`, and then calls
+/// [`Event::decode`].
 ///
 /// # Errors
 ///
-/// The errors of the upcasts and of [`Event::decode`].
+/// Returns any error from an upcast or from [`Event::decode`].
 pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<E, EventError> {
     let upcast_from = |from: (&str, u32)| E::UPCASTS.iter().find(|upcast| upcast.from == from);
     let Some(mut upcast) = upcast_from((name, version)) else {
@@ -103,18 +107,18 @@ pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<
     E::decode(name, version, &payload)
 }
 
-/// Why an event cannot be read or applied. In an [`EventHandler`](crate::EventHandler), it parks the stream
-/// of the event.
+/// The error returned when an event cannot be encoded, decoded or applied. If an [`EventHandler`](crate::EventHandler)
+/// returns it, the event's stream is [parked](crate::Parked).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventError(Box<str>);
 
 impl EventError {
-    /// An error with this message.
+    /// Creates an error with the given message.
     pub fn new(why: impl fmt::Display) -> Self {
         Self(why.to_string().into())
     }
 
-    /// The error for a name and version that this program does not know.
+    /// Creates the error for an unknown event name or schema version. Return it from [`Event::decode`].
     #[must_use]
     pub fn unknown(name: &str, version: u32) -> Self {
         Self::new(format_args!(
@@ -131,7 +135,7 @@ impl fmt::Display for EventError {
 
 impl error::Error for EventError {}
 
-/// [`Corrupt`](crate::ErrorKind::Corrupt), which is not retried.
+/// Converts to a [`Corrupt`](crate::ErrorKind::Corrupt) error, which is not retried.
 impl From<EventError> for Error {
     fn from(error: EventError) -> Self {
         Self::new(ErrorKind::Corrupt, "event", "read", error.0)

@@ -56,8 +56,14 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 
 const CLOSED: &str = "the reader or the store was closed";
 
-/// A reader that follows a store in the background. Every [`View`](crate::View) and
-/// [`Reactor`](crate::Reactor) is one. It stops when the last clone is dropped.
+/// A handle to a reader that processes a store's events in the background. Use it to wait for a write, check the
+/// reader's health, and retry failed events.
+///
+/// [`View`](crate::View) and [`Reactor`](crate::Reactor) both dereference to a `Follower`. The reader stops when the
+/// last clone is dropped.
+///
+/// If an event cannot be read or applied, the reader *parks* its stream: it holds back that stream's later events, and
+/// continues with other streams.
 #[derive(Clone)]
 pub struct Follower {
     shared: Arc<Inner>,
@@ -101,18 +107,18 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// The state of a reader.
+/// The progress and health of a view, reactor or other reader, returned by [`Follower::status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The last positions that it has seen.
+    /// The last position that the reader has seen in each shard.
     pub seen: Checkpoint,
-    /// The number of parked streams.
+    /// The number of streams that are [parked](Follower::parked) because one of their events failed.
     pub parked: usize,
-    /// The number of streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another
-    /// attempt, or catch up after one. All others continue.
+    /// The number of streams that a [`Reactor`](crate::Reactor) is [waiting](Follower::waiting) on, because a handler
+    /// is still running, a retry is pending, or the stream is catching up afterwards. Other streams are not affected.
     pub waiting: usize,
-    /// The error that is delaying the reader or one of its streams.
+    /// The error that is currently delaying the reader or one of its streams, if any.
     #[doc(alias = "last_error")]
     pub trouble: Option<Arc<str>>,
 }
@@ -156,20 +162,20 @@ impl Follower {
         }
     }
 
-    /// Waits until this reader has seen `goal`: the position of a write, or a [`Checkpoint`] of several.
-    /// Later reads include these writes.
+    /// Waits up to `within` until this reader has seen `goal`, which is the position of a write or a [`Checkpoint`] of
+    /// several writes. Once this returns `Ok`, reads include those writes.
     ///
-    /// If a stream of a [`Reactor`](crate::Reactor) waits for another attempt, it delays callers that wait
-    /// for one of its events. It also delays callers that wait for a checkpoint of several writes with later
-    /// positions in its shard.
+    /// While a [`Reactor`](crate::Reactor) is retrying an event, waiting for that event or a later one in its stream
+    /// blocks too. So does waiting for a checkpoint of several writes that is at or past that event in its shard.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if the reader has not seen the goal `within` this time;
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the stream of the event is parked, or if the reader has seen
-    /// events that the store has lost; [`Closed`](crate::ErrorKind::Closed) if the store was closed.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if the reader has not seen `goal` in time.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if the event's stream is parked, or if the store has lost events that
+    ///   the reader has seen.
+    /// - [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn wait(&self, goal: impl Into<Checkpoint>, within: Duration) -> Result<()> {
         let goal = goal.into();
         let shared = &*self.shared;
@@ -208,7 +214,7 @@ impl Follower {
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if the reader is still behind `within` this time;
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if the reader has not caught up after `within`, and
     /// [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
@@ -224,7 +230,7 @@ impl Follower {
         result
     }
 
-    /// Returns the state of this reader.
+    /// Returns this reader's progress, the number of blocked streams, and its current error, if any.
     #[must_use]
     pub fn status(&self) -> Status {
         let last_error = self.shared.last_error();
@@ -241,25 +247,26 @@ impl Follower {
         })
     }
 
-    /// Checks that this reader can do its work. A single parked stream fails the check, so use it for alerts, not to
-    /// restart the process. A reactor that stands by is healthy if it can take over and nothing is parked.
+    /// Checks that this reader is healthy. A single parked stream fails the check, so use it for alerts, not to
+    /// restart the process. A reactor on standby is healthy if it is able to take over and no stream is parked.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The text of each error names the cause.
+    /// The error message gives the cause.
     ///
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) if a stream is parked, or if the store has lost events that
     ///   the reader has seen.
-    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, store its
-    ///   progress or hold its lease, or if events have waited for the handler of a reactor for 30 s without
-    ///   any success, because its calls fail or all its slots hang. Postponed events, a few long calls, and
-    ///   streams that fail while others succeed do not count. Ignoring an event is a success too, so a
-    ///   reactor that ignores most events stays healthy while its real calls fail. Alert on the gauge
-    ///   `patterns.cqrs.oldest_waiting_seconds` for that.
+    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, save its progress,
+    ///   or hold its lease.
+    /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a reactor has pending events and its handler has not
+    ///   succeeded for 30 s, because calls fail or all concurrent calls hang. Postponed events, a few slow calls, and
+    ///   streams that fail while others succeed do not trigger this. Ignoring an event counts as a success, so a
+    ///   reactor that ignores most events stays healthy even if all its other calls fail. To catch that, alert on the
+    ///   gauge `patterns.cqrs.oldest_waiting_seconds`.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
-    /// - The errors of [`Feed::health`](crate::Feed::health).
+    /// - Any error from [`Feed::health`](crate::Feed::health).
     pub async fn health(&self) -> Result<()> {
         let shared = &*self.shared;
         if let Some((kind, cause)) = shared.illness() {
@@ -279,24 +286,25 @@ impl Follower {
         self.shared.list_parked(Parked::is_given_up)
     }
 
-    /// Returns the streams of a [`Reactor`](crate::Reactor) that wait for a call to return or for another
-    /// attempt, or catch up after it. They continue by themselves.
+    /// Returns the streams that a [`Reactor`](crate::Reactor) is waiting on, because a handler is still running, a
+    /// retry is pending, or the stream is catching up afterwards. Unlike parked streams, they continue automatically.
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
         self.shared.list_parked(|parked| !parked.is_given_up())
     }
 
-    /// Retries all parked streams, each from the event that failed, and returns how many streams are still waiting. A
+    /// Retries all parked streams, each from the event that failed, and returns how many streams are still blocked. A
     /// reader also does this once when it starts.
     ///
-    /// A read model applies no new events during the replay. An event that an [`EventHandler`](crate::EventHandler)
-    /// has postponed keeps waiting for its delay.
+    /// A read model applies no new events during the replay. If an [`EventHandler`](crate::EventHandler) has postponed
+    /// an event, that event is not retried until its delay has passed.
     ///
     /// Cancel safe: streams that were not retried stay parked.
     ///
     /// # Errors
     ///
-    /// The errors of the store; [`Unavailable`](crate::ErrorKind::Unavailable) for a reactor that stands by.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) if this is a reactor on standby, or any error from the
+    /// store.
     pub async fn replay(&self) -> Result<usize> {
         let shared = &*self.shared;
         let paused = self.pause_in_charge().await?;

@@ -1,4 +1,4 @@
-//! Events and snapshots as JSON. Feature `json`.
+//! JSON encoding for events and snapshots. Requires the `json` feature.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -6,20 +6,20 @@ use crate::{Event, EventError};
 
 mod rename;
 
-/// Appends `value` as JSON to `payload`.
+/// Serializes `value` as JSON and appends it to `payload`.
 ///
 /// # Errors
 ///
-/// If the value has no JSON form, such as NaN, an infinity, or a map whose keys are structs.
+/// Returns an error if JSON cannot represent the value, for example NaN, infinity, or a map whose keys are structs.
 pub fn encode<T: Serialize>(value: &T, payload: &mut Vec<u8>) -> Result<(), EventError> {
     backends::json::write(payload, value).map_err(EventError::new)
 }
 
-/// Decodes what [`encode`] wrote.
+/// Deserializes a value from JSON that was written by [`encode`].
 ///
 /// # Errors
 ///
-/// If the payload is not such a value.
+/// Returns an error if the payload is not valid JSON for a `T`.
 pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
     backends::json::from_slice(payload).map_err(EventError::new)
 }
@@ -52,13 +52,16 @@ where
     }
 }
 
-/// Implements [`Event`](crate::Event) for an enum that supports serde. Each variant has the name and the
-/// version of its stored form. Upcasts convert older forms. Deploy a release that reads a
-/// new event before one that writes it: a reader that does not know an event parks its stream.
+/// Implements [`Event`](crate::Event) for an enum that implements serde's `Serialize` and `Deserialize`, and stores it
+/// as JSON.
 ///
-/// The stored name and version decide which variant an event is read as, so a variant can be renamed in Rust.
-/// A renamed field needs `#[serde(alias)]` or an upcast. An event that could not be read back, such as one
-/// with NaN, is refused before it is stored. A `Some` that contains null is read back as `None`.
+/// You give each variant the name and schema version that it is stored under. To read older versions, add upcasts.
+/// When you add an event, deploy the code that reads it before the code that writes it, because a reader that meets an
+/// unknown event parks that event's stream.
+///
+/// You can rename a variant in Rust, because events are matched to variants by their stored name and version. To
+/// rename a field, use `#[serde(alias)]` or an upcast. An event that could not be read back, such as one that contains
+/// NaN, is rejected before it is stored. A `Some` whose content serializes to `null` is read back as `None`.
 ///
 /// ```
 /// use cqrs::{EventError, Upcast};

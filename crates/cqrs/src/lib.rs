@@ -3,21 +3,20 @@
 // The examples in the README need these features.
 #![cfg_attr(any(not(doctest), feature = "json"), doc = include_str!("../README.md"))]
 //!
-//! ## How a command travels
+//! ## The path of a command
 //!
 //! 1. [`Aggregates::execute`] takes the state of the aggregate from its cache, or loads it from the
 //!    events.
-//! 2. [`Aggregate::handle`] decides on the new events, and the [`EventStore`] appends them if the stream
-//!    is still at the version of that state. After a conflict with another writer, the command is decided
-//!    again.
+//! 2. [`Aggregate::handle`] returns the new events, and the [`EventStore`] appends them if the stream's version has
+//!    not changed. If another writer got there first, the command is retried on the new state.
 //! 3. Each [`View`] and [`Reactor`] is a [`Follower`]: it reads the log of every shard in batches, and
 //!    keeps track of its progress.
 //! 4. [`View::read_after`] waits until the view has passed the [`Position`] that the command returned.
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/cqrs/`. The README there links to each.
+//! The pages in `docs/` are not part of this documentation, and neither are the examples, Lua scripts and SQL files in
+//! `crates/cqrs/`. The README in that directory links to all of them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod aggregate;

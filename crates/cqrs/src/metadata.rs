@@ -11,11 +11,11 @@ use crate::EventError;
 const FORMAT: u8 = 1;
 const TERMINATOR: u8 = 0xff;
 
-/// Named strings beside an event: who caused it, why, and in which request. They are not part of the event,
-/// so [`Aggregate::apply`](crate::Aggregate::apply) does not see them.
+/// Key-value strings that are stored with an event, such as the user or the request that caused it. Metadata is not
+/// part of the event itself, so [`Aggregate::apply`](crate::Aggregate::apply) does not see it.
 ///
-/// [`Aggregates::with_metadata`](crate::Aggregates::with_metadata) stores them, and
-/// [`Recorded::metadata`](crate::Recorded::metadata) returns them.
+/// Attach it with [`Aggregates::with_metadata`](crate::Aggregates::with_metadata), and read it with
+/// [`Recorded::metadata`](crate::Recorded::metadata).
 ///
 /// ```
 /// let metadata = cqrs::Metadata::new().with("user", "ann").with("correlation_id", "request-17");
@@ -25,29 +25,30 @@ const TERMINATOR: u8 = 0xff;
 pub struct Metadata(BTreeMap<String, String>);
 
 impl Metadata {
-    /// The largest metadata of an event, in bytes: the names and values, 2 bytes for each entry, and 1 more.
+    /// The maximum size of an event's metadata, in bytes. The size is the total length of the names and values, plus 2
+    /// bytes per entry, plus 1.
     pub const MAX_BYTES: usize = 8 << 10;
 
-    /// Creates metadata without entries.
+    /// Creates empty metadata.
     #[must_use]
     pub const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Sets an entry, and replaces an earlier one of this name.
+    /// Adds an entry, replacing any existing entry with the same name.
     #[must_use]
     pub fn with(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.insert(name.into(), value.into());
         self
     }
 
-    /// Returns the value of an entry.
+    /// Returns the value for `name`, or `None` if there is no such entry.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The names and values, ordered by name.
+    /// Returns an iterator over the names and values, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }

@@ -17,8 +17,8 @@ use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 /// Opens the event store `name` on `backend`, which can be memory, a directory, Redis, ScyllaDB, Cassandra or
 /// PostgreSQL. Stores with different names are independent.
 ///
-/// The store is the one that `DiskStore::open`, `RedisStore::open` and the others open under this name, or under its
-/// [substitute](Name::or_substitute) if they reject the name.
+/// This opens the same store as `DiskStore::open`, `RedisStore::open` and so on with the same name. If the backend
+/// does not allow that name, a [substitute](Name::or_substitute) is used.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -102,9 +102,8 @@ async fn has_store(disk: &backends::Disk, name: &str) -> bool {
     .is_ok()
 }
 
-/// Forwards to the *registers* of the store: small named values in which reactors keep their progress, and
-/// aggregates their snapshots. Fails with [`Unsupported`](crate::ErrorKind::Unsupported) if the store has
-/// none.
+/// Lets you use the event store to hold reactor checkpoints and aggregate snapshots. Calls fail with
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if the underlying store cannot hold them.
 impl CheckpointStore for Arc<dyn DynStore> {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         registers(self, "load")?.load(name).await

@@ -7,20 +7,22 @@ use std::{fmt, str::FromStr};
 
 use backends::{Error, ErrorKind, Result};
 
-/// The position of an event in the log of its shard. A write returns it, and a read on any view can wait for
-/// it.
+/// The position of an event in its shard's log. A write returns its position, and you can pass that to any view to
+/// wait until the write is visible there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
-    /// The shard.
+    /// The shard that contains the event.
     pub shard: u32,
-    /// The number of the event in the log, from 1. Zero precedes the first event.
+    /// The event's sequence number in the shard's log, starting at 1. The number 0 means "before the first event".
     pub number: u64,
 }
 
-/// The last position that was seen in each shard. A client passes it from its writes to its reads, and
-/// readers use it as a checkpoint.
+/// A position for each shard, which marks all events up to that position as seen.
 ///
-/// As a string, it fits into a header or a cookie, for example `3:1202,7:99`.
+/// Readers use a checkpoint to track their progress. A client can collect the positions of its writes in a checkpoint,
+/// and pass it to later reads to be sure that they include those writes.
+///
+/// A checkpoint converts to and from a string such as `3:1202,7:99`, so you can send it in a header or a cookie.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
     /// The last number seen, indexed by shard. Shards beyond the end count as 0.
@@ -44,7 +46,7 @@ impl Checkpoint {
     /// The maximum number of shards that a store can have.
     pub const MAX_SHARDS: u32 = 1_024;
 
-    /// The number of the last event that was seen in a shard; 0 for none.
+    /// Returns the number of the last event seen in `shard`, or 0 if none was seen.
     #[must_use]
     pub fn at(&self, shard: u32) -> u64 {
         self.seen.get(shard as usize).copied().unwrap_or(0)
@@ -55,8 +57,8 @@ impl Checkpoint {
         self.is_single_write
     }
 
-    /// Marks `position` as seen, with all events before it in its shard. Ignores shards beyond
-    /// [`MAX_SHARDS`](Self::MAX_SHARDS).
+    /// Marks the event at `position` and all earlier events in its shard as seen. Does nothing if the shard number is
+    /// [`MAX_SHARDS`](Self::MAX_SHARDS) or higher.
     pub fn advance(&mut self, position: Position) {
         let Position { shard, number } = position;
         self.is_single_write = false;
@@ -72,14 +74,14 @@ impl Checkpoint {
         self.seen[shard] = number;
     }
 
-    /// Marks everything as seen that `other` has seen.
+    /// Merges `other` into this checkpoint, keeping the later position for each shard.
     pub fn merge(&mut self, other: &Self) {
         for position in other.positions() {
             self.advance(position);
         }
     }
 
-    /// Returns whether this checkpoint has seen everything that `other` has seen.
+    /// Returns whether this checkpoint is at or past `other` in every shard.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         other
@@ -87,7 +89,7 @@ impl Checkpoint {
             .all(|position| self.at(position.shard) >= position.number)
     }
 
-    /// The last position that was seen in each shard.
+    /// Returns an iterator over the last position seen in each shard. Shards in which no event was seen are skipped.
     pub fn positions(&self) -> impl Iterator<Item = Position> {
         let all = (0_u32..)
             .zip(&self.seen)
@@ -95,7 +97,7 @@ impl Checkpoint {
         all.filter(|position| position.number > 0)
     }
 
-    /// The number of events that were seen in all shards.
+    /// Returns the total number of events seen, across all shards.
     #[must_use]
     pub fn total(&self) -> u64 {
         // A checkpoint may come from a client, with any numbers.
@@ -114,7 +116,7 @@ impl From<Position> for Checkpoint {
     }
 }
 
-/// Compares only the positions, and not how the checkpoint was made.
+/// Two checkpoints are equal if they have the same positions, regardless of how they were created.
 impl PartialEq for Checkpoint {
     fn eq(&self, other: &Self) -> bool {
         self.seen == other.seen
@@ -149,7 +151,8 @@ impl fmt::Display for Checkpoint {
     }
 }
 
-/// Parses a checkpoint. The text may come from any client, so parsing is cheap for every input.
+/// Parses a checkpoint such as `3:1202,7:99`. Parsing is cheap for any input, so the string can come from an untrusted
+/// client.
 impl FromStr for Checkpoint {
     type Err = Error;
 

@@ -34,33 +34,36 @@
 //! stream:   name as text, reason as text, shard (4), number of the event (8), round (8)
 //! ```
 //!
-//! Later additions are placed where earlier releases accept them, because a field of their own would make the
-//! progress unreadable there:
+//! The following data is embedded in those strings, because older versions of this crate could not read the progress
+//! if it had extra fields:
 //!
-//! - If a reactor retries the stream by itself, the reason ends with [`RETRY_MARK`] and the earliest time for
-//!   that, in milliseconds since 1970. Before that come [`POSTPONED_MARK`] and the number of postponements,
-//!   if there were any.
-//! - Each byte of an *extension* follows the checkpoint as `,BYTE:0`. That is the position before the first
-//!   event of a shard, so earlier releases ignore it, and leave it out when they write the progress.
+//! - If a reactor retries the stream automatically, the reason ends with [`RETRY_MARK`] and the earliest time for the
+//!   retry, in milliseconds since the Unix epoch. If the event was postponed, [`POSTPONED_MARK`] and the number of
+//!   postponements come before that.
+//! - A reactor can add its own data, the *extension*. Each byte of it follows the checkpoint as `,BYTE:0`. This parses
+//!   as the position before a shard's first event, so older versions ignore it, and drop it when they write the
+//!   progress.
 
 use std::{collections::BTreeMap, fmt, num::NonZeroU32, sync::Arc, time::Duration};
 
 use crate::{Checkpoint, EventError, Position, Recorded, StreamId, parts::take};
 
-/// The maximum number of parked streams of a read model. If more fail, the cause is more general than a few
-/// faulty events. A reactor parks more, with shorter reasons.
+/// The maximum number of streams that a read model can park. More failures than this suggest a general fault rather
+/// than a few bad events. A reactor can park more streams, but truncates their reasons further.
 pub(crate) const MAX_PARKED: usize = 1_000;
-/// The largest stored progress of a reactor. Every backend can hold a register of this size.
+/// The maximum size of a reactor's stored progress. Every backend can store a value of this size.
 const MAX_STORED_BYTES: usize = 8 << 20;
-/// The longest reason that a reactor keeps, in bytes: for up to [`MAX_PARKED`] streams, and for further ones.
+/// The maximum length of a reason that a reactor stores, in bytes. The shorter limit applies once [`MAX_PARKED`]
+/// streams are parked.
 const MAX_REASON: usize = 1_024;
 const MAX_SHORT_REASON: usize = 64;
-/// The most bytes that a stored stream takes beside its name and its reason.
+/// The maximum size of a stream's stored entry, not counting its name and reason.
 const ENTRY_OVERHEAD: usize = 64;
 const RETRY_MARK: &str = " \u{1f}retried from ";
 const POSTPONED_MARK: char = '\u{1f}';
 
-/// The reasons of streams that have not failed. They are stored, and tell these streams from retries.
+/// The reasons for streams that are behind but have not failed. They are stored, and are used on load to distinguish
+/// these streams from ones that need a retry.
 pub(crate) const CATCHING_UP: &str = "it catches up";
 pub(crate) const IN_PROGRESS: &str = "it is being handled";
 pub(crate) const NO_ANSWER: &str = "no answer yet";
@@ -70,18 +73,21 @@ const FORMAT: u8 = 1;
 
 /// The progress of a reader, and its parked streams.
 ///
-/// An event that cannot be read or applied parks its stream: later events of the stream wait, and other
-/// streams continue. Only the position of the event is stored, since the events are in the log.
+/// If an event cannot be read or applied, its stream is parked: that stream's later events are held back, while other
+/// streams continue. Only the event's position is stored, because the events themselves are in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     seen: Checkpoint,
-    /// Shared between copies until one changes it. A reactor publishes a copy after every batch.
+    /// Copy-on-write, because a reactor publishes a copy of its progress after every batch.
     parked: Arc<BTreeMap<Arc<str>, Parked>>,
-    /// The number of the latest round; 0 before the first.
+    /// The number of the latest round, or 0 before the first one.
     round: u64,
 }
 
-/// A stream that waits because one of its events could not be read or applied.
+/// Describes a stream that is blocked at one of its events, usually because that event could not be read or applied.
+///
+/// A reader *parks* such a stream: it holds back the stream's later events, and continues with other streams. See
+/// [`Follower::parked`](crate::Follower::parked) and [`Follower::waiting`](crate::Follower::waiting).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parked {
     position: Position,
@@ -89,13 +95,14 @@ pub struct Parked {
     /// The round of the last failure.
     round: u64,
     until: ParkedUntil,
-    /// The time that the handler has named for the next attempt, in milliseconds since 1970; 0 for none.
+    /// The earliest time for the next attempt, as requested by the handler, in milliseconds since the Unix epoch. 0 if
+    /// there is none.
     not_before: u64,
-    /// How often the handler has postponed the event.
+    /// How many times the handler has postponed the event.
     postponements: u32,
 }
 
-/// What a stream waits for.
+/// What a blocked stream is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ParkedUntil {
     /// A replay, or the next start of the reader.
@@ -106,11 +113,11 @@ pub(crate) enum ParkedUntil {
     Retry,
     /// The result of a first attempt.
     Running,
-    /// Later events: the failed event has succeeded, and the stream catches up with the others.
+    /// The stream's missed events. The failed event has now succeeded, and the stream is catching up with the others.
     CatchUp,
 }
 
-/// Which events are offered.
+/// Which events are being delivered to a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pass {
     /// New events.
@@ -124,19 +131,19 @@ pub(crate) enum Pass {
 pub(crate) struct TooManyParked;
 
 impl Parked {
-    /// The position of the first event that was not applied.
+    /// Returns the position of the stream's first event that has not been applied.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.position
     }
 
-    /// Why the event failed.
+    /// Returns why the stream is blocked, which is usually the error message of the failed event.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason
     }
 
-    /// The time since 1970 before which the event is not to be retried.
+    /// The earliest time at which the event may be retried, as a duration since the Unix epoch.
     pub(crate) fn not_before(&self) -> Option<Duration> {
         (self.not_before > 0).then(|| Duration::from_millis(self.not_before))
     }
@@ -145,13 +152,13 @@ impl Parked {
         self.postponements
     }
 
-    /// Returns whether an event of this stream with this number is still to be applied.
+    /// Returns whether this stream's event with this number has yet to be applied.
     const fn holds_back(&self, number: u64) -> bool {
         self.position.number <= number
     }
 
-    /// Returns whether the last attempt has failed, in `round` or a later one. A round does not retry an
-    /// event that is postponed.
+    /// Returns whether the last attempt failed in `round` or later. A postponed event counts as failed too, because a
+    /// round does not retry it.
     const fn has_failed_since(&self, round: u64) -> bool {
         let has_failed = matches!(self.until, ParkedUntil::Replay | ParkedUntil::Retry);
         has_failed && (self.round >= round || self.not_before > 0)
@@ -165,12 +172,13 @@ impl Parked {
         self.until == ParkedUntil::Running
     }
 
-    /// Returns whether a read of the log from `first` on includes the first event that the stream has missed.
+    /// Returns whether the stream is catching up, and a read that starts at `first` includes its first missed event.
     fn catches_up_from(&self, first: Position) -> bool {
         self.is_catching_up() && self.position.shard == first.shard && self.position.number >= first.number
     }
 
-    /// The reason, with what else is stored about a stream that is retried.
+    /// Returns the reason as it is stored, including the retry time and postponement count if the stream is retried
+    /// automatically.
     fn stored_reason(&self) -> String {
         let Self {
             reason, not_before, ..
@@ -183,14 +191,14 @@ impl Parked {
         }
     }
 
-    /// Returns whether only a replay or another start retries the stream.
+    /// Returns whether the stream is only retried by a replay or a restart.
     pub(crate) const fn is_given_up(&self) -> bool {
         matches!(self.until, ParkedUntil::Replay | ParkedUntil::Trial)
     }
 }
 
 impl Progress {
-    /// A progress that has seen everything up to `seen`.
+    /// Creates progress that is at `seen` and has no parked streams.
     pub(crate) fn at(seen: Checkpoint) -> Self {
         Self {
             seen,
@@ -202,12 +210,12 @@ impl Progress {
         &self.seen
     }
 
-    /// All streams that wait, for any reason.
+    /// All blocked streams, whatever they are waiting for.
     pub(crate) fn parked(&self) -> &BTreeMap<Arc<str>, Parked> {
         &self.parked
     }
 
-    /// The streams that only a replay or another start retries.
+    /// The streams that are only retried by a replay or a restart.
     pub(crate) fn given_up(&self) -> impl Iterator<Item = (&Arc<str>, &Parked)> {
         self.parked.iter().filter(|(_, parked)| parked.is_given_up())
     }
@@ -216,7 +224,8 @@ impl Progress {
         self.round
     }
 
-    /// How many streams a reactor can list, whatever the names and reasons of further ones are.
+    /// Returns how many blocked streams fit into a reactor's stored progress, assuming that every further name and
+    /// reason has the maximum length.
     pub(crate) fn max_streams(&self) -> usize {
         let entries = self.parked.iter();
         let used: usize = entries
@@ -240,12 +249,12 @@ impl Progress {
         })
     }
 
-    /// Says whether a caller that waits for `goal` is done, once the checkpoint has passed it. `goal_streams`
-    /// are the streams of the events at the exact positions of `goal`.
+    /// Decides whether a caller that is waiting for `goal` can return, once the checkpoint has passed `goal`.
+    /// `goal_streams` are the streams of the events at exactly the positions in `goal`.
     ///
     /// - `Some(Ok(()))`: the caller is done.
     /// - `Some(Err(reason))`: one of these events is in a stream that has failed permanently.
-    /// - `None`: a stream that matters is still being retried, or catches up.
+    /// - `None`: a relevant stream is still being retried or is catching up, so the caller keeps waiting.
     pub(crate) fn wait_result(
         &self,
         goal: &Checkpoint,
@@ -267,8 +276,8 @@ impl Progress {
             return Some(Ok(()));
         }
 
-        // The goal may stand for any write up to its positions, so every stream that is still retried or
-        // catches up before them counts.
+        // The goal can represent any write up to its positions, so wait for every stream that is being retried or is
+        // catching up at or before them.
         for parked in self.parked.values() {
             if !parked.is_given_up() && parked.holds_back(goal.at(parked.position.shard)) {
                 return None;
@@ -303,7 +312,8 @@ impl Progress {
         self.round >= round && self.parked.values().all(is_done)
     }
 
-    /// Returns whether all events up to `goal` were seen, and if `is_handled`, also passed to the handler.
+    /// Returns whether all events up to `goal` have been seen. If `is_handled` is set, their first handler calls must
+    /// have finished too.
     pub(crate) fn has_reached(&self, goal: &Checkpoint, is_handled: bool) -> bool {
         let mut in_progress = self
             .parked
@@ -324,7 +334,8 @@ impl Progress {
             .retain(|_, parked| parked.holds_back(last.at(parked.position.shard)));
     }
 
-    /// Lets a stream of a reactor catch up from `next`, unless the checkpoint has not reached that yet.
+    /// Marks a reactor's stream as catching up from `next`. If the checkpoint has not reached `next`, the stream has
+    /// missed nothing and is unparked.
     pub(crate) fn record_behind(&mut self, stream: &str, next: Position) {
         if next.number <= self.seen.at(next.shard) {
             self.record_failure(stream, next, CATCHING_UP, ParkedUntil::CatchUp);
@@ -333,7 +344,7 @@ impl Progress {
         }
     }
 
-    /// Parks a stream of a reactor at the event that has failed.
+    /// Parks a reactor's stream at the event that failed.
     pub(crate) fn record_failure(
         &mut self,
         stream: &str,
@@ -359,7 +370,7 @@ impl Progress {
         self.parked_mut().insert(stream.into(), parked);
     }
 
-    /// Parks a stream of a reactor until another attempt. `not_before` is a time since 1970, or zero.
+    /// Parks a reactor's stream until its next attempt. `not_before` is a duration since the Unix epoch, or zero.
     pub(crate) fn record_retry(
         &mut self,
         stream: &str,
@@ -375,12 +386,12 @@ impl Progress {
         }
     }
 
-    /// The first event of each shard that streams need to catch up.
+    /// Returns, for each shard, the earliest event that a stream needs in order to catch up.
     pub(crate) fn first_missed(&self) -> Vec<Position> {
         first_per_shard(self.parked.values().filter(|parked| parked.is_catching_up()))
     }
 
-    /// Returns whether a stream that catches up needs `event`, which is from a read that began at `first`.
+    /// Returns whether `event` is one that its stream missed. `first` is where the read that returned it started.
     pub(crate) fn has_missed(&self, first: Position, event: &Recorded<'_>) -> bool {
         event.position().number <= self.seen.at(first.shard)
             && self
@@ -388,7 +399,7 @@ impl Progress {
                 .is_some_and(|parked| parked.catches_up_from(first))
     }
 
-    /// Records that the streams that catch up were given their events from `first` up to the number `last`.
+    /// Records that the streams that are catching up have received their events from `first` up to the number `last`.
     pub(crate) fn finish_missed(&mut self, first: Position, last: u64) {
         let end = self.seen.at(first.shard);
         self.parked_mut().retain(|_, parked| {
@@ -404,13 +415,13 @@ impl Progress {
         Arc::make_mut(&mut self.parked)
     }
 
-    /// Begins the next round of a read model.
+    /// Starts a read model's next round.
     pub(crate) const fn begin_round(&mut self) -> Pass {
         self.round += 1;
         Pass::Round(self.round)
     }
 
-    /// Returns whether an event is to be applied now.
+    /// Returns whether `event` should be applied in this pass.
     pub(crate) fn admits(&self, pass: Pass, event: &Recorded<'_>) -> bool {
         let Position { shard, number } = event.position();
         let is_seen = number <= self.seen.at(shard);
@@ -434,7 +445,7 @@ impl Progress {
         parked.holds_back(event.position().number).then_some(parked)
     }
 
-    /// Records that an admitted event was applied. Only a parked stream moves here: `finish_batch` moves the
+    /// Records that an admitted event was applied. This only advances a parked stream. `finish_batch` advances the
     /// checkpoint.
     pub(crate) fn record_applied(&mut self, pass: Pass, event: &Recorded<'_>) {
         if let Pass::Round(_) = pass
@@ -464,8 +475,8 @@ impl Progress {
             return Err(TooManyParked);
         }
 
-        // Progress that was loaded from storage may not know this round yet. The stream must be marked with
-        // it, so that the round offers it no further events.
+        // Progress that was loaded from storage may still have an earlier round number. The stream must be marked with
+        // the current round, so that it gets no more events in this round.
         if let Pass::Round(round) = pass {
             self.round = self.round.max(round);
         }
@@ -484,8 +495,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Records that everything up to `last` was offered. When a round has reached the checkpoint of the
-    /// shard, removes the streams that did not fail again.
+    /// Records that all events up to `last` were delivered. When a round reaches the shard's checkpoint, unparks the
+    /// streams that did not fail again.
     pub(crate) fn finish_batch(&mut self, pass: Pass, last: Position) {
         match pass {
             Pass::New => self.seen.advance(last),
@@ -498,7 +509,7 @@ impl Progress {
         }
     }
 
-    /// The stored form, with an extension that may be empty.
+    /// Encodes the progress for storage. `extension` may be empty.
     pub(crate) fn encode(&self, extension: &[u8]) -> Vec<u8> {
         let mut checkpoint = self.seen.to_string();
         checkpoint.extend(extension.iter().map(|byte| format!(",{byte}:0")));
@@ -518,7 +529,7 @@ impl Progress {
         bytes
     }
 
-    /// Decodes the stored form, and returns its extension.
+    /// Decodes stored progress, and returns it with its extension.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, Vec<u8>)> {
         let mut bytes = bytes.strip_prefix(&[FORMAT])?;
         let round = take(&mut bytes).map(u64::from_le_bytes)?;
@@ -564,7 +575,7 @@ impl Progress {
     }
 }
 
-/// The first position in each shard.
+/// Returns the earliest parked position in each shard.
 pub(crate) fn first_per_shard<'a>(parked: impl Iterator<Item = &'a Parked>) -> Vec<Position> {
     let mut firsts = Vec::<Position>::new();
     for position in parked.map(Parked::position) {

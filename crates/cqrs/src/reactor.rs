@@ -1,11 +1,12 @@
-//! Reactions to events outside of read models: messages to publish, and commands to send.
+//! Runs side effects for events, such as publishing messages and sending commands.
 //!
-//! A [`Reactor`] is a follower of the store. While `lease.rs` makes an instance the owner, `state.rs` runs a
-//! term (`term.rs`) for it. There, `schedule.rs` picks the next event, `calls.rs` passes it to the
-//! [`EventHandler`], and `save.rs` stores the progress.
+//! A [`Reactor`] follows the store's logs. Only the instance that holds the lease (`lease.rs`) handles events. Each
+//! time an instance acquires the lease, `state.rs` starts a *term* (`term.rs`), which lasts until it loses the lease.
+//! During a term, `schedule.rs` picks the next event, `calls.rs` passes it to the [`EventHandler`], and `save.rs`
+//! saves the progress.
 //!
-//! A *register* is a named value in a `CheckpointStore`. A stream whose event has failed is *parked*: its
-//! later events wait, and other streams continue.
+//! A *register* is a named value in a `CheckpointStore`. If an event fails, its stream is *parked*: that stream's
+//! later events are held back, while other streams continue.
 
 use std::{fmt, ops::Deref, sync::Arc};
 
@@ -31,8 +32,8 @@ use state::ReactorState;
 
 /// Runs an [`EventHandler`] for each event in a store, and resumes where it left off after a restart.
 ///
-/// Any number of processes may start a reactor of the same name. One of them is its *owner*, and handles the events.
-/// The others stand by, and one takes over when the owner stops.
+/// Any number of processes can start a reactor with the same name. One of them, the *owner*, handles the events. The
+/// others are on standby, and one of them takes over when the owner stops.
 ///
 /// A reactor is a [`Follower`]. See that type for how to wait for it, and how to list failed events.
 ///
@@ -93,7 +94,8 @@ impl Reactor {
     /// Skips the event at `position` that blocks `stream`, so that the stream's later events are handled. If the
     /// handler is still running for this event, it is aborted.
     ///
-    /// Returns `false` if the stream does not wait at this position, so a repeated call skips nothing else.
+    /// Returns `false` if the stream is not blocked at this position, so calling this twice does not skip a second
+    /// event.
     ///
     /// ```
     /// async fn skip_deleted_customers(reactor: &cqrs::Reactor) -> cqrs::Result<()> {
@@ -121,7 +123,7 @@ impl Reactor {
             return Ok(false);
         };
 
-        // The term stores the change, so no write depends on this future.
+        // The term's task saves the change, so dropping this future does not cancel a write.
         telemetry::skipped(&self.state.context.settings.name, stream, position);
         drop(paused);
         self.follower.notify();
@@ -129,19 +131,23 @@ impl Reactor {
         Ok(true)
     }
 
-    /// Resumes a reactor that has stopped because its store lost events, for example in a restore. Pass the
-    /// last positions that survived. The reactor handles all events after them, and keeps the streams that
-    /// were parked or waiting before them. It skips nothing in a shard where it had not come that far.
+    /// Resumes a reactor that has stopped because its store lost events, for example in a restore.
     ///
-    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard
-    /// that is missing from `last` starts over. Later positions can make the reactor miss events.
+    /// For `last`, pass the last position that survived in each shard. The reactor handles all events after these
+    /// positions, and streams that were parked or waiting at earlier events stay that way. In a shard where the
+    /// reactor had not yet reached `last`, it continues where it left off.
     ///
-    /// Returns `false` and changes nothing if the reactor reports no loss, so it is safe to retry the call.
+    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard that is
+    /// missing from `last` is handled again from its first event. If you pass later positions, the reactor can miss
+    /// events.
+    ///
+    /// Returns `false` and changes nothing if the reactor has not detected any lost events, so it is safe to retry the
+    /// call.
     ///
     /// # Errors
     ///
-    /// The errors of [`retry`](Self::retry), of the event store and of the checkpoint store.
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the store has no event at one of the positions.
+    /// Returns [`Corrupt`](crate::ErrorKind::Corrupt) if the store has no event at one of the positions. Also returns
+    /// the same errors as [`retry`](Self::retry), and any error from the event store or the checkpoint store.
     ///
     /// # Cancel safety
     ///

@@ -39,7 +39,7 @@ pub struct Scenario<A> {
     state: A,
 }
 
-/// The result of a command.
+/// The result of the command in a [`Scenario`]. Check it with one of the `then` methods.
 #[derive(Debug)]
 #[must_use = "a scenario ends with what must come of it"]
 pub struct Outcome<A: Aggregate> {
@@ -51,11 +51,11 @@ impl<A: Aggregate> Scenario<A>
 where
     A::Event: Debug + PartialEq,
 {
-    /// Starts with an aggregate that has these events.
+    /// Starts a scenario with an aggregate whose history consists of `events`.
     ///
     /// # Panics
     ///
-    /// If an event does not survive encoding and decoding.
+    /// Panics if encoding and decoding an event fails or changes the event.
     #[track_caller]
     pub fn given(events: impl IntoIterator<Item = A::Event>) -> Self {
         let mut state = A::default();
@@ -66,7 +66,7 @@ where
         Self { state }
     }
 
-    /// Executes a command.
+    /// Executes a command on the aggregate, and returns the outcome for you to check.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "a scenario reads without a reference sign"
@@ -87,11 +87,12 @@ where
     A::Event: Debug + PartialEq,
     A::Error: Debug,
 {
-    /// Expects exactly these events.
+    /// Asserts that the command produced exactly these events.
     ///
     /// # Panics
     ///
-    /// If the result is another one, or if an event does not survive encoding and decoding.
+    /// Panics if the command was rejected or produced different events, or if encoding and decoding an event fails or
+    /// changes the event.
     #[track_caller]
     pub fn then(self, events: impl IntoIterator<Item = A::Event>) {
         let expected: Vec<_> = events.into_iter().collect();
@@ -106,11 +107,11 @@ where
         }
     }
 
-    /// Expects that the command is refused for this reason.
+    /// Asserts that the aggregate rejected the command with `error`.
     ///
     /// # Panics
     ///
-    /// If the command is not refused, or for another reason.
+    /// Panics if the command was accepted, or was rejected with a different error.
     #[track_caller]
     #[expect(
         clippy::needless_pass_by_value,
@@ -126,11 +127,11 @@ where
         }
     }
 
-    /// Expects that the state satisfies a condition.
+    /// Asserts that the aggregate's state after the command satisfies `condition`.
     ///
     /// # Panics
     ///
-    /// If it does not.
+    /// Panics if `condition` returns `false`.
     #[track_caller]
     pub fn then_state(self, condition: impl FnOnce(&A) -> bool)
     where

@@ -20,13 +20,14 @@ const MARK: u64 = 0x7fa5_c3e1;
 /// How many bytes of a payload count for its digest.
 const MAX_HASHED: usize = 1_024;
 
-/// The event that an append builds on: the last one of the stream when the new events were decided.
+/// Identifies the event that must be a stream's last for an append to succeed. It is the last event that the writer
+/// had seen when it produced the new events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Base {
-    /// The number of the event in the log of its shard.
+    /// The event's sequence number in its shard's log.
     pub number: u64,
-    /// Its [stamp](Recorded::stamp).
+    /// The event's [stamp](Recorded::stamp).
     pub stamp: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The contracts of a backend.
+//! The traits that a backend implements.
 //!
 //! - [`EventStore`] appends to *streams*, the events of one aggregate each, and reads them.
 //! - [`Feed`] reads the same events as *logs*, one for each shard, which read models follow.
@@ -14,39 +14,45 @@ use backends::Result;
 
 use crate::{AppendError, Appended, Batch, Checkpoint, CommandId, NewEvents, StreamId};
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// The boxed future that the methods of the object-safe traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// The logs of a store, as read models follow them.
+    /// Read access to all events in a store, as one log per shard. Read models and reactors follow these logs.
     ///
     /// # Contract
     ///
-    /// - Each shard has one log. Its events are in the order in which they became visible. So a reader that
-    ///   has read a position has read every event that will ever precede it, however long an append takes.
+    /// - Each shard has one log, whose events are in the order in which they became visible. Once a reader has read up
+    ///   to a position, no event can appear before that position, no matter how long an append takes.
     /// - All events of a stream are in the same shard, in order.
     pub trait Feed: fmt::Debug + Send + Sync {
-        /// How this backend differs from the others.
+        /// Returns the properties of this backend, such as its number of shards and whether it is durable.
         fn capability(&self) -> Capability;
 
-        /// Reads at most `limit` events of a shard after the number `after`. Returns fewer if they are large.
+        /// Reads up to `limit` events from a shard's log, starting after the event number `after`. Pass 0 to read from
+        /// the start. May return fewer events if they are large.
+        ///
         /// Cancel safe.
         ///
         /// # Errors
         ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close); the errors of the connection.
+        /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), or any error from the
+        /// connection.
         fn read_shard(&self, shard: u32, after: u64, limit: usize) -> impl Future<Output = Result<Batch>> + Send;
 
-        /// Waits for new events: returns as soon as there are any that `seen` does not cover. Cancel safe.
+        /// Waits until there is an event after the checkpoint `seen`. Returns immediately if there already is one.
+        ///
+        /// Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of [`read_shard`](Self::read_shard).
+        /// Returns the same errors as [`read_shard`](Self::read_shard).
         #[doc(alias = "wait_for_events")]
         fn news(&self, seen: &Checkpoint) -> impl Future<Output = Result<()>> + Send;
 
-        /// Returns the number of the last event that can be read in a shard, if the feed always knows it
-        /// without a request. With the default, `None`, readers find it by reading single events.
+        /// Returns the number of the last readable event in a shard. Implement this if your feed always has that
+        /// number available without a request. The default returns `None`, and readers then search for the end of the
+        /// log by reading single events.
         fn known_end(&self, _shard: u32) -> Option<u64> {
             None
         }
@@ -55,20 +61,22 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// If the backend cannot serve requests now.
+        /// Returns an error if the backend cannot currently serve requests.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes this handle and its clones: later calls return [`Closed`](crate::ErrorKind::Closed), and so
-        /// do calls that wait. Closing it again is not an error. Cancel safe.
+        /// Closes this handle and its clones. Calls that are waiting and all later calls return
+        /// [`Closed`](crate::ErrorKind::Closed). Closing it again is not an error.
+        ///
+        /// Cancel safe.
         ///
         /// # Errors
         ///
-        /// If operations in progress could not be finished.
+        /// Returns an error if operations in progress could not be completed.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }
 
-/// The object-safe twin of [`Feed`], for a backend that is chosen at run time. Every `Feed` implements it.
+/// An object-safe version of [`Feed`], for a backend that you choose at run time. Every `Feed` implements it.
 pub trait DynFeed: fmt::Debug + Send + Sync {
     Feed!(declared);
 }
@@ -86,21 +94,21 @@ impl<S: EventStore> Feed for Arc<S> {
 }
 
 backends::contract! {
-    /// Streams of events: aggregates are written to them, and loaded from them.
+    /// A store that appends and reads events. Each aggregate has its own stream of events.
     ///
     /// # Contract
     ///
-    /// An acknowledged event is permanent, and is in the log of its shard at the returned position.
-    /// Implementors run the cases of `cqrs::conformance` (feature `conformance`).
+    /// Once an append is acknowledged, its events are permanent, and appear in their shard's log at the returned
+    /// position. If you implement this trait, test it with `cqrs::conformance` (feature `conformance`).
     pub trait EventStore: Feed {
-        /// Appends `events` to a stream if the stream is at version `expected`, which is 0 for a stream
-        /// without events. Either all events are appended or none. They are adjacent in the log. Without
-        /// events, the call changes nothing.
+        /// Appends `events` to a stream if the stream is at version `expected`. Pass 0 for a new stream. The append is
+        /// atomic, and its events are adjacent in the log. If `events` is empty, nothing changes.
         ///
-        /// Commands with an id are checked before the version. Each is stored only once, for ever.
+        /// A command with an id is stored only once, and ids never expire. Ids are checked before the version, so a
+        /// duplicate command returns [`AppendError::Repeated`] rather than a conflict.
         ///
-        /// A store with [`Capability::stamps`] also reports a conflict if `events` has a
-        /// [base](NewEvents::base), and the stream ends with another event.
+        /// A store with [`Capability::stamps`] also reports a conflict if `events` has a [base](NewEvents::base) that
+        /// is not the stream's last event.
         ///
         /// # Errors
         ///
@@ -108,7 +116,7 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, all events were appended or none.
+        /// If you drop the future, either all of the events are appended or none of them.
         fn append(
             &self,
             stream: &StreamId,
@@ -116,37 +124,42 @@ backends::contract! {
             events: &NewEvents,
         ) -> impl Future<Output = Result<Appended, AppendError>> + Send;
 
-        /// Reads at most `limit` events of a stream after the version `after`. Returns fewer if they are
-        /// large. Cancel safe.
+        /// Reads up to `limit` events from a stream, starting after the version `after`. Pass 0 to read from the
+        /// start. May return fewer events if they are large.
         ///
-        /// # Errors
-        ///
-        /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Feed::close); the errors of the connection.
-        fn read(&self, stream: &StreamId, after: u64, limit: usize)
-        -> impl Future<Output = Result<Batch>> + Send;
-
-        /// Returns where the events of a command end, or `None` if the stream does not contain the command.
         /// Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of [`read`](Self::read).
+        /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Feed::close), or any error from the
+        /// connection.
+        fn read(&self, stream: &StreamId, after: u64, limit: usize)
+        -> impl Future<Output = Result<Batch>> + Send;
+
+        /// Looks up a command by its id, and returns the version and position of its last event. Returns `None` if the
+        /// stream does not contain the command.
+        ///
+        /// Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// Returns the same errors as [`read`](Self::read).
         fn find(
             &self,
             stream: &StreamId,
             command: CommandId,
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
-        /// Returns the [`CheckpointStore`] of this store, for a store that is chosen at run time. `None` by
-        /// default, for a store that has none.
+        /// Returns this store as a [`CheckpointStore`], so that it can hold checkpoints and snapshots even when it is
+        /// used as an `Arc<dyn DynStore>`. The default returns `None`, which means that the store cannot hold them.
         fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
             None
         }
     }
 }
 
-/// The object-safe twin of [`EventStore`]. Every `EventStore` implements it, and an `Arc<dyn DynStore>` is an
-/// `EventStore`.
+/// An object-safe version of [`EventStore`], for a store that you choose at run time. Every `EventStore` implements
+/// it, and you can use an `Arc<dyn DynStore>` wherever an `EventStore` is expected.
 pub trait DynStore: fmt::Debug + Send + Sync + DynFeed {
     EventStore!(declared);
 }
@@ -164,31 +177,34 @@ impl<S: EventStore> EventStore for Arc<S> {
 }
 
 backends::contract! {
-    /// Small values by name, for progress and snapshots. A write names the revision that it replaces.
+    /// A key-value store for reader checkpoints and aggregate snapshots. Each entry is a small value, called a
+    /// [`Register`], and is updated by compare-and-swap on its revision.
     pub trait CheckpointStore: fmt::Debug + Send + Sync {
-        /// Reads a register. Cancel safe.
+        /// Returns the value stored under `name` and its revision, or `None` if there is no such value.
+        ///
+        /// Cancel safe.
         ///
         /// # Errors
         ///
-        /// The errors of the connection.
+        /// Returns any error from the connection.
         fn load(&self, name: &str) -> impl Future<Output = Result<Option<Register>>> + Send;
 
-        /// Writes a register that is at `revision`, and returns the new revision. A register that does not
-        /// exist is at revision 0.
+        /// Stores `value` under `name` if the current revision is `revision`, and returns the new revision. Pass 0 to
+        /// create a value that does not exist yet.
         ///
         /// # Errors
         ///
-        /// [`Conflict`](crate::ErrorKind::Conflict) if the register is at another revision; the errors of the
-        /// connection.
+        /// Returns [`Conflict`](crate::ErrorKind::Conflict) if the current revision is not `revision`, or any error
+        /// from the connection.
         ///
         /// # Cancel safety
         ///
-        /// If the future is dropped, the value was written or not.
+        /// If you drop the future, the value may or may not be written.
         fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> impl Future<Output = Result<u64>> + Send;
     }
 }
 
-/// The object-safe twin of [`CheckpointStore`]. Every implementation of `CheckpointStore` implements it.
+/// An object-safe version of [`CheckpointStore`]. Every `CheckpointStore` implements it.
 pub trait DynCheckpointStore: fmt::Debug + Send + Sync {
     CheckpointStore!(declared);
 }
@@ -197,33 +213,33 @@ impl<T: CheckpointStore> DynCheckpointStore for T {
     CheckpointStore!(boxed);
 }
 
-/// The content of a register.
+/// A value in a [`CheckpointStore`], with its revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Register {
-    /// The number of writes.
+    /// How many times the value has been written. Pass this to [`CheckpointStore::save`] to replace the value.
     pub revision: u64,
-    /// The last value.
+    /// The most recently written value.
     pub value: Arc<[u8]>,
 }
 
 backends::capability! {
-    /// The differences between backends, as data.
+    /// The properties of an event store or feed that differ between backends.
     pub struct Capability {
-        /// The name of the backend in errors and metrics.
+        /// The name of the backend, as it appears in errors and metrics.
         pub backend: &'static str,
-        /// The number of shards. With a single one, all events have one order.
+        /// The number of shards. If there is only one, all events are totally ordered.
         pub shards: u32,
-        /// Whether every call returns without waiting.
+        /// Whether every call completes the first time it is polled, as in an in-memory store.
         pub immediate: bool = false,
-        /// Whether acknowledged events survive the process.
+        /// Whether acknowledged events survive a restart of this process.
         pub durable: bool = false,
-        /// Whether other processes write to the same streams.
+        /// Whether other processes can write to the same streams.
         pub shared: bool = false,
-        /// Whether the [`Metadata`](crate::Metadata) of events is stored, and returned with them.
+        /// Whether the store keeps each event's [`Metadata`](crate::Metadata) and returns it with the event.
         pub metadata: bool = false,
-        /// Whether the [stamps](NewEvents::stamp) of appends are stored and returned with their events, and
-        /// the [base](NewEvents::base) of an append is checked. This reveals events that were lost in a
-        /// restore or a failover, also if others have taken their places.
+        /// Whether the store can detect events that were lost in a restore or a failover, even if new events have
+        /// reused their positions. Such a store saves each append's random [stamp](NewEvents::stamp), returns it with
+        /// the events, and checks the [base](NewEvents::base) of each append.
         pub stamps: bool = false,
     }
 }

@@ -22,7 +22,7 @@ const MAX_INLINE_LEN: usize = 46;
 /// The name of a stream: a category and a key, as in `account-alice`. A stream contains the events of one
 /// aggregate.
 ///
-/// Clones are cheap, and share the cached index of the stream in an in-memory store.
+/// Clones are cheap. With an in-memory store, reusing a `StreamId` or its clones also saves a lookup.
 #[derive(Clone)]
 pub struct StreamId(Arc<Name>);
 
@@ -43,15 +43,15 @@ enum Text {
 }
 
 impl StreamId {
-    /// The longest name in bytes.
+    /// The maximum length of a stream name, in bytes.
     pub const MAX_BYTES: usize = 512;
 
-    /// Creates the name of the stream of `key` in `category`.
+    /// Creates the stream name `{category}-{key}`.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if one of them is empty, if the category contains a `-`, or if
-    /// the name is longer than [`MAX_BYTES`](Self::MAX_BYTES).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `category` or `key` is empty, if `category` contains a `-`,
+    /// or if the name is longer than [`MAX_BYTES`](Self::MAX_BYTES).
     pub fn new(category: &str, key: &str) -> Result<Self> {
         let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, "stream", "name", text));
         let length = category.len() + 1 + key.len();
@@ -77,19 +77,19 @@ impl StreamId {
         })))
     }
 
-    /// The whole name, such as `account-alice`.
+    /// Returns the full name, such as `account-alice`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         as_utf8(self.as_bytes())
     }
 
-    /// The part before the first `-`, such as `account`.
+    /// Returns the part before the first `-`, such as `account`.
     #[must_use]
     pub fn category(&self) -> &str {
         as_utf8(&self.as_bytes()[..usize::from(self.0.category_len)])
     }
 
-    /// The part after the first `-`, such as `alice`.
+    /// Returns the part after the first `-`, such as `alice`.
     #[must_use]
     pub fn key(&self) -> &str {
         as_utf8(self.key_bytes())

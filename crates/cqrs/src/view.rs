@@ -1,9 +1,9 @@
 //! Read models in memory.
 //!
-//! A [`View`] keeps a [`Projection`] and its progress under one lock, and a follower applies new events
-//! to it. A stream whose event cannot be applied is *parked*: its later events wait, and other streams
-//! continue. The follower offers the events of parked streams again later. A `Pass` says whether a batch has
-//! new events, or such repeated ones.
+//! A [`View`] keeps a [`Projection`] and its progress under one lock, and a follower applies new events to it. If an
+//! event cannot be applied, its stream is *parked*: that stream's later events are held back, while other streams
+//! continue. The follower retries parked streams later. A `Pass` says whether a batch contains new events or retried
+//! ones.
 
 use std::{
     any::type_name,
@@ -30,18 +30,18 @@ use crate::{
 
 /// A read model that is built from events.
 pub trait Projection: Send + Sync + 'static {
-    /// Applies one event. The events of a stream arrive in order. Events of other streams may come between
-    /// them, in any order.
+    /// Applies one event to the model. The events of each stream arrive in order, but events from different streams
+    /// can be interleaved in any order.
     ///
     /// # Errors
     ///
-    /// If the event cannot be read or applied. The model must then be unchanged. The stream is parked, and
-    /// the others continue. The same happens if this panics.
+    /// Return an error if the event cannot be decoded or applied, and leave the model unchanged in that case. The
+    /// event's stream is then [parked](crate::Parked), while other streams continue. A panic has the same effect.
     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError>;
 }
 
-/// An in-memory read model: a [`Projection`] that is kept up to date with a store. Reads always see a model that is
-/// consistent with its progress.
+/// An in-memory read model: a [`Projection`] that is kept up to date with a store. The model and its checkpoint are
+/// updated together, so a read never sees one ahead of the other.
 ///
 /// A view is a [`Follower`]. See that type for how to wait for a write, and for what happens to events that cannot be
 /// applied.
@@ -83,7 +83,7 @@ struct Model<P> {
     progress: Progress,
 }
 
-/// When the new model of a rebuild is at most this many events behind, the old one is paused for the switch.
+/// During a rebuild, the old model is paused for the switch once the new one is at most this many events behind.
 const MAX_LAG_AT_SWITCH: u64 = 8 * BATCH_SIZE as u64;
 
 impl<P: Projection> View<P> {
@@ -114,13 +114,13 @@ impl<P: Projection> View<P> {
         }
     }
 
-    /// Sets the longest interval at which the view polls Redis, PostgreSQL or CQL for the events of other
-    /// processes. The default is 50 ms. Values outside of 50 ms to 5 s are clamped to that range.
+    /// Sets the maximum interval at which the view polls Redis, PostgreSQL, ScyllaDB or Cassandra for events from
+    /// other processes. The default is 50 ms. The value is clamped to between 50 ms and 5 s.
     ///
-    /// The interval starts at 50 ms after each event, and doubles up to this limit. So a higher limit saves
-    /// requests, and delays the first event after a quiet period. Events that are appended through the same
-    /// store handle are never delayed, and neither is a caller of [`read_after`](Self::read_after) or
-    /// [`Follower::wait`]. With 5 s, an idle reader costs Redis fewer than 30 commands a second.
+    /// The interval resets to 50 ms after each event, and doubles up to this maximum while the store is idle. A higher
+    /// maximum saves requests, but delays the first event after a quiet period. It does not delay events that are
+    /// appended through the same store handle, or calls to [`read_after`](Self::read_after) and [`Follower::wait`].
+    /// With 5 s, an idle reader sends Redis fewer than 30 commands per second.
     #[must_use]
     pub fn idle_poll_interval(self, interval: Duration) -> Self {
         self.follower.set_idle_poll_interval(interval);
@@ -139,7 +139,8 @@ impl<P: Projection> View<P> {
     ///
     /// # Errors
     ///
-    /// The errors of [`Follower::wait`].
+    /// Returns the same errors as [`Follower::wait`], including a timeout if the view has not seen `goal` after
+    /// `within`.
     pub async fn read_after<T>(
         &self,
         goal: impl Into<Checkpoint>,
@@ -169,16 +170,17 @@ impl<P: Projection> View<P> {
             projection,
             progress: Progress::default(),
         };
-        // The history has the last events that the new model has read, to notice if a failover
-        // replaces them. The follower continues with it after the switch.
+        // The history tracks the last events that the new model has read, to detect a failover that replaces them. The
+        // follower takes it over after the switch.
         let history = History::default();
         self.approach_live_model(&mut new_model, &history).await?;
 
-        // The old model stands still while the new one applies the last events and replaces it.
+        // Pause the old model while the new one applies the last events and replaces it.
         let pause_guard = self.follower.pause().await;
         while new_model.lag(&inner.model.read().progress) > 0 {
             let has_events = inner.apply_next_batches(&mut new_model, &history).await?;
-            // Without further events, the store has lost some that the old model has seen, and the lag stays.
+            // If there are no more events, the store has lost some that the old model saw, and the lag would never
+            // reach zero.
             if !has_events {
                 break;
             }
@@ -188,9 +190,9 @@ impl<P: Projection> View<P> {
         let old_model = mem::replace(&mut *inner.model.write(), new_model);
         self.follower.set_history(history);
         drop(pause_guard);
-        // Callers of `read_after` may wait for events that the new model has already applied.
+        // Callers of `read_after` may be waiting for events that the new model has already applied.
         self.follower.notify();
-        // Freeing the old model may take long, so it comes last.
+        // Dropping the old model can be slow, so do it last.
         drop(old_model);
         Ok(count)
     }
@@ -201,7 +203,7 @@ impl<P: Projection> View<P> {
         let inner = &*self.inner;
         let mut previous_lag = u64::MAX;
 
-        // The number of batches per round that the new model applies while the old one is paused.
+        // How many batches the new model applies in each iteration while the old one is paused.
         let mut paused_batches = 0;
         loop {
             let lag = new_model.lag(&inner.model.read().progress);
@@ -209,14 +211,14 @@ impl<P: Projection> View<P> {
                 break;
             }
 
-            // If the store has lost events, the new model ends before the old one.
+            // If the store has lost events, the new model runs out of events before it catches up.
             let has_events = inner.apply_next_batches(new_model, history).await?;
             if !has_events {
                 break;
             }
 
-            // Where events arrive as fast as they are applied, the new model would never catch up. The old
-            // one then pauses for more and more batches.
+            // If events arrive as fast as they are applied, the new model would never catch up. In that case, pause
+            // the old model for a growing number of batches.
             if lag >= previous_lag {
                 paused_batches = 2 * paused_batches + 1;
             }
@@ -245,7 +247,7 @@ impl<P: Projection> Inner<P> {
             has_events |= !batch.is_empty();
         }
 
-        // A store in memory never waits, so a rebuild would otherwise keep other tasks from running.
+        // An in-memory store never yields, so a rebuild would otherwise starve other tasks.
         tokio::task::yield_now().await;
         Ok(has_events)
     }
@@ -255,7 +257,7 @@ impl<P: Projection> Model<P> {
     fn apply_batch(&mut self, name: &str, pass: Pass, batch: &Batch) -> Result<()> {
         let Self { projection, progress } = self;
         for event in batch.iter() {
-            // For example, a new event of a parked stream has to wait.
+            // Skip events that must not be applied in this pass, such as new events of a parked stream.
             if !progress.admits(pass, &event) {
                 continue;
             }
@@ -264,7 +266,7 @@ impl<P: Projection> Model<P> {
             match applied.unwrap_or_else(|_| Err(EventError::new("the projection panicked"))) {
                 Ok(()) => progress.record_applied(pass, &event),
                 Err(reason) => {
-                    // 1 is the number of the attempt.
+                    // A view always reports the attempt number as 1.
                     telemetry::parked(name, &event, 1, &reason);
                     progress
                         .park(pass, &event, &reason)
@@ -290,7 +292,7 @@ impl<P: Projection> Model<P> {
     }
 }
 
-/// The error for more parked streams than a few faulty events can explain.
+/// The error for a read model that has reached its limit of parked streams.
 pub(crate) fn too_many_parked(name: &str) -> Error {
     let text = format!("{name} has parked {MAX_PARKED} streams, and waits until some can continue");
     Error::new(ErrorKind::Overloaded, "view", "apply", text)

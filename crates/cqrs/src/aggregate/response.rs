@@ -6,8 +6,8 @@ use backends::http::{IntoResponse, Response, StatusCode};
 
 use crate::{AppendError, CommandError};
 
-/// Responds to a rejected command with 400 and the reason as the body. A failure uses the response of its
-/// [`Error`](crate::Error).
+/// Responds to a rejected command with status 400 and the reason as the body. Any other failure gets the response for
+/// the underlying [`Error`](crate::Error).
 impl<E: Display> IntoResponse for CommandError<E> {
     fn into_response(self) -> Response {
         match self {
@@ -17,7 +17,8 @@ impl<E: Display> IntoResponse for CommandError<E> {
     }
 }
 
-/// Responds to a conflict or a repeated command with 409. A failure uses the response of its [`Error`](crate::Error).
+/// Responds to a conflict or a duplicate command with status 409. Any other failure gets the response for the
+/// underlying [`Error`](crate::Error).
 impl IntoResponse for AppendError {
     fn into_response(self) -> Response {
         match self {

@@ -33,7 +33,7 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 3_600);
 /// A limit, so that the time can be added to any other.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3_600);
 
-/// Settings of a [`Reactor`].
+/// A builder for a [`Reactor`], returned by [`Reactor::builder`].
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ReactorBuilder {
@@ -70,21 +70,23 @@ impl ReactorBuilder {
         }
     }
 
-    /// Sets how long another instance waits for an owner that has gone silent, from 100 ms to a day. The
-    /// default is 3 s. The owner renews its lease three times in this period, and asks for a longer one while
-    /// the store is too slow for that.
+    /// Sets the lease duration, which is how long a standby instance waits before it takes over from an unresponsive
+    /// owner. It must be between 100 ms and one day, and the default is 3 s.
+    ///
+    /// The owner renews its lease three times per lease duration. If the store is too slow for that, the owner
+    /// temporarily takes a longer lease.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// Sets how many streams are handled at a time. The default is 16. Retries do not count, and neither does
-    /// a call that has taken more than 5 s.
+    /// Sets how many streams are handled concurrently. The default is 16. Retries and handler calls that have been
+    /// running for more than 5 s do not count towards this limit.
     pub fn concurrency(self, concurrency: usize) -> Self {
         Self { concurrency, ..self }
     }
 
-    /// Sets how long [`Reactor::close`] waits for running calls of the handler, up to a day. The default is
-    /// 5 s. A deployment repeats the events whose calls take longer.
+    /// Sets how long [`Reactor::close`] waits for running handlers to finish. The default is 5 s, and the maximum is
+    /// one day. Handlers that take longer are aborted, and the next owner handles their events again.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DRAIN),
@@ -93,8 +95,8 @@ impl ReactorBuilder {
     }
 
     /// Sets how many times the handler may postpone an event by returning an error [with a
-    /// delay](crate::HandlerError::with_retry_after). The next such error parks the stream. The count survives
-    /// restarts, and begins again when a parked stream is retried. By default, there is no limit.
+    /// delay](crate::HandlerError::with_retry_after). If it postpones the event once more, the stream is parked. The
+    /// count survives restarts, and is reset when a parked stream is retried. By default, there is no limit.
     pub fn max_postponements(self, max: u32) -> Self {
         Self {
             max_postponements: Some(max),
@@ -102,8 +104,8 @@ impl ReactorBuilder {
         }
     }
 
-    /// Sets the longest interval at which an idle reactor polls its store for the events of other processes.
-    /// The default is 50 ms. See [`View::idle_poll_interval`](crate::View::idle_poll_interval) for details.
+    /// Sets the maximum interval at which an idle reactor polls its store for events from other processes. The default
+    /// is 50 ms. See [`View::idle_poll_interval`](crate::View::idle_poll_interval) for details.
     pub fn idle_poll_interval(self, interval: Duration) -> Self {
         Self {
             idle_poll_interval: interval,

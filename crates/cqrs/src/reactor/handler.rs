@@ -9,35 +9,36 @@ use crate::{BoxFuture, CommandId, EventError, Position, Recorded};
 /// How many sources of an error are looked at. A faulty error may be its own source.
 const MAX_SOURCES: usize = 64;
 
-/// Handles the events of a [`Reactor`](crate::Reactor): publishes them, or sends commands to other
-/// aggregates.
+/// The side effect that a [`Reactor`](crate::Reactor) runs for each event, such as publishing a message or sending a
+/// command to another aggregate.
 pub trait EventHandler: Send + Sync + 'static {
-    /// Handles an event. The events of a stream arrive in order. Several streams are handled at the same
-    /// time.
+    /// Handles an event. The events of each stream arrive in order, and different streams are handled concurrently.
     ///
-    /// After a crash, some events are delivered again, so take the ids of your commands and messages from `ids`. Give
-    /// your calls a timeout, because the reactor does not time out a slow handler. Other streams continue while it
-    /// runs.
+    /// After a crash, some events are delivered again, so use `ids` to make your commands and messages idempotent.
+    /// Give your calls a timeout, because the reactor does not time out a slow handler. Other streams continue while
+    /// it runs.
     ///
     /// # Errors
     ///
-    /// Later events of the stream wait for the one that has failed. Other streams continue.
+    /// If an event fails, the later events of its stream are held back, while other streams continue. What happens to
+    /// the failed event depends on the error:
     ///
     /// | if the handler | the event |
     /// |---|---|
-    /// | returns an error [with a delay](HandlerError::with_retry_after) | is handled again after it, also across restarts, [unless that happens too often](crate::ReactorBuilder::max_postponements) |
-    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`], or panics | is parked |
+    /// | returns an error [with a delay](HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
+    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`], or panics | [parks](crate::Parked) its stream |
     /// | returns any other error | is retried until it succeeds, with a backoff of up to 5 s |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
 }
 
-/// The ids of the commands and messages that follow from one event. They are the same in every attempt. An
-/// event that takes the position of a lost one gets other ids, because they include its
-/// [stamp](Recorded::stamp).
+/// Generates idempotency keys for the commands and messages that you send in response to one event.
 ///
-/// An event keeps ids without its stamp if release 0.1.2 or an earlier one wrote it, or if such a release was
-/// still running this reactor when the event was written.
+/// The ids are the same every time the event is delivered. They include the event's [stamp](Recorded::stamp), so if a
+/// restore loses an event and a new event reuses its position, the new event gets different ids.
+///
+/// The ids do not include the stamp if version 0.1.2 or earlier of this crate wrote the event, or was still running
+/// this reactor when the event was written.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
     /// The name of the reactor.
@@ -48,8 +49,8 @@ pub struct CommandIds<'a> {
 }
 
 impl CommandIds<'_> {
-    /// Returns the id for a command. Give each command that follows from the event its own `index`, the same
-    /// in every attempt.
+    /// Returns the id for a command. If you send several commands for one event, give each its own `index`, and use
+    /// the same indexes on every retry.
     #[must_use]
     pub fn command(&self, index: u16) -> CommandId {
         let id = CommandId::following(self.source, self.position, index);
