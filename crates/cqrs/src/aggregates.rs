@@ -194,7 +194,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         consume_budget().await;
         let inner = &self.inner;
         if self.metadata.is_some() && !inner.store.capability().metadata {
-            let text = "this store cannot keep the metadata of events";
+            let text = "this store does not support event metadata";
             return inner.fail(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text));
         }
 
@@ -261,7 +261,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     }
 
     fn task_has_ended(&self) -> Error {
-        let text = "the task that executes the commands of this aggregate has ended";
+        let text = "the task that executes this aggregate's commands has stopped";
         Error::new(ErrorKind::Closed, self.backend, "execute", text).with_retry(Retry::Ambiguous)
     }
 

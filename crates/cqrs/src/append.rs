@@ -135,7 +135,7 @@ impl NewEvents {
     ) -> Result<()> {
         if metadata.len() > Metadata::MAX_BYTES {
             let text = format!(
-                "the metadata has {} bytes: at most {}",
+                "the metadata has {} bytes, but the limit is {}",
                 metadata.len(),
                 Metadata::MAX_BYTES
             );
@@ -173,7 +173,7 @@ impl NewEvents {
         metadata_range: &Range<usize>,
     ) -> Result<(), String> {
         if command.is_some_and(|command| self.has(command)) {
-            return Err("the command was appended already".to_owned());
+            return Err("this list of events already contains a command with the same id".to_owned());
         }
 
         for event in events {
@@ -188,14 +188,14 @@ impl NewEvents {
             if end - start > Self::MAX_BYTES {
                 let max = Self::MAX_BYTES;
                 return Err(format!(
-                    "an event {} has {} bytes: at most {max}",
+                    "the event `{}` has {} bytes, but the limit is {max}",
                     kind.name(),
                     end - start
                 ));
             }
 
             if kind.name().len() > usize::from(u8::MAX) {
-                return Err("the name of an event has more than 255 bytes".to_owned());
+                return Err("the event name is longer than 255 bytes".to_owned());
             }
 
             self.events.push(EventBounds {
@@ -396,9 +396,9 @@ impl From<Error> for AppendError {
 impl fmt::Display for AppendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Conflict { version } => write!(f, "the stream is at version {version}"),
+            Self::Conflict { version } => write!(f, "append conflict: the stream is at version {version}"),
             Self::Repeated { first, .. } => {
-                write!(f, "the command was appended before, at version {}", first.version)
+                write!(f, "the command was already appended at version {}", first.version)
             }
             Self::Failed(error) => error.fmt(f),
         }

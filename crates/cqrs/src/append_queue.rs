@@ -59,7 +59,7 @@ pub(crate) fn push(
     append: PendingAppend,
 ) -> Option<AppendWorker> {
     queue.try_push(append, MAX_WAITING).unwrap_or_else(|append| {
-        let text = format!("the queue is full: {MAX_WAITING} appends wait for shard {shard}");
+        let text = format!("the queue is full: {MAX_WAITING} appends are pending for shard {shard}");
         let error = Error::new(ErrorKind::Overloaded, backend, "append", text);
         let _ = append.response.send(Err(error.into()));
         None

@@ -121,9 +121,7 @@ impl EventError {
     /// Creates the error for an unknown event name or schema version. Return it from [`Event::decode`].
     #[must_use]
     pub fn unknown(name: &str, version: u32) -> Self {
-        Self::new(format_args!(
-            "no event {name:?} of version {version} is known here"
-        ))
+        Self::new(format_args!("unknown event {name:?} of version {version}"))
     }
 }
 

@@ -487,7 +487,7 @@ impl Inner {
         if turn != Turn::Continue {
             let seen = self.with_progress(|progress| progress.seen().clone());
             if !has_loss && !seen.covers(&seen_before) {
-                telemetry::lost(&self.name, &"the stored progress has gone back");
+                telemetry::lost(&self.name, &"the saved progress was rolled back");
             }
 
             let history = Arc::clone(&self.history.lock());

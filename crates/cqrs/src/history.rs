@@ -189,8 +189,10 @@ impl Tail {
 
         let number = self.number;
         let text = match found {
-            Some(_) => format!("the log of shard {shard} has other events up to {number} than were seen"),
-            None => format!("the log of shard {shard} ends before {number}, which was seen"),
+            Some(_) => {
+                format!("shard {shard} has other events than this reader saw, at or before number {number}")
+            }
+            None => format!("shard {shard} no longer has event {number}, which this reader saw earlier"),
         };
         let text = format!("{text}: the server has lost events");
 

@@ -77,10 +77,10 @@ impl Metadata {
         match bytes {
             [] => Ok(Self::new()),
             [FORMAT, entries @ ..] => {
-                Self::decode_entries(entries).ok_or_else(|| EventError::new("the metadata is damaged"))
+                Self::decode_entries(entries).ok_or_else(|| EventError::new("the metadata is corrupt"))
             }
             [format, ..] => Err(EventError::new(format_args!(
-                "the metadata has the unknown format {format}"
+                "the metadata has an unknown format version: {format}"
             ))),
         }
     }

@@ -121,7 +121,7 @@ fn registers(store: &Arc<dyn DynStore>, op: &'static str) -> Result<Arc<dyn DynC
             ErrorKind::Unsupported,
             store.capability().backend,
             op,
-            "this store has no registers",
+            "this store does not support checkpoints or snapshots",
         )
     })
 }

@@ -170,7 +170,7 @@ impl FromStr for Checkpoint {
                 ErrorKind::Invalid,
                 "token",
                 "parse",
-                "invalid checkpoint: a token looks like 3:1202,7:99",
+                "invalid checkpoint: expected shard:number pairs, such as 3:1202,7:99",
             )
         })
     }

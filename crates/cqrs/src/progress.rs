@@ -245,7 +245,7 @@ impl Progress {
 
         Some(match failing.count() {
             0 => format!("{stream} {parked}"),
-            others => format!("{stream} {parked}; {others} other streams wait, too"),
+            others => format!("{stream} {parked}; {others} other streams are also blocked"),
         })
     }
 

@@ -34,14 +34,14 @@ use crate::{Aggregate, read_event};
 ///
 /// Each event is also encoded and decoded, so a scenario catches events that could not be read back.
 #[derive(Debug)]
-#[must_use = "a scenario begins with `when`"]
+#[must_use = "a scenario does nothing until you call `when`"]
 pub struct Scenario<A> {
     state: A,
 }
 
 /// The result of the command in a [`Scenario`]. Check it with one of the `then` methods.
 #[derive(Debug)]
-#[must_use = "a scenario ends with what must come of it"]
+#[must_use = "check the outcome with `then`, `then_refused` or `then_state`"]
 pub struct Outcome<A: Aggregate> {
     state: A,
     decision: Result<Vec<A::Event>, A::Error>,
@@ -98,12 +98,12 @@ where
         let expected: Vec<_> = events.into_iter().collect();
         match &self.decision {
             Ok(events) => {
-                assert_eq!(*events, expected, "other events than expected");
+                assert_eq!(*events, expected, "the command produced unexpected events");
                 for event in events {
                     assert_round_trip(event);
                 }
             }
-            Err(error) => panic!("expected {expected:?}, and the command was refused: {error:?}"),
+            Err(error) => panic!("expected {expected:?}, but the command was refused: {error:?}"),
         }
     }
 
@@ -122,8 +122,8 @@ where
         A::Error: PartialEq,
     {
         match &self.decision {
-            Ok(events) => panic!("expected a refusal, {error:?}, and there are events: {events:?}"),
-            Err(found) => assert_eq!(*found, error, "refused for another reason"),
+            Ok(events) => panic!("expected the refusal {error:?}, but the command produced {events:?}"),
+            Err(found) => assert_eq!(*found, error, "the command was refused with a different error"),
         }
     }
 
@@ -156,8 +156,8 @@ fn assert_round_trip<E: crate::Event + Debug + PartialEq>(event: &E) {
     match decoded {
         Ok(decoded) => assert_eq!(
             decoded, *event,
-            "an event comes back from its stored form as another"
+            "the event changed when it was encoded and decoded"
         ),
-        Err(error) => panic!("{event:?} does not come back from its stored form: {error}"),
+        Err(error) => panic!("cannot encode and decode {event:?}: {error}"),
     }
 }

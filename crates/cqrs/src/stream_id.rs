@@ -61,12 +61,14 @@ impl StreamId {
         }
         if category.contains('-') {
             return invalid(format!(
-                "the category {category:?} has a -, which is reserved as the separator before the key"
+                "the category {category:?} must not contain `-`, which separates it from the key"
             ));
         }
         if length > Self::MAX_BYTES {
             let max = Self::MAX_BYTES;
-            return invalid(format!("the name of a stream has {length} bytes: at most {max}"));
+            return invalid(format!(
+                "the stream name has {length} bytes, but the limit is {max}"
+            ));
         }
 
         Ok(Self(Arc::new(Name {

@@ -294,7 +294,7 @@ impl<P: Projection> Model<P> {
 
 /// The error for a read model that has reached its limit of parked streams.
 pub(crate) fn too_many_parked(name: &str) -> Error {
-    let text = format!("{name} has parked {MAX_PARKED} streams, and waits until some can continue");
+    let text = format!("{name} is paused because it has reached the limit of {MAX_PARKED} parked streams");
     Error::new(ErrorKind::Overloaded, "view", "apply", text)
 }
 

@@ -128,7 +128,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
     }
 
     fn not_immediate(&self) -> Error {
-        let text = "the store did not respond at once, although its capability says so";
+        let text = "the store sets `Capability::immediate`, but a call returned `Pending`";
         Error::new(ErrorKind::Unsupported, self.backend, "execute", text)
     }
 }

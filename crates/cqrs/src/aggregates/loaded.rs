@@ -76,7 +76,7 @@ impl<A: Aggregate> LoadedState<A> {
                 .decode::<A::Event>()
                 .map_err(|error| corrupt(&error).with_source(error))?;
             catch_unwind(AssertUnwindSafe(|| state.apply(&decoded)))
-                .map_err(|_| corrupt(&"the aggregate panicked when it was applied"))?;
+                .map_err(|_| corrupt(&"the aggregate panicked while applying this event"))?;
         }
 
         self.state = state;

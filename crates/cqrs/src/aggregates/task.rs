@@ -112,7 +112,7 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
         match &mut entry.waiting {
             Some(waiting) if waiting.len() >= MAX_WAITING => {
                 let text = format!(
-                    "the queue is full: {MAX_WAITING} commands wait for {}",
+                    "the queue is full: {MAX_WAITING} commands are pending for {}",
                     entry.stream
                 );
                 return Err(Error::new(ErrorKind::Overloaded, self.backend, "execute", text));

@@ -203,10 +203,13 @@ impl ReactorBuilder {
         let invalid = |text: String| Err(Error::new(ErrorKind::Config, "reactor", "start", text));
 
         if !(MIN_LEASE..=MAX_LEASE).contains(&self.lease) {
-            return invalid(format!("a lease of {:?}: use 100 ms to a day", self.lease));
+            return invalid(format!(
+                "the lease must be between 100 ms and one day, but is {:?}",
+                self.lease
+            ));
         }
         if self.concurrency == 0 {
-            return invalid("a concurrency of 0: use at least 1".to_owned());
+            return invalid("the concurrency must be at least 1".to_owned());
         }
         Ok(())
     }

@@ -107,7 +107,10 @@ impl ProgressRegister {
         };
 
         StoredProgress::decode(&stored.value, stored.revision).ok_or_else(|| {
-            let text = format!("{} holds no progress that this release can read", self.name);
+            let text = format!(
+                "the progress saved in {} is corrupt, or was written by a newer version",
+                self.name
+            );
             Error::new(ErrorKind::Corrupt, "reactor", "load", text)
         })
     }

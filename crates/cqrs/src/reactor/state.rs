@@ -98,7 +98,7 @@ impl ReactorState {
 
     pub(super) fn standby_error(&self) -> Error {
         let text = format!(
-            "this instance of {} stands by: ask its owner",
+            "this instance of {} is on standby; call the instance that holds the lease",
             self.context.settings.name
         );
         Error::new(ErrorKind::Unavailable, "reactor", "operate", text)
@@ -214,7 +214,7 @@ impl ReactorState {
         if has_aborted_calls {
             let ReactorBuilder { name, drain, .. } = &context.settings;
             let text = format!(
-                "calls of {name} were still running after {drain:?}, so their events are handled again"
+                "handlers of {name} were still running after {drain:?}; their events will be redelivered"
             );
             return Err(Error::new(ErrorKind::Timeout, "reactor", "close", text));
         }
@@ -285,7 +285,7 @@ impl EventSink for ReactorState {
     fn trouble(&self) -> Option<String> {
         let context = &*self.context;
         if let Err(error) = context.writes.check() {
-            return Some(format!("the progress is not stored: {error}"));
+            return Some(format!("cannot save the reactor's progress: {error}"));
         }
         if let Err(error) = context.reads.check() {
             return Some(error.to_string());
@@ -294,7 +294,8 @@ impl EventSink for ReactorState {
         let is_stuck = self
             .running_term()
             .is_some_and(|term| term.state.lock().schedule.is_stuck());
-        let no_room = || "there is no room for more parked or waiting streams: retry or skip some".to_owned();
+        let no_room =
+            || "too many streams are parked or waiting; retry or skip some of their events".to_owned();
         context.lease.trouble().or_else(|| is_stuck.then(no_room))
     }
 
