@@ -14,6 +14,36 @@ mod response;
 ///
 /// Both methods must depend only on their arguments, because they run again after a conflict and whenever the state
 /// is loaded.
+///
+/// ```
+/// # #[derive(Debug, PartialEq)] struct SeatSold;
+/// # impl cqrs::Event for SeatSold {
+/// #     fn kind(&self) -> cqrs::Kind { cqrs::Kind::new("seat_sold", 1) }
+/// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), cqrs::EventError> { Ok(()) }
+/// #     fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, cqrs::EventError> { Ok(Self) }
+/// # }
+/// struct SellSeat;
+///
+/// #[derive(Clone, Default)]
+/// struct Show {
+///     sold: u32,
+/// }
+///
+/// impl cqrs::Aggregate for Show {
+///     const CATEGORY: &'static str = "show";
+///     type Command = SellSeat;
+///     type Event = SeatSold;
+///     type Error = &'static str;
+///
+///     fn handle(&self, _: &SellSeat) -> Result<Vec<SeatSold>, &'static str> {
+///         if self.sold < 100 { Ok(vec![SeatSold]) } else { Err("sold out") }
+///     }
+///
+///     fn apply(&mut self, _: &SeatSold) {
+///         self.sold += 1;
+///     }
+/// }
+/// ```
 pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     /// The prefix of this aggregate's stream names, such as `account` in `account-alice`. It must not be empty or
     /// contain a `-`.
@@ -39,6 +69,35 @@ pub trait Aggregate: Clone + Default + Send + Sync + 'static {
 }
 
 /// An aggregate whose state can be saved as a snapshot, so that loading it does not have to replay its whole stream.
+///
+/// ```
+/// # #[derive(Debug, PartialEq)] struct Added;
+/// # impl cqrs::Event for Added {
+/// #     fn kind(&self) -> cqrs::Kind { cqrs::Kind::new("added", 1) }
+/// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), cqrs::EventError> { Ok(()) }
+/// #     fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, cqrs::EventError> { Ok(Self) }
+/// # }
+/// # #[derive(Clone, Default)] struct Counter(u32);
+/// # impl cqrs::Aggregate for Counter {
+/// #     const CATEGORY: &'static str = "counter"; type Command = (); type Event = Added; type Error = ();
+/// #     fn handle(&self, _: &()) -> Result<Vec<Added>, ()> { Ok(vec![Added]) }
+/// #     fn apply(&mut self, _: &Added) { self.0 += 1 }
+/// # }
+/// use cqrs::{EventError, Snapshot};
+///
+/// impl Snapshot for Counter {
+///     const SCHEMA: u32 = 1;
+///
+///     fn encode_state(&self, bytes: &mut Vec<u8>) -> Result<(), EventError> {
+///         bytes.extend(self.0.to_le_bytes());
+///         Ok(())
+///     }
+///
+///     fn decode_state(bytes: &[u8]) -> Result<Self, EventError> {
+///         Ok(Self(u32::from_le_bytes(bytes.try_into().map_err(EventError::new)?)))
+///     }
+/// }
+/// ```
 pub trait Snapshot: Aggregate {
     /// The version of the snapshot format. Increase it when you change the format or the behavior of
     /// [`apply`](Aggregate::apply). Snapshots of other versions are ignored.

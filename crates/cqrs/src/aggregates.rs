@@ -97,6 +97,14 @@ struct Inner<A: Aggregate, S> {
 type Response<A> = Result<CommandResult<<A as Aggregate>::Event>, CommandError<<A as Aggregate>::Error>>;
 
 /// A builder for [`Aggregates`], returned by [`Aggregates::builder`].
+///
+/// ```
+/// use cqrs::{Aggregates, Memory, Snapshot};
+///
+/// fn with_snapshots<A: Snapshot>(store: &Memory) -> Aggregates<A> {
+///     Aggregates::builder(store).capacity(10_000).snapshots(store, 100).build()
+/// }
+/// ```
 pub struct AggregatesBuilder<A: Aggregate, S> {
     store: S,
     capacity: usize,

@@ -19,6 +19,14 @@ use crate::{
 };
 
 /// An idempotency key for a command. A command with an id takes effect only once, no matter how often you send it.
+///
+/// ```
+/// use cqrs::CommandId;
+///
+/// // A client that retries a request sends the same key, so its command gets the same id.
+/// assert_eq!(CommandId::from_text("order-17"), CommandId::from_text("order-17"));
+/// assert_ne!(CommandId::unique(), CommandId::unique());
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u128);
 
@@ -67,6 +75,21 @@ impl CommandId {
 }
 
 /// A list of events to append atomically to one stream. The events can come from one or more commands.
+///
+/// ```
+/// # #[derive(Debug, PartialEq)] struct Added;
+/// # impl cqrs::Event for Added {
+/// #     fn kind(&self) -> cqrs::Kind { cqrs::Kind::new("added", 1) }
+/// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), cqrs::EventError> { Ok(()) }
+/// #     fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, cqrs::EventError> { Ok(Self) }
+/// # }
+/// use cqrs::{CommandId, NewEvents};
+///
+/// let mut events = NewEvents::new();
+/// events.add(&[Added, Added], Some(CommandId::from_text("request-17")))?;
+/// assert_eq!(events.len(), 2);
+/// # Ok::<(), cqrs::Error>(())
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct NewEvents {
     events: Vec<EventBounds>,

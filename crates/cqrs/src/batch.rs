@@ -22,6 +22,14 @@ pub struct Batch {
 }
 
 /// A stored event: its serialized payload, together with its stream, version, position and metadata.
+///
+/// ```
+/// fn print_event(event: &cqrs::Recorded<'_>) {
+///     if event.category() == "account" {
+///         println!("{}: {} at version {}", event.key(), event.kind().name(), event.version());
+///     }
+/// }
+/// ```
 #[derive(Clone, Copy)]
 pub struct Recorded<'a> {
     position: Position,

@@ -7,6 +7,30 @@ use backends::{Error, ErrorKind};
 /// An event of an aggregate. Events are kept forever, so each is stored with a name and a schema version.
 ///
 /// With the `json` feature, the `json_event!` macro implements this trait for an enum that supports serde.
+///
+/// ```
+/// use cqrs::{Event, EventError, Kind};
+///
+/// struct Deposited(u64);
+///
+/// impl Event for Deposited {
+///     fn kind(&self) -> Kind {
+///         Kind::new("deposited", 1)
+///     }
+///
+///     fn encode(&self, payload: &mut Vec<u8>) -> Result<(), EventError> {
+///         payload.extend(self.0.to_le_bytes());
+///         Ok(())
+///     }
+///
+///     fn decode(name: &str, version: u32, payload: &[u8]) -> Result<Self, EventError> {
+///         match (name, version) {
+///             ("deposited", 1) => Ok(Self(u64::from_le_bytes(payload.try_into().map_err(EventError::new)?))),
+///             _ => Err(EventError::unknown(name, version)),
+///         }
+///     }
+/// }
+/// ```
 pub trait Event: Sized + Send + Sync + 'static {
     /// The conversions for events that were stored with an older schema version. There are none by default.
     const UPCASTS: &'static [Upcast] = &[];
@@ -33,6 +57,11 @@ pub trait Event: Sized + Send + Sync + 'static {
 }
 
 /// The name and schema version that identify a type of event in the store.
+///
+/// ```
+/// let kind = cqrs::Kind::new("deposited", 2);
+/// assert_eq!((kind.name(), kind.version()), ("deposited", 2));
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kind {
     name: Cow<'static, str>,
@@ -73,6 +102,19 @@ impl Kind {
 
 /// Converts a stored event from an older schema version to a newer one. The function must be pure, because it runs
 /// every time such an event is read.
+///
+/// ```
+/// use cqrs::{EventError, Upcast};
+///
+/// const UPCASTS: &[Upcast] = &[Upcast { from: ("deposited", 1), to: ("deposited", 2), change: add_currency }];
+///
+/// /// Version 1 had no currency, because all amounts were in euros.
+/// fn add_currency(payload: &[u8]) -> Result<Vec<u8>, EventError> {
+///     let mut converted = payload.to_vec();
+///     converted.extend_from_slice(b" EUR");
+///     Ok(converted)
+/// }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Upcast {
     /// The name and schema version of the events to convert.
@@ -109,6 +151,14 @@ pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<
 
 /// The error returned when an event cannot be encoded, decoded or applied. If an [`EventHandler`](crate::EventHandler)
 /// returns it, the event's stream is [parked](crate::Parked).
+///
+/// ```
+/// use cqrs::EventError;
+///
+/// fn owner(payload: &[u8]) -> Result<&str, EventError> {
+///     std::str::from_utf8(payload).map_err(EventError::new)
+/// }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventError(Box<str>);
 

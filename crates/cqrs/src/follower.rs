@@ -64,6 +64,16 @@ const CLOSED: &str = "the reader or the store was closed";
 ///
 /// If an event cannot be read or applied, the reader *parks* its stream: it holds back that stream's later events, and
 /// continues with other streams.
+///
+/// ```
+/// async fn start_up(reader: &cqrs::Follower) -> cqrs::Result<()> {
+///     reader.ready(std::time::Duration::from_secs(30)).await?;
+///     for (stream, parked) in reader.parked() {
+///         eprintln!("{stream} is parked: {}", parked.reason());
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct Follower {
     shared: Arc<Inner>,

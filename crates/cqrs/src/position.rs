@@ -23,6 +23,16 @@ pub struct Position {
 /// and pass it to later reads to be sure that they include those writes.
 ///
 /// A checkpoint converts to and from a string such as `3:1202,7:99`, so you can send it in a header or a cookie.
+///
+/// ```
+/// use cqrs::{Checkpoint, Position};
+///
+/// // Parse the client's header, add the position of a new write, and send the result back.
+/// let mut written: Checkpoint = "3:1202".parse()?;
+/// written.advance(Position { shard: 7, number: 99 });
+/// assert_eq!(written.to_string(), "3:1202,7:99");
+/// # Ok::<(), cqrs::Error>(())
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
     /// The last number seen, indexed by shard. Shards beyond the end count as 0.

@@ -40,6 +40,23 @@ pub struct Scenario<A> {
 }
 
 /// The result of the command in a [`Scenario`]. Check it with one of the `then` methods.
+///
+/// ```
+/// # #[derive(Debug, PartialEq)] struct Added;
+/// # impl cqrs::Event for Added {
+/// #     fn kind(&self) -> cqrs::Kind { cqrs::Kind::new("added", 1) }
+/// #     fn encode(&self, _: &mut Vec<u8>) -> Result<(), cqrs::EventError> { Ok(()) }
+/// #     fn decode(_: &str, _: u32, _: &[u8]) -> Result<Self, cqrs::EventError> { Ok(Self) }
+/// # }
+/// # #[derive(Clone, Debug, Default)] struct Counter(u32);
+/// # impl cqrs::Aggregate for Counter {
+/// #     const CATEGORY: &'static str = "counter"; type Command = (); type Event = Added; type Error = ();
+/// #     fn handle(&self, _: &()) -> Result<Vec<Added>, ()> { Ok(vec![Added]) }
+/// #     fn apply(&mut self, _: &Added) { self.0 += 1 }
+/// # }
+/// let outcome = cqrs::Scenario::<Counter>::given([Added]).when(());
+/// outcome.then_state(|counter| counter.0 == 2);
+/// ```
 #[derive(Debug)]
 #[must_use = "check the outcome with `then`, `then_refused` or `then_state`"]
 pub struct Outcome<A: Aggregate> {

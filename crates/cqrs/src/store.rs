@@ -96,6 +96,17 @@ impl<S: EventStore> Feed for Arc<S> {
 backends::contract! {
     /// A store that appends and reads events. Each aggregate has its own stream of events.
     ///
+    /// ```
+    /// use cqrs::{AppendError, Appended, Event, EventStore, NewEvents, StreamId};
+    ///
+    /// async fn create(store: &impl EventStore, opened: impl Event) -> Result<Appended, AppendError> {
+    ///     let mut events = NewEvents::new();
+    ///     events.add(&[opened], None)?;
+    ///     // Expecting version 0 makes this fail with a conflict if the stream already exists.
+    ///     store.append(&StreamId::new("account", "alice")?, 0, &events).await
+    /// }
+    /// ```
+    ///
     /// # Contract
     ///
     /// Once an append is acknowledged, its events are permanent, and appear in their shard's log at the returned
@@ -160,6 +171,13 @@ backends::contract! {
 
 /// An object-safe version of [`EventStore`], for a store that you choose at run time. Every `EventStore` implements
 /// it, and you can use an `Arc<dyn DynStore>` wherever an `EventStore` is expected.
+///
+/// ```
+/// use std::sync::Arc;
+/// use cqrs::{DynStore, Memory};
+///
+/// let store: Arc<dyn DynStore> = Arc::new(Memory::new());
+/// ```
 pub trait DynStore: fmt::Debug + Send + Sync + DynFeed {
     EventStore!(declared);
 }

@@ -23,6 +23,12 @@ const MAX_INLINE_LEN: usize = 46;
 /// aggregate.
 ///
 /// Clones are cheap. With an in-memory store, reusing a `StreamId` or its clones also saves a lookup.
+///
+/// ```
+/// let stream = cqrs::StreamId::new("account", "alice")?;
+/// assert_eq!(stream.as_str(), "account-alice");
+/// # Ok::<(), cqrs::Error>(())
+/// ```
 #[derive(Clone)]
 pub struct StreamId(Arc<Name>);
 

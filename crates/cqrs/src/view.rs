@@ -29,6 +29,20 @@ use crate::{
 };
 
 /// A read model that is built from events.
+///
+/// ```
+/// use std::collections::HashMap;
+/// use cqrs::{EventError, Projection, Recorded};
+///
+/// struct EventsPerStream(HashMap<String, u64>);
+///
+/// impl Projection for EventsPerStream {
+///     fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError> {
+///         *self.0.entry(event.stream().to_owned()).or_default() += 1;
+///         Ok(())
+///     }
+/// }
+/// ```
 pub trait Projection: Send + Sync + 'static {
     /// Applies one event to the model. The events of each stream arrive in order, but events from different streams
     /// can be interleaved in any order.

@@ -34,6 +34,14 @@ const MAX_LEASE: Duration = Duration::from_secs(24 * 3_600);
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3_600);
 
 /// A builder for a [`Reactor`], returned by [`Reactor::builder`].
+///
+/// ```
+/// use cqrs::{EventHandler, Memory, Reactor};
+///
+/// async fn start(store: &Memory, handler: impl EventHandler) -> cqrs::Result<Reactor> {
+///     Reactor::builder("mails").start_at_end().concurrency(4).start(store, store, handler).await
+/// }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ReactorBuilder {

@@ -11,6 +11,21 @@ const MAX_SOURCES: usize = 64;
 
 /// The side effect that a [`Reactor`](crate::Reactor) runs for each event, such as publishing a message or sending a
 /// command to another aggregate.
+///
+/// ```
+/// use cqrs::{CommandIds, EventHandler, HandlerResult, Recorded};
+///
+/// struct Welcome;
+///
+/// impl EventHandler for Welcome {
+///     async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
+///         if event.kind().name() == "opened" {
+///             println!("message {}: welcome, {}", ids.message(), event.key());
+///         }
+///         Ok(())
+///     }
+/// }
+/// ```
 pub trait EventHandler: Send + Sync + 'static {
     /// Handles an event. The events of each stream arrive in order, and different streams are handled concurrently.
     ///
@@ -39,6 +54,22 @@ pub trait EventHandler: Send + Sync + 'static {
 ///
 /// The ids do not include the stamp if version 0.1.2 or earlier of this crate wrote the event, or was still running
 /// this reactor when the event was written.
+///
+/// ```
+/// use cqrs::{Aggregate, Aggregates, CommandError, CommandIds};
+///
+/// async fn transfer<A: Aggregate>(
+///     accounts: &Aggregates<A>,
+///     withdraw: A::Command,
+///     deposit: A::Command,
+///     ids: CommandIds<'_>,
+/// ) -> Result<(), CommandError<A::Error>> {
+///     // If the event is delivered again, neither command is executed twice.
+///     accounts.execute_once(ids.command(0), "alice", withdraw).await?;
+///     accounts.execute_once(ids.command(1), "bob", deposit).await?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
     /// The name of the reactor.
