@@ -1,7 +1,8 @@
-//! The cases that every implementation of [`EventStore`](crate::EventStore) must pass.
+//! The test cases that every implementation of [`EventStore`](crate::EventStore) must pass.
 //!
-//! A case gets a [`Fixture`]: an empty store, and a second handle on it. The case panics if the store breaks
-//! the [contract](crate::EventStore). Each step may take up to 30 s.
+//! Run each of the [`cases`] with a new [`Fixture`], which holds an empty store and a second handle to it. A
+//! case panics if the store violates the [contract](crate::EventStore). Each step of a case may take up to 30
+//! s.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +27,7 @@ mod writers;
 /// The time limit of each step.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The store that a case uses.
+/// The event store that a test case runs against.
 #[derive(Clone)]
 pub struct Fixture {
     store: Arc<dyn DynStore>,
@@ -37,15 +38,18 @@ pub struct Fixture {
     hold: Arc<Hold>,
 }
 
-/// Appends to a new stream, and calls the last argument before the append is complete. The append is delayed
-/// until that returns, which blocks its thread.
+/// A function that you provide so that a test case can pause an append halfway.
+///
+/// It must append the events to the given new stream, and call the callback (its last argument) before the
+/// append completes. The callback blocks its thread, and the append must not complete until the callback
+/// returns.
 pub type Hold = dyn Fn(StreamId, NewEvents, Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<Appended, AppendError>>
     + Send
     + Sync;
 
 backends::conformance_case!(Fixture, Capability);
 
-/// Returns all cases.
+/// Returns all test cases for an event store.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let all = [
@@ -65,8 +69,10 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Fixture {
-    /// Creates a fixture from two handles on one empty store, its registers, and a function that delays an
-    /// append.
+    /// Creates a fixture for one test case.
+    ///
+    /// `store` and `other` are two handles to the same empty store, as two processes would have. `registers` is
+    /// that store's checkpoint store, and `hold` pauses an append as described in [`Hold`].
     pub fn new(
         store: Arc<dyn DynStore>,
         other: Arc<dyn DynStore>,

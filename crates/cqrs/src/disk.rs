@@ -37,10 +37,18 @@ pub(crate) const BACKEND: &str = "disk";
 /// How often the store checks for events of other processes, which do not announce them.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A store in a local directory. Acknowledged events survive `kill -9` and a power cut.
+/// An event store in a local directory. Acknowledged events survive `kill -9` and a power cut.
 ///
-/// All events of a store have one order. Concurrent writes share one synchronisation of the disk. Several
-/// processes may use the same store.
+/// All events in the store are totally ordered. Concurrent writes share one disk sync. Several processes can
+/// use the same store.
+///
+/// ```no_run
+/// # async fn f() -> cqrs::Result<()> {
+/// let disk = cqrs::connection::Disk::open("./data").await?;
+/// let bank = cqrs::DiskStore::open(&disk, "bank").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct DiskStore(Arc<Inner>);
 
@@ -56,14 +64,15 @@ struct Inner {
 }
 
 impl DiskStore {
-    /// Opens the store `name` in a directory, and creates it if it does not exist. Stores of different names
-    /// are separate.
+    /// Opens the store `name` in a directory, and creates it if it does not exist. Stores with different names
+    /// are independent.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`Disk::migrate`], such as for a directory that a later release has written.
+    /// Returns the same errors as [`Disk::migrate`], for example if a newer version has written to the
+    /// directory.
     pub async fn open(disk: &Disk, name: &str) -> Result<Self> {
         disk.migrate("cqrs", sql::MIGRATIONS).await?;
         disk.migrate("cqrs-metadata", sql::METADATA_MIGRATIONS).await?;
@@ -88,13 +97,14 @@ impl DiskStore {
         })))
     }
 
-    /// Appends like [`EventStore::append`], within your own transaction: your rows and the events are
-    /// committed together. Call it inside [`Disk::write`] on the directory of this store. Feature
-    /// `rusqlite-0_39`.
+    /// Like [`EventStore::append`], but runs in your own transaction, so that your rows and the events are
+    /// committed together. Call it inside [`Disk::write`] on this store's directory. Requires the
+    /// `rusqlite-0_39` feature.
     ///
     /// # Errors
     ///
-    /// The errors of SQLite. The inner result is that of [`EventStore::append`].
+    /// The outer result is an error if SQLite fails. The inner result is what [`EventStore::append`] would
+    /// return.
     #[cfg(feature = "rusqlite-0_39")]
     pub fn append_in(
         &self,

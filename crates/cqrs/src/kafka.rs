@@ -43,9 +43,11 @@ use tail::{Lookup, Tail};
 
 const BACKEND: &str = "kafka";
 
-/// The logs of a store, copied to a Kafka topic by a [`KafkaRelay`], for read models without a connection to
-/// the store. The positions are those of the store, so a view on this feed can wait for a write to the store.
-/// Clones share what they have read.
+/// Reads the events that a [`KafkaRelay`] has copied to a Kafka topic. Use it for read models that have no
+/// connection to the event store.
+///
+/// Events have the same positions as in the store, so a view on this feed can wait for a write that you made to
+/// the store. Clones share a cache of recently read events.
 ///
 /// ```no_run
 /// # async fn f(written: cqrs::Position) -> cqrs::Result<()> {
@@ -75,14 +77,14 @@ struct Inner {
 }
 
 impl KafkaFeed {
-    /// Opens the feed of the relay that copies to `topic`.
+    /// Opens a feed that reads `topic`, which a [`KafkaRelay`] writes to.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the topic does not exist, because no relay has
-    /// created it; the errors of the brokers.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) if no relay has created the topic yet. Also fails
+    /// if a request to the brokers fails.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
         let lookup = Topic {
             kafka: &kafka,

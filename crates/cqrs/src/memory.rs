@@ -24,10 +24,19 @@ use shard::Shard;
 
 pub(crate) const BACKEND: &str = "memory";
 
-/// A store in the memory of this process. Clones share the events.
+/// An in-memory event store. Clones share the same events.
 ///
-/// Appends to different shards do not wait for each other. An event takes 24 bytes in addition to its payload
-/// and the name of its stream.
+/// Appends to different shards do not block each other. Each event takes 24 bytes in addition to its payload
+/// and its stream's name.
+///
+/// ```
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let store = cqrs::Memory::new();
+/// let ann = cqrs::StreamId::new("account", "ann")?;
+/// assert!(store.read_now(&ann, 0, 100)?.is_empty());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -50,14 +59,14 @@ impl Memory {
     /// The default number of shards.
     pub const SHARDS: u32 = 16;
 
-    /// An empty store with [`SHARDS`](Self::SHARDS) shards.
+    /// Creates an empty store with [`SHARDS`](Self::SHARDS) shards.
     #[must_use]
     pub fn new() -> Self {
         Self::with_shards(Self::SHARDS)
     }
 
-    /// Creates an empty store with this number of shards, clamped to the range from 1 to [`Checkpoint::MAX_SHARDS`].
-    /// With one shard, all events are totally ordered.
+    /// Creates an empty store with `shards` shards. The number is clamped to the range from 1 to
+    /// [`Checkpoint::MAX_SHARDS`]. With one shard, all events are totally ordered.
     #[must_use]
     pub fn with_shards(shards: u32) -> Self {
         static TAGS: AtomicU32 = AtomicU32::new(1);
@@ -73,11 +82,11 @@ impl Memory {
         }))
     }
 
-    /// [`EventStore::append`] without a future.
+    /// Appends events to a stream. This is the synchronous version of [`EventStore::append`].
     ///
     /// # Errors
     ///
-    /// The errors of [`EventStore::append`].
+    /// Returns the same errors as [`EventStore::append`].
     pub fn append_now(
         &self,
         stream: &StreamId,
@@ -92,22 +101,22 @@ impl Memory {
         appended
     }
 
-    /// [`EventStore::read`] without a future.
+    /// Reads events from a stream. This is the synchronous version of [`EventStore::read`].
     ///
     /// # Errors
     ///
-    /// The errors of [`EventStore::read`].
+    /// Returns the same errors as [`EventStore::read`].
     pub fn read_now(&self, stream: &StreamId, after: u64, limit: usize) -> Result<Batch> {
         self.shard_of(stream)
             .lock()
             .read(self.0.tag, stream, after, limit)
     }
 
-    /// [`Feed::read_shard`] without a future.
+    /// Reads events from a shard's log. This is the synchronous version of [`Feed::read_shard`].
     ///
     /// # Errors
     ///
-    /// The errors of [`Feed::read_shard`].
+    /// Returns the same errors as [`Feed::read_shard`].
     pub fn read_shard_now(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         match self.0.shards.get(shard as usize) {
             Some(CachePadded(shard)) => shard.lock().read_log(after, limit),
@@ -115,12 +124,12 @@ impl Memory {
         }
     }
 
-    /// Appends events, and calls `wait` while it still holds the lock of the shard, so before readers can see
-    /// them. For tests of concurrent readers.
+    /// Appends events, and calls `wait` before readers can see them, while the shard is still locked. Use this
+    /// to test concurrent readers.
     ///
     /// # Errors
     ///
-    /// The errors of [`EventStore::append`].
+    /// Returns the same errors as [`EventStore::append`].
     #[cfg(feature = "conformance")]
     pub fn append_held(
         &self,

@@ -61,11 +61,11 @@ const STAMP_MIGRATIONS: &[&str] = &[
 /// know.
 const MARK_MIGRATIONS: &[&str] = &[include_str!("postgres/stamps2.sql")];
 
-/// A store in PostgreSQL, shared by all processes that open the same name in a database. Clones share what
-/// they know of the logs.
+/// An event store in PostgreSQL, shared by all processes that open the same name in a database. Clones are
+/// handles to the same store.
 ///
-/// Concurrent appends share a transaction, and concurrent reads a statement. [`append_in`](Self::append_in)
-/// appends in a transaction of yours.
+/// Concurrent appends are batched into one transaction, and concurrent reads into one statement. To append in
+/// your own transaction, use [`append_in`](Self::append_in).
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -95,29 +95,31 @@ struct Inner {
 }
 
 impl PostgresStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
-    /// are separate. Creates the tables if they do not exist.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores with different names
+    /// are independent. Creates the tables if they do not exist.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
-    /// dots, dashes, colons and underscores; the errors of the connection.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
+    /// dashes, colons and underscores. Also fails if a request to the server fails.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         Self::open_with_shards(postgres, name, Memory::SHARDS).await
     }
 
-    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
-    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
-    /// all events have one order. With more, more transactions can append at the same time.
+    /// Opens the store `name`, and creates it with `shards` shards if it does not exist.
+    ///
+    /// `shards` must be from 1 to [`Checkpoint::MAX_SHARDS`]. An existing store keeps the number of shards that
+    /// it was created with. With one shard, all events are totally ordered. More shards let more transactions
+    /// append concurrently.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
-    /// out of range.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `shards` is out of range, and otherwise the same
+    /// errors as [`open`](Self::open).
     pub async fn open_with_shards(postgres: Postgres, name: &str, shards: u32) -> Result<Self> {
         check_store(BACKEND, name, shards)?;
         postgres.migrate("cqrs", MIGRATIONS).await?;
@@ -154,14 +156,14 @@ impl PostgresStore {
         })))
     }
 
-    /// The name of the store.
+    /// Returns the name that the store was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// The SQL that creates the tables and functions in `schema`, by default `patterns`, for your own
-    /// migrations.
+    /// Returns the SQL that creates the tables and functions in `schema`, to include in your own migrations.
+    /// Pass `patterns` unless your URL sets another schema.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cqrs", MIGRATIONS)
@@ -170,16 +172,16 @@ impl PostgresStore {
             + &migration(schema, "cqrs-marks", MARK_MIGRATIONS)
     }
 
-    /// Deletes the store with all its events and registers, for all its users. No process may use it
-    /// meanwhile.
+    /// Deletes the store with all its events, checkpoints and snapshots, for every process that uses it. No
+    /// process may use the store during this call.
     ///
     /// # Errors
     ///
-    /// The errors of the connection.
+    /// Returns an error if the request to the server fails.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the store is deleted or not.
+    /// If the future is dropped, the store may or may not have been deleted.
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH events AS (DELETE FROM patterns.events1 WHERE store = $1),
              commands AS (DELETE FROM patterns.event_commands1 WHERE store = $1),
@@ -194,19 +196,21 @@ impl PostgresStore {
             .map(drop)
     }
 
-    /// Appends like [`EventStore::append`], in the transaction `tx`: your rows and the events are committed
-    /// together.
+    /// Like [`EventStore::append`], but runs in your transaction `tx`, so that your rows and the events are
+    /// committed together.
     ///
-    /// The call locks the shard of the stream until the transaction ends, so append just before the commit. A
-    /// transaction that appends to several streams calls [`lock_in`](Self::lock_in) first. Under
-    /// `REPEATABLE READ` and `SERIALIZABLE`, the call returns a [`Conflict`](crate::ErrorKind::Conflict) if
-    /// the shard has got events since the snapshot. Other drivers call the function `event_append1` in the
-    /// database.
+    /// This locks the stream's shard until the transaction commits or rolls back, so append just before you
+    /// commit. To append to several streams in one transaction, call [`lock_in`](Self::lock_in) first.
+    ///
+    /// Under `REPEATABLE READ` and `SERIALIZABLE`, the call returns a [`Conflict`](crate::ErrorKind::Conflict)
+    /// if events were appended to the shard after the transaction took its snapshot. With another driver, call
+    /// the SQL function `event_append1` directly.
     ///
     /// # Errors
     ///
-    /// Those of [`EventStore::append`]. Roll the transaction back after an error of the connection, and after
-    /// a [`Conflict`](crate::ErrorKind::Conflict) that is `Safe`, which means to repeat all of it.
+    /// Returns the same errors as [`EventStore::append`]. Roll the transaction back after a connection error.
+    /// After a [`Conflict`](crate::ErrorKind::Conflict) that is marked `Retry::Safe`, roll back and retry the
+    /// whole transaction.
     ///
     /// # Cancel safety
     ///
@@ -231,12 +235,12 @@ impl PostgresStore {
             .ok_or_else(|| Error::unexpected_reply(BACKEND, "append"))?
     }
 
-    /// Locks the shards of `streams` until the transaction `tx` ends. Call it before appending to more than
-    /// one stream.
+    /// Locks the shards of `streams` until the transaction `tx` commits or rolls back. Call it before appending
+    /// to more than one stream.
     ///
-    /// Without it, two transactions may lock two shards in opposite orders, even if they share no stream.
-    /// PostgreSQL ends one of them with a [`Conflict`](crate::ErrorKind::Conflict) after `deadlock_timeout`.
-    /// Other drivers call the function `event_lock2` in the database.
+    /// Without it, two transactions can deadlock by locking two shards in opposite order, even if they have no
+    /// stream in common. PostgreSQL then aborts one of them with a [`Conflict`](crate::ErrorKind::Conflict)
+    /// after `deadlock_timeout`. With another driver, call the SQL function `event_lock2` directly.
     ///
     /// ```no_run
     /// # use cqrs::{NewEvents, PostgresStore, StreamId};
@@ -257,7 +261,8 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed); the errors of the server. Roll the transaction back then.
+    /// Returns [`Closed`](crate::ErrorKind::Closed) if the store is closed, or an error from the server. Roll
+    /// the transaction back after any error.
     ///
     /// # Cancel safety
     ///
@@ -275,12 +280,12 @@ impl PostgresStore {
             .map(drop)
     }
 
-    /// Writes a register like [`CheckpointStore::save`], in the transaction `tx`: your rows and the progress
-    /// are committed together.
+    /// Saves a named value, such as a checkpoint. Like [`CheckpointStore::save`], but runs in your transaction
+    /// `tx`, so that your rows and the value are committed together.
     ///
     /// # Errors
     ///
-    /// Those of [`CheckpointStore::save`]. Roll the transaction back then.
+    /// Returns the same errors as [`CheckpointStore::save`]. Roll the transaction back after any error.
     ///
     /// # Cancel safety
     ///

@@ -49,10 +49,11 @@ use reply::Append;
 /// The maximum number of events that a script reads: the server handles no other request meanwhile.
 const MAX_READ: usize = 1_024;
 
-/// A store on Redis or Valkey, shared by all processes that open the same name there. Clones share what they
-/// know of the logs.
+/// An event store on Redis or Valkey, shared by all processes that open the same name there. Clones are handles
+/// to the same store.
 ///
-/// Each append is one round trip. The documentation of this crate says how the server keeps the events.
+/// Each append takes one round trip. Whether acknowledged events survive a crash or a failover depends on the
+/// server's settings, which `docs/redis.md` describes.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -80,29 +81,31 @@ struct Inner {
 }
 
 impl RedisStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
-    /// are separate.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores with different names
+    /// are independent.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
-    /// dots, dashes, colons and underscores; the errors of the connection.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
+    /// dashes, colons and underscores. Also fails if a request to the server fails.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         Self::open_with_shards(redis, name, Memory::SHARDS).await
     }
 
-    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
-    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
-    /// all events have one order. On a cluster, each shard is on one node.
+    /// Opens the store `name`, and creates it with `shards` shards if it does not exist.
+    ///
+    /// `shards` must be from 1 to [`Checkpoint::MAX_SHARDS`]. An existing store keeps the number of shards that
+    /// it was created with. With one shard, all events are totally ordered. In a cluster, each shard is stored
+    /// on a single node.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
-    /// out of range.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `shards` is out of range, and otherwise the same
+    /// errors as [`open`](Self::open).
     pub async fn open_with_shards(redis: impl Into<Arc<Redis>>, name: &str, shards: u32) -> Result<Self> {
         let redis = redis.into();
         let backend = redis.backend();
@@ -138,16 +141,18 @@ impl RedisStore {
         })))
     }
 
-    /// Deletes the store with all its events and registers, for all its users. For tests and experiments: it
-    /// scans all keys of the server, and no process may use the store meanwhile.
+    /// Deletes the store with all its events, checkpoints and snapshots, for every process that uses it.
+    ///
+    /// This is meant for tests and experiments, because it scans all keys on the server. No process may use the
+    /// store during this call.
     ///
     /// # Errors
     ///
-    /// The errors of the connection. Part of the store may then be left.
+    /// Returns an error if the connection fails, in which case part of the store may remain.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, part of the store may be left.
+    /// If the future is dropped, part of the store may remain.
     pub async fn remove(&self) -> Result<()> {
         let inner = &*self.0;
         let mut scan = inner.redis.scan(format!("{{{}:", inner.name).as_bytes()).await?;

@@ -104,11 +104,11 @@ fn damaged() -> Error {
     Error::unexpected_reply(BACKEND, "read")
 }
 
-/// A store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace. Clones
-/// share what they know of the logs.
+/// An event store in ScyllaDB or Cassandra, shared by all processes that open the same name in a keyspace.
+/// Clones are handles to the same store.
 ///
-/// Concurrent appends to a shard share one transaction. The documentation of this crate says how to set up
-/// the keyspace.
+/// Concurrent appends to a shard are batched into one lightweight transaction. See `docs/cql.md` for how to set
+/// up the keyspace.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {
@@ -145,13 +145,13 @@ struct Shard {
 }
 
 impl CqlStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores of different names
-    /// are separate. Creates the tables in the keyspace of the connection if they do not exist.
+    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores with different names
+    /// are independent. Creates the tables in the connection's keyspace if they do not exist.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the name contains other characters than letters, digits,
-    /// dots, dashes, colons and underscores; the errors of the connection.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
+    /// dashes, colons and underscores. Also fails if a request to the server fails.
     ///
     /// # Cancel safety
     ///
@@ -160,14 +160,16 @@ impl CqlStore {
         Self::open_with_shards(cql, name, Memory::SHARDS).await
     }
 
-    /// Opens the store `name`, and creates it if it does not exist, with this number of shards, from 1 to
-    /// [`Checkpoint::MAX_SHARDS`]. The number never changes: an existing store keeps its own. With one shard,
-    /// all events have one order. With more, more transactions can run at the same time.
+    /// Opens the store `name`, and creates it with `shards` shards if it does not exist.
+    ///
+    /// `shards` must be from 1 to [`Checkpoint::MAX_SHARDS`]. An existing store keeps the number of shards that
+    /// it was created with. With one shard, all events are totally ordered. More shards let more transactions
+    /// run concurrently.
     ///
     /// # Errors
     ///
-    /// The errors of [`open`](Self::open); [`Invalid`](crate::ErrorKind::Invalid) if the number of shards is
-    /// out of range.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `shards` is out of range, and otherwise the same
+    /// errors as [`open`](Self::open).
     ///
     /// # Cancel safety
     ///

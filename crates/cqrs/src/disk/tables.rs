@@ -30,37 +30,70 @@ use crate::{
     view::too_many_parked,
 };
 
-/// Why an event could not be applied: an error of SQLite, of [`Recorded::decode`], or any other.
+/// The error that [`TableProjection::apply`] returns. It can hold any error, for example from SQLite or
+/// [`Recorded::decode`].
 pub type TableError = Box<dyn error::Error + Send + Sync>;
 
-/// A read model in SQL tables, in the directory of the event store.
+/// A read model that is kept in SQLite tables, in the event store's directory. Run it with [`Tables`].
 pub trait TableProjection: Send + Sync + 'static {
-    /// The name under which the progress is stored.
+    /// The read model's name, under which its checkpoint is stored.
     const NAME: &'static str;
-    /// The version of the tables, and of how events change them. If you increase it, the tables are rebuilt.
+    /// The read model's version. Increase it when you change the schema or how events are applied, and the
+    /// tables are rebuilt from the events.
     const VERSION: u32;
 
-    /// Creates empty tables, and drops those of earlier versions.
+    /// Creates the read model's empty tables. Your implementation must first drop any tables left by an earlier
+    /// version.
     ///
     /// # Errors
     ///
-    /// The errors of SQLite.
+    /// Returns an error if a SQL statement fails.
     fn create(&self, connection: &Connection) -> rusqlite::Result<()>;
 
-    /// Applies one event. The events of a store arrive in order, and each is applied exactly once.
+    /// Updates the tables for one event. Events arrive in order, and each takes effect exactly once.
     ///
     /// # Errors
     ///
-    /// If the event cannot be read or applied. Its changes are then rolled back, its stream is parked, and
-    /// the others continue. After an error of the disk itself, the event is applied again later.
+    /// Return an error if the event cannot be decoded or applied. The event's changes are rolled back and its
+    /// stream is parked (set aside for a later retry), while other streams continue. If the disk itself failed,
+    /// the event is simply retried later.
     fn apply(&self, connection: &Connection, event: &Recorded<'_>) -> Result<(), TableError>;
 }
 
-/// A [`TableProjection`] that follows a [`DiskStore`]. The changes by an event and the progress are written
-/// in one transaction. So no event is skipped or applied twice after `kill -9`.
+/// Keeps a [`TableProjection`] up to date with the events in a [`DiskStore`].
 ///
-/// It is a [`Follower`], whose documentation says how to wait for a write. Read the tables with
-/// [`Disk::read`](backends::Disk::read).
+/// An event's changes and the checkpoint are written in one transaction, so no event is skipped or applied
+/// twice, even after `kill -9`.
+///
+/// This type dereferences to [`Follower`], which lets you wait until a write has been applied. Query the tables
+/// with [`Disk::read`](backends::Disk::read).
+///
+/// ```no_run
+/// use backends::rusqlite_0_39::rusqlite::{self, Connection};
+/// use cqrs::{DiskStore, Recorded, TableError, TableProjection, Tables};
+///
+/// struct Accounts;
+///
+/// impl TableProjection for Accounts {
+///     const NAME: &'static str = "accounts";
+///     const VERSION: u32 = 1;
+///
+///     fn create(&self, db: &Connection) -> rusqlite::Result<()> {
+///         db.execute_batch("DROP TABLE IF EXISTS accounts; CREATE TABLE accounts (name TEXT PRIMARY KEY)")
+///     }
+///
+///     fn apply(&self, db: &Connection, event: &Recorded<'_>) -> Result<(), TableError> {
+///         db.execute("INSERT OR IGNORE INTO accounts VALUES (?1)", [event.key()])?;
+///         Ok(())
+///     }
+/// }
+///
+/// # async fn f(bank: DiskStore) -> cqrs::Result<()> {
+/// let accounts = Tables::follow(&bank, Accounts).await?;
+/// accounts.ready(std::time::Duration::from_secs(5)).await?;
+/// # Ok(())
+/// # }
+/// ```
 pub struct Tables {
     follower: Follower,
 }
@@ -75,14 +108,15 @@ struct TableSink<P> {
 }
 
 impl Tables {
-    /// Follows the store from the stored progress. Creates the tables first if they do not exist in this
-    /// version. Needs a Tokio runtime.
+    /// Starts applying the store's events in the background, from the saved checkpoint. First creates the
+    /// tables if they do not exist or have a different [version](TableProjection::VERSION). Needs a Tokio
+    /// runtime.
     ///
-    /// Not cancel safe, but safe to repeat.
+    /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///
-    /// The errors of the disk.
+    /// Returns an error if the disk or [`TableProjection::create`] fails.
     pub async fn follow<P: TableProjection>(store: &DiskStore, projection: P) -> Result<Self> {
         let register = store.register(&format!("tables/{}", P::NAME));
         let projection = Arc::new(projection);

@@ -39,9 +39,9 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), MAX_PAUSE);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Copies the logs of a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. Run it in
-/// one service. If several services run it, or if it ends and is restarted, readers still get every event
-/// once and in order.
+/// Copies the events in a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. One relay
+/// is enough. If several run concurrently, or if a relay is restarted, readers still get every event once and
+/// in order.
 ///
 /// ```no_run
 /// # async fn f(store: cqrs::Memory) -> cqrs::Result<()> {
@@ -67,16 +67,17 @@ struct TopicEnd {
 }
 
 impl KafkaRelay {
-    /// Opens a relay from `feed` to `topic`, which has a partition for each shard, and no other use. Creates
-    /// the topic if it does not exist, with the default number of replicas of the brokers, and without a
-    /// limit on retention.
+    /// Opens a relay that copies events from `feed` to `topic`. Call [`run`](Self::run) to start copying.
+    ///
+    /// The topic needs one partition per shard, and must not be used for anything else. If it does not exist,
+    /// it is created with the brokers' default replication factor and unlimited retention.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the topic has another number of partitions;
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if it contains events that the store does not have, because it
-    /// belongs to another store, or because the store has lost events; the errors of the brokers and of the
-    /// feed.
+    /// - [`Config`](crate::ErrorKind::Config) if the topic does not have exactly one partition per shard.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if the topic contains events that are not in the store. Either
+    ///   the topic belongs to another store, or the store has lost events.
+    /// - Any error from the brokers or the feed.
     ///
     /// # Cancel safety
     ///
@@ -125,16 +126,16 @@ impl KafkaRelay {
         Ok(relay)
     }
 
-    /// Copies existing and new events until the feed is closed. Errors are reported by the features `metrics`
-    /// and `tracing`, and the relay retries.
+    /// Copies existing and new events until the feed is closed. The relay retries after any other error, and
+    /// reports it if the `metrics` or `tracing` feature is enabled.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) when the feed is closed.
+    /// Returns [`Closed`](crate::ErrorKind::Closed) when the feed is closed.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the relay stops. The next one continues from there.
+    /// If the future is dropped, the relay stops. The next relay continues where it left off.
     pub async fn run(&self) -> Result<()> {
         let mut backoff = BACKOFF;
         let mut had_loss = false;
@@ -161,12 +162,12 @@ impl KafkaRelay {
         }
     }
 
-    /// Deletes a topic, so that the next relay copies all events again. For experiments, and after a loss of
-    /// events. No process may use the topic meanwhile.
+    /// Deletes a topic, so that the next relay copies all events again. Use this in experiments, or after
+    /// events were lost. No process may use the topic during this call.
     ///
     /// # Errors
     ///
-    /// The errors of the brokers.
+    /// Returns an error if a request to the brokers fails.
     ///
     /// # Cancel safety
     ///

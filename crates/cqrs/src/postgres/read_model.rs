@@ -22,12 +22,13 @@ const OP: &str = "advance";
 const FORMAT: u8 = 1;
 
 impl PostgresStore {
-    /// Returns the next events for the read model `name`, up to `limit` of each shard, and moves its
-    /// checkpoint past them in the transaction `tx`. Also returns that checkpoint, for [`Feed::news`].
+    /// Returns the next events for the read model `name`, up to `limit` per shard, and advances its checkpoint
+    /// past them in the transaction `tx`. Also returns the new checkpoint, which you can pass to [`Feed::news`]
+    /// to wait for more events.
     ///
-    /// Write the rows of the read model in `tx`, and commit: each event then takes effect exactly once, in
-    /// the order of its stream. After a rollback or a crash, the next call returns the same events. Several
-    /// processes may run the same read model; one waits while another one has events. The events are read in
+    /// Update the read model's rows in `tx`, and then commit. That way, each event takes effect exactly once,
+    /// in stream order. After a rollback or a crash, the next call returns the same events. Several processes
+    /// can run the same read model: while one is processing events, the others wait. The events are read in
     /// `tx` too, so the call needs no other connection.
     ///
     /// ```no_run
@@ -51,9 +52,12 @@ impl PostgresStore {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots, dashes,
-    /// colons and underscores; [`Corrupt`](crate::ErrorKind::Corrupt) if this release cannot read the
-    /// checkpoint; the errors of the server. Roll the transaction back then.
+    /// Roll the transaction back after any error:
+    ///
+    /// - [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots, dashes,
+    ///   colons and underscores.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if this version cannot read the stored checkpoint.
+    /// - Any error from the server.
     ///
     /// # Cancel safety
     ///
