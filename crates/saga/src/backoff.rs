@@ -29,8 +29,8 @@ impl Backoff {
     /// undone (the pivot and the steps after it).
     pub const STANDARD: Self = Self::times(10);
 
-    /// Makes up to `times` attempts, and always at least one. The delay starts at 100 ms and doubles up to
-    /// 10 s.
+    /// Creates a policy that makes up to `times` attempts, and always at least one. The delay starts at 100 ms
+    /// and doubles up to 10 s.
     #[must_use]
     pub const fn times(times: u32) -> Self {
         let times = if times == 0 { 1 } else { times };

@@ -54,7 +54,7 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
     }
 }
 
-/// Makes a step and its compensation idempotent, in the memory of this process.
+/// Makes a step and its compensation idempotent, by remembering their calls in memory.
 ///
 /// Use it in the service that a saga calls. Each effect is applied at most once and undone at most once, even
 /// if calls arrive repeatedly or out of order.

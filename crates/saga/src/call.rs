@@ -43,13 +43,19 @@ pub(crate) struct SagaContext<S> {
 ///
 /// It displays as `order-17/charge/do` or `order-17/charge/undo`. Pass that string to services that accept an
 /// idempotency key, such as a payment provider.
+///
+/// ```
+/// let key = saga::Key { saga: "order-17", step: "charge", is_undo: true };
+/// assert_eq!(key.to_string(), "order-17/charge/undo");
+/// assert_eq!(key.of_step().to_string(), "order-17/charge/do");
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
     /// The id of the saga.
     pub saga: &'a str,
-    /// The name of the step.
+    /// The name of the step that is being run or compensated.
     pub step: &'a str,
-    /// Whether this is the compensation.
+    /// `true` for the key of a compensation, and `false` for the key of the step itself.
     pub is_undo: bool,
 }
 
@@ -98,8 +104,8 @@ impl<S> Call<S> {
         self.attempt
     }
 
-    /// Returns `true` if the step has never been called before, in any process, even in a call that was
-    /// postponed. In that case no earlier call can have had an effect, so a
+    /// Returns `true` if this is the step's very first call, counting postponed calls and calls in other
+    /// processes. In that case no earlier call can have had an effect, so a
     /// [refusal](crate::HandlerError::is_refusal) needs no compensation.
     ///
     /// For example, this step fails fast if its circuit is open on the first call, which needs no refund. On

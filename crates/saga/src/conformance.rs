@@ -1,7 +1,7 @@
-//! The cases that every implementation of [`SagaLog`](crate::SagaLog) must pass.
+//! The test cases that every implementation of [`SagaLog`](crate::SagaLog) must pass.
 //!
-//! A case gets a [`Fixture`]: an empty log, a second handle on it, and a log of another name on the same
-//! backend. It panics if the log breaks the [contract](crate::SagaLog).
+//! Run each of the [`cases`] with a new [`Fixture`], which holds an empty log, a second handle to it, and a log
+//! with a different name on the same backend. A case panics if the log violates the [contract](crate::SagaLog).
 
 #![expect(
     clippy::unwrap_used,
@@ -17,7 +17,7 @@ mod owners;
 mod records;
 mod releases;
 
-/// The logs that a case uses.
+/// The saga logs that a test case runs against.
 #[derive(Clone, Debug)]
 pub struct Fixture {
     log: Arc<dyn DynSagaLog>,
@@ -29,7 +29,7 @@ pub struct Fixture {
 
 backends::conformance_case!(Fixture, Capability);
 
-/// Returns all cases.
+/// Returns all test cases for a saga log.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     [
@@ -44,7 +44,10 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Fixture {
-    /// Creates a fixture from two handles on one empty log, and a handle on another log.
+    /// Creates a fixture for one test case.
+    ///
+    /// `log` and `second_handle` are two handles to the same empty log, as two processes would have.
+    /// `separate_log` is a log with a different name on the same backend.
     pub fn new(
         log: Arc<dyn DynSagaLog>,
         second_handle: Arc<dyn DynSagaLog>,

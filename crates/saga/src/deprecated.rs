@@ -24,7 +24,7 @@ use crate::{
 #[doc(hidden)]
 pub use crate::{EntryKind as What, ListFilter as Which, SagaOutcome as Ended, StepError as Fail};
 
-/// A step and its compensation, which are never postponed. [`Step::new`] replaces it.
+/// Creates a step with a compensation. Neither is ever postponed. Use [`Step::new`] instead.
 #[doc(hidden)]
 #[deprecated(
     since = "0.1.3",
@@ -48,14 +48,14 @@ where
     Step(Steps::single(definition))
 }
 
-/// Stands in for a compensation if the step has no effect to undo.
+/// A compensation that does nothing, for a step that has no effect to undo.
 #[doc(hidden)]
 #[deprecated(since = "0.1.3", note = "use `Step::new` without `undo`")]
 pub fn no_undo<T, S>(_: &mut T, _: &Call<S>) -> Ready<StepResult> {
     ready(Ok(()))
 }
 
-/// The pivot, or a step behind it. [`Forward::new`] replaces it.
+/// Creates a step that cannot be undone: the pivot, or a step after it. Use [`Forward::new`] instead.
 #[doc(hidden)]
 #[deprecated(
     since = "0.1.3",
@@ -75,7 +75,7 @@ fn type_of<F: 'static>(_: &F) -> TypeId {
     TypeId::of::<F>()
 }
 
-/// Any `async fn(&mut T, &Call<S>) -> StepResult`. [`Handler`](crate::Handler) replaces it.
+/// Any `async fn(&mut T, &Call<S>) -> StepResult`. Use [`Handler`](crate::Handler) instead.
 #[doc(hidden)]
 #[deprecated(
     since = "0.1.3",

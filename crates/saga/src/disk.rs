@@ -60,9 +60,17 @@ const MIGRATIONS: &[&str] = &["
 const SELECT_HEAD: &str =
     "SELECT id, phase, epoch, length, owner, until, cancelled, changed, number FROM saga_heads";
 
-/// A log in a local directory. Acknowledged records survive `kill -9` and a power cut.
+/// A saga log in a local directory. Acknowledged records survive `kill -9` and a power cut.
 ///
 /// Several processes can use the same directory. Concurrent writes share one disk sync. Clones share the log.
+///
+/// ```no_run
+/// # async fn f() -> saga::Result<()> {
+/// let disk = saga::connection::Disk::open("./data").await?;
+/// let log = saga::DiskLog::open(disk, "orders").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct DiskLog {
     disk: Disk,
@@ -102,7 +110,7 @@ impl DiskLog {
         .await
     }
 
-    /// The name of the log.
+    /// Returns the name that the log was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

@@ -127,6 +127,21 @@ struct Inner<T, S, L> {
 }
 
 /// Configures an [`Engine`]. Create it with [`Engine::builder`].
+///
+/// ```
+/// # use std::time::Duration;
+/// # use saga::{Call, Engine, HandlerResult, Memory, Saga, Step};
+/// # async fn reserve(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> saga::Result<()> {
+/// let saga = Saga::new([Step::new("reserve", reserve)]);
+/// let engine = Engine::builder(saga, (), Memory::new())
+///     .name("orders")
+///     .lease(Duration::from_secs(30))
+///     .build()?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct EngineBuilder<T, S, L> {
     name: Box<str>,
@@ -228,8 +243,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Returns `false` if the saga is not running. Returns `true` if the saga will be undone, even after a
     /// crash, unless its pivot has already succeeded or succeeds in the meantime.
     ///
-    /// This does not interrupt an attempt in progress. Cancel safe: if you drop the future, the request may or
-    /// may not have been stored.
+    /// This does not interrupt an attempt in progress. If you drop the future, the request may or may not have
+    /// been stored, and it is safe to call this again.
     ///
     /// # Errors
     ///
@@ -265,19 +280,19 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// The log.
+    /// Returns the log in which this engine stores its sagas.
     #[must_use]
     pub fn log(&self) -> &L {
         &self.0.log
     }
 
-    /// The services.
+    /// Returns the services that this engine passes to each step.
     #[must_use]
     pub fn services(&self) -> &S {
         &self.0.context.services
     }
 
-    /// The number of sagas that are in progress in this process.
+    /// Returns the number of sagas that are in progress in this process.
     #[must_use]
     pub fn running(&self) -> u64 {
         self.0.running.count()
@@ -293,8 +308,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress. They continue while the process
-    /// runs, and are recovered afterwards.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress after the drain timeout.
+    /// They keep running until the process exits, and are then left to recovery.
     pub async fn close(&self) -> Result<()> {
         // `true` means that all sagas finished in time.
         if self.0.running.close(self.0.drain_timeout).await {
@@ -330,7 +345,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     }
 
     /// Sets the clock for leases and deadlines, for example a [`TokioClock`](crate::TokioClock) in a test.
-    /// All engines and operators of a log need clocks with the same origin.
+    /// All engines and operators that share a log must use clocks that count from the same starting time.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -390,15 +405,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets how long this engine waits for another version of your code to take a saga that it cannot run. The
-    /// default is 10 minutes.
+    /// Sets how long this engine waits for another version of your code to take over a saga that this version
+    /// cannot run. The default is 10 minutes.
     ///
     /// This applies if the engine is missing a step or compensation that the saga may need, or cannot read the
     /// saga's value. After the wait, the engine runs the saga as far as it can, and parks it until a version
     /// with the missing code runs again.
     ///
-    /// The wait starts when the saga's lease expires, or when the first such engine starts if that is later. It
-    /// is stored with the saga, so restarts do not extend it.
+    /// The wait starts when the saga's lease expires, or when the first engine that cannot run the saga starts,
+    /// whichever is later. It is stored with the saga, so restarts do not extend it.
     #[must_use]
     pub fn park_after(self, park_after: Duration) -> Self {
         Self { park_after, ..self }
@@ -416,7 +431,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the steps or the settings are not valid.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the steps or the settings are invalid.
     pub fn build(self) -> Result<Engine<T, S, L>> {
         let capability = self.log.capability();
         let backend = capability.backend;

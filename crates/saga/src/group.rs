@@ -15,7 +15,8 @@ use crate::{
     step::{StepDefinition, Steps},
 };
 
-/// One branch of [`parallel`]. See [`branch`].
+/// A sequence of steps that runs concurrently with other branches. Create it with [`branch`], and pass it to
+/// [`parallel`].
 pub struct Branch<T, S = ()>(Steps<T, S>);
 
 /// Runs `branches` concurrently. The next step starts when all of them are done. If one fails, the saga waits
@@ -78,8 +79,8 @@ pub fn nothing<T>(_: &mut T) -> &mut () {
     Box::leak(Box::new(()))
 }
 
-/// Runs a saga as a step of another saga, on a `part` of the outer value. Its steps are named `name.step`. The
-/// inner saga must not have a pivot, and its deadline is ignored.
+/// Runs a saga as a step of another saga, on a `part` of the outer value. Its steps get `name` as a prefix, as
+/// in `name.step`. The inner saga must not have a pivot, and its deadline is ignored.
 pub fn sub<T: 'static, P: 'static, S: 'static>(
     name: &str,
     part: fn(&mut T) -> &mut P,

@@ -11,13 +11,13 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct History {
-    /// The phase, the owner and the lease.
+    /// The saga's current state in the log, including its phase, owner and lease.
     pub head: Head,
-    /// The steps in order, with the state of each.
+    /// The name and state of each step, in order.
     pub steps: Vec<(String, StepState)>,
-    /// The records, the oldest first.
+    /// Everything that has happened in the saga, oldest first.
     pub entries: Vec<Entry>,
-    /// The value as JSON.
+    /// The saga's current value, as JSON.
     pub value: String,
     /// Why the saga is being undone or was undone, if that is the case.
     pub cause: Option<Cause>,
@@ -29,29 +29,29 @@ pub struct History {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
-    /// When it was written, in microseconds since the Unix epoch.
+    /// When the record was written, in microseconds since the Unix epoch.
     pub at: u64,
     /// What happened.
     #[doc(alias = "kind")]
     pub what: EntryKind,
     /// The name of the step, if the record is about one.
     pub step: Option<String>,
-    /// The reason, or an empty string.
+    /// The reason that was recorded, such as a step's error or an operator's note. Empty if there is none.
     #[doc(alias = "reason")]
     pub why: String,
 }
 
-/// What a record reports.
+/// The kind of event that an [`Entry`] records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EntryKind {
     /// The saga started.
     Begun,
-    /// A step is done.
+    /// A step succeeded.
     Done,
     /// A step failed with a refusal, so it had no effect.
     Refused,
-    /// A step may or may not have had an effect.
+    /// A step failed in a way that may or may not have had an effect, such as a timeout.
     Unknown,
     /// A step was compensated.
     Undone,
@@ -71,17 +71,17 @@ pub enum EntryKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StepState {
-    /// Not started.
+    /// The step has not started.
     Waiting,
-    /// Started. It may have had an effect.
+    /// The step has started, and may have had an effect.
     Started,
-    /// Done.
+    /// The step succeeded.
     Done,
-    /// Refused without an effect.
+    /// The step failed with a refusal, so it had no effect.
     Refused,
-    /// Compensated.
+    /// The step was undone by its compensation.
     Undone,
-    /// Waits for an operator.
+    /// The step or its compensation cannot proceed until an operator resolves it.
     Parked,
 }
 
@@ -120,7 +120,7 @@ impl History {
         })
     }
 
-    /// The state of the saga in one word: `running`, `undoing`, `parked`, `completed` or `undone`.
+    /// Returns the saga's state as one word: `running`, `undoing`, `parked`, `completed` or `undone`.
     #[must_use]
     pub const fn outcome(&self) -> &'static str {
         match (self.head.phase, &self.cause) {
@@ -160,7 +160,7 @@ impl Entry {
 }
 
 impl EntryKind {
-    /// The name in lower case.
+    /// Returns the variant's name in lower case.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -196,7 +196,7 @@ impl StepState {
         }
     }
 
-    /// The name in lower case.
+    /// Returns the variant's name in lower case.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

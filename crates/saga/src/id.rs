@@ -10,6 +10,11 @@ const MAX_LEN: usize = 200;
 /// A saga's id, which you choose, for example an order number.
 ///
 /// The id also deduplicates requests, because a second saga with the same id does not start.
+///
+/// ```
+/// let id = saga::SagaId::from("order-17");
+/// assert_eq!(id.as_str(), "order-17");
+/// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SagaId(Arc<str>);
 

@@ -92,7 +92,7 @@ const MAX_MESSAGE_BYTES: usize = 1_200_000;
 /// The maximum number of sagas that one record forgets.
 const FORGET_BATCH: usize = 1_000;
 
-/// A log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
+/// A saga log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
 ///
 /// Every process keeps all sagas in memory, including finished ones, until they are
 /// [forgotten](SagaLog::forget). Each saga takes about 300 bytes, plus up to twice the size of its records.
@@ -166,7 +166,7 @@ impl KafkaLog {
         Ok(log)
     }
 
-    /// The name of the log.
+    /// Returns the name that the log was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.topic_log().name

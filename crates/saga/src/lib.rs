@@ -99,13 +99,15 @@ pub use step_error::{StepError, StepResult};
 pub use store::{Append, BoxFuture, Capability, Lease, Stored};
 pub use store::{DynSagaLog, Head, ListFilter, Phase, SagaLog};
 
-/// For participants that store their rows with the `rusqlite` crate, version 0.39. Feature `rusqlite-0_39`.
+/// An idempotency barrier for services that store their data with version 0.39 of the `rusqlite` crate.
+/// Requires the `rusqlite-0_39` feature.
 #[cfg(feature = "rusqlite-0_39")]
 pub mod rusqlite_0_39 {
     pub use crate::disk::barrier::DiskBarrier;
 }
 
-/// For participants that store their rows in PostgreSQL. Feature `tokio-postgres-0_7`.
+/// An idempotency barrier for services that store their data in PostgreSQL. Requires the `tokio-postgres-0_7`
+/// feature.
 #[cfg(feature = "tokio-postgres-0_7")]
 pub mod tokio_postgres_0_7 {
     pub use crate::postgres::barrier::PostgresBarrier;

@@ -32,6 +32,18 @@ const SHARDS: usize = 64;
 /// An in-memory log, for tests and for sagas that do not need to survive a restart.
 ///
 /// Clones share the log. By default, it keeps the last 100,000 finished sagas.
+///
+/// ```
+/// # use saga::{Call, Engine, HandlerResult, Memory, Saga, Step};
+/// # async fn reserve(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> saga::Result<()> {
+/// let log = Memory::with_capacity(1_000);
+/// let engine = Engine::new(Saga::new([Step::new("reserve", reserve)]), (), log)?;
+/// assert!(engine.execute("order-17", 2).await?.is_completed());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -51,7 +63,7 @@ struct Shard {
 }
 
 impl Memory {
-    /// An empty log.
+    /// Creates an empty log that keeps the last 100,000 finished sagas.
     #[must_use]
     pub fn new() -> Self {
         Self::with_capacity(100_000)

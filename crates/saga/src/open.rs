@@ -19,8 +19,8 @@ use crate::{DynSagaLog, Memory};
 /// Opens the saga log `name` on `backend`: in memory, in a directory, or on Redis, Kafka, ScyllaDB, Cassandra
 /// or PostgreSQL. Use a separate log for each kind of saga.
 ///
-/// You get the same log that `DiskLog::open`, `RedisLog::open` and so on would open under this name. If they
-/// reject the name, its [substitute](Name::or_substitute) is used.
+/// You get the same log that `DiskLog::open`, `RedisLog::open` and so on would open under this name. If the
+/// backend does not allow the name, a valid [substitute](Name::or_substitute) is derived from it.
 ///
 /// ```
 /// use saga::{Engine, HandlerResult, Saga, SagaOutcome, Step};
@@ -44,8 +44,8 @@ use crate::{DynSagaLog, Memory};
 /// # Errors
 ///
 /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if this crate's feature for the storage is not
-/// enabled, and [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`]. Also fails if the
-/// storage does.
+/// enabled, and [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`]. Also returns an error
+/// if the storage fails.
 ///
 /// # Cancel safety
 ///

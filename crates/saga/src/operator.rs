@@ -61,7 +61,7 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Sets the clock, which must have the same origin as the engines' clocks.
+    /// Sets the clock, which must count from the same starting time as the engines' clocks.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -110,8 +110,8 @@ impl<L: SagaLog> Operator<L> {
     /// # Errors
     ///
     /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not parked, and
-    /// [`Conflict`](crate::ErrorKind::Conflict) if another operator changed it concurrently. Also fails if the
-    /// log does.
+    /// [`Conflict`](crate::ErrorKind::Conflict) if another operator changed it concurrently. Also returns an
+    /// error if the log fails.
     pub fn retry(&self, saga: &SagaId) -> impl Future<Output = Result<()>> + Send {
         async move { self.decide("retry", saga, |_| Ok(vec![Event::Retried])).await }
     }

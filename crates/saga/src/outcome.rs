@@ -21,7 +21,7 @@ use crate::{plan::Plan, record::Event};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "it may have been undone"]
 pub enum SagaOutcome<T> {
-    /// All steps are done.
+    /// All steps succeeded. Holds the saga's final value.
     Completed(T),
     /// The steps that had an effect were compensated, in reverse order.
     Undone {
@@ -33,11 +33,11 @@ pub enum SagaOutcome<T> {
     /// A step or compensation ran out of attempts, or cannot be called. The saga is neither completed nor
     /// undone. It waits for an [`Operator`](crate::Operator) to resolve it, and then continues.
     Parked {
-        /// The value so far.
+        /// The saga's value at the time it was parked.
         value: T,
-        /// The name of the step.
+        /// The name of the step at which the saga is parked.
         step: String,
-        /// Its last error.
+        /// The last error from that step or its compensation.
         why: String,
     },
 }
@@ -49,21 +49,21 @@ pub enum Cause {
     /// A step had no effect, because it failed with a refusal or its request was
     /// [never sent](crate::HandlerError::not_sent).
     Refused {
-        /// The name of the step.
+        /// The name of the step that failed.
         step: String,
         /// The reason that the step gave.
         why: String,
     },
-    /// A step may or may not have had an effect, so it was undone, too.
+    /// A step failed in a way that may have had an effect, such as a timeout, so that step was undone too.
     Unknown {
-        /// The name of the step.
+        /// The name of the step that failed.
         step: String,
-        /// Its last error.
+        /// The last error from that step.
         why: String,
     },
     /// The saga was cancelled.
     Cancelled,
-    /// The deadline passed.
+    /// The saga missed its [deadline](crate::Saga::deadline).
     Overdue,
 }
 
@@ -76,7 +76,7 @@ impl<T> SagaOutcome<T> {
         }
     }
 
-    /// Returns whether all steps are done.
+    /// Returns `true` if all steps succeeded.
     #[must_use]
     pub const fn is_completed(&self) -> bool {
         matches!(self, Self::Completed(_))

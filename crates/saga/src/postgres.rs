@@ -40,7 +40,7 @@ const BACKEND: &str = "postgres";
 /// The tables and functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[include_str!("postgres/log1.sql")];
 
-/// A log in PostgreSQL, shared by all processes that connect to it. Clones share the log.
+/// A saga log in PostgreSQL, shared by all processes that connect to it. Clones share the log.
 ///
 /// Acknowledged records survive `kill -9` and a power cut, unless the server has `synchronous_commit` or
 /// `fsync` turned off. Each call takes one round trip, or at most two if it is a retry. Concurrent writes share
@@ -89,7 +89,7 @@ impl PostgresLog {
         migration(schema, "saga", MIGRATIONS)
     }
 
-    /// The name of the log.
+    /// Returns the name that the log was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name

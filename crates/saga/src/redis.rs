@@ -48,7 +48,7 @@ const NO_ARGUMENTS: &[&str] = &[];
 /// The maximum number of sagas that a script forgets: the server handles no other request meanwhile.
 const FORGET_BATCH: usize = 100;
 
-/// A log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
+/// A saga log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
 /// Whether acknowledged records survive a crash or a failover depends on the server's settings, which
 /// `docs/redis.md` describes.
@@ -111,7 +111,7 @@ impl RedisLog {
         })))
     }
 
-    /// The name of the log.
+    /// Returns the name that the log was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name

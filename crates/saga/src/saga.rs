@@ -112,7 +112,7 @@ impl<T: Value> Saga<T> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the steps are not valid,
+    /// Returns [`Config`](crate::ErrorKind::Config) if the steps are invalid, and
     /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be stored as JSON.
     pub async fn execute(&self, value: T) -> Result<SagaOutcome<T>> {
         // The engine has its own log and no services, so the fixed id cannot collide.

@@ -75,7 +75,7 @@ const MAX_ATTEMPTS: usize = 16;
 /// How often the outcome of a claim is read while other claims compete with it.
 const MAX_SERIAL_READS: usize = 4;
 
-/// A log in ScyllaDB or Cassandra, shared by all processes that connect to it. Clones share the log.
+/// A saga log in ScyllaDB or Cassandra, shared by all processes that connect to it. Clones share the log.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -128,7 +128,7 @@ impl CqlLog {
         })))
     }
 
-    /// The name of the log.
+    /// Returns the name that the log was opened with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name

@@ -35,6 +35,16 @@ use crate::{
 pub struct Step<T, S = ()>(pub(crate) Steps<T, S>);
 
 /// A step that cannot be undone: a saga's pivot, or a step after it. See [`Forward::new`].
+///
+/// ```
+/// # use saga::{Backoff, Call, Forward, HandlerResult, Saga, Step};
+/// # async fn charge(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// # async fn refund(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// # async fn ship(_: &mut u32, _: &Call) -> HandlerResult { Ok(()) }
+/// let saga = Saga::new([Step::new("charge", charge).undo(refund)])
+///     .pivot([Forward::new("ship", ship).retry(Backoff::forever())]);
+/// # let _ = saga;
+/// ```
 pub struct Forward<T, S = ()>(pub(crate) StepDefinition<T, S>);
 
 /// Steps and their order. Each [`StepSet`] holds indices into `all`.
@@ -115,9 +125,9 @@ impl<T, S> Step<T, S> {
         self.configure_each(|step| step.backoff = backoff)
     }
 
-    /// Limits how long the step can be postponed. If its next call would come later than `limit` after the
-    /// first postponement, the saga is undone. The time restarts after a crash. Compensations wait without a
-    /// limit.
+    /// Limits how long the step can be postponed, which means waiting to be called again without using up an
+    /// attempt. The saga is undone if the next call would come more than `limit` after the first postponement.
+    /// This timer restarts after a crash. Compensations wait without a limit.
     ///
     /// By default, a step that [asks for a delay](crate::Error::with_retry_after) waits without a limit. A step
     /// whose requests are [not sent](crate::HandlerError::not_sent), for example because a circuit is open, waits
@@ -162,7 +172,7 @@ impl<T: 'static, S: 'static> Forward<T, S> {
 }
 
 impl<T, S> Forward<T, S> {
-    /// See [`Step::timeout`].
+    /// Limits how long each attempt may take. See [`Step::timeout`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Some(timeout);

@@ -19,6 +19,16 @@ pub type StepResult = Result<(), StepError>;
 /// `?` converts a [refusal](backends::Error::is_refusal) to `Refused`, and any other error to `Unknown`. The
 /// conversion keeps a [delay](backends::Error::with_retry_after), but loses the fact that a request was
 /// [not sent](HandlerError::not_sent).
+///
+/// ```
+/// use saga::{StepError, StepResult};
+///
+/// fn take_seat(free: &mut u32) -> StepResult {
+///     *free = free.checked_sub(1).ok_or_else(|| StepError::refused("sold out"))?;
+///     Ok(())
+/// }
+/// assert!(matches!(take_seat(&mut 0), Err(StepError::Refused(_))));
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepError {
     /// The call was rejected and had no effect, so it needs no compensation.
@@ -62,7 +72,7 @@ impl From<StepError> for HandlerError {
     }
 }
 
-/// A step that returns a [`StepResult`] is never postponed: each of its failures uses an attempt.
+/// A step that returns a [`StepResult`] is never postponed, so each failure counts as an attempt.
 impl From<StepError> for Failure {
     fn from(error: StepError) -> Self {
         match error {

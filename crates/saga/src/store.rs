@@ -21,20 +21,20 @@ backends::contract! {
     /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
     ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
     /// - Retrying a call whose response was lost changes nothing, and returns the same response. The exception
-    ///   is an append without a record that finished the saga. Its retry is rejected, and the engine then loads
+    ///   is an append that finishes the saga and has no record. Retrying it fails, and the engine then loads
     ///   the saga.
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.
-    /// - Logs of different names on one backend are separate.
+    /// - Logs with different names on the same backend are independent.
     ///
     /// Test your implementation with the cases in `saga::conformance` (feature `conformance`).
     pub trait SagaLog: fmt::Debug + Send + Sync + 'static {
         /// Describes what this backend supports.
         fn capability(&self) -> Capability;
 
-        /// Starts a saga in epoch 1 with its first record. Returns `false` if the id belongs to a saga with a
-        /// different first record.
+        /// Starts a saga in epoch 1 with its first record. Returns `false` if a saga with this id already
+        /// exists and has a different first record.
         ///
         /// # Errors
         ///
@@ -82,15 +82,16 @@ backends::contract! {
         /// If the future is dropped, the saga may or may not have been claimed.
         fn claim(&self, head: &Head, lease: &Lease) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
-        /// Reads a saga. Cancel safe.
+        /// Returns a saga with all its records, or `None` if there is no saga with this id. Cancel safe.
         ///
         /// # Errors
         ///
         /// Returns the same errors as [`begin`](Self::begin).
         fn load(&self, saga: &SagaId) -> impl Future<Output = Result<Option<Stored>>> + Send;
 
-        /// Returns at most `limit` sagas whose ids are greater than `after`, in the order of their ids. A
-        /// saga that exists throughout the listing appears exactly once. Cancel safe.
+        /// Returns up to `limit` sagas that match `filter` and whose ids are greater than `after`, sorted by
+        /// id. To get the next page, pass the last id as `after`. A saga that exists throughout the listing
+        /// appears exactly once. Cancel safe.
         ///
         /// # Errors
         ///
@@ -160,7 +161,7 @@ impl SagaLog for Arc<dyn DynSagaLog> {
 /// Gives an engine the exclusive right to run a saga until a certain time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The name of the engine.
+    /// The name of the engine that holds the lease.
     pub owner: Arc<str>,
     /// When the lease expires, in microseconds since the Unix epoch.
     pub until: u64,
@@ -169,14 +170,15 @@ pub struct Lease {
 /// The arguments of [`SagaLog::append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Append<'a> {
-    /// The epoch of the [claim](SagaLog::claim), or 1 for the engine that began the saga.
+    /// The writer's epoch, which acts as a fencing token. It comes from the [claim](SagaLog::claim), or is 1
+    /// for the engine that started the saga.
     pub epoch: u64,
-    /// The number of records before this one.
+    /// The index of the new record, which is the number of records that the saga already has.
     #[doc(alias = "index")]
     pub place: u64,
-    /// The record; `None` to change only the phase and the lease.
+    /// The record to append, or `None` to change only the phase and the lease.
     pub record: Option<&'a [u8]>,
-    /// The new phase.
+    /// The saga's phase after this append.
     pub phase: Phase,
     /// The lease's new expiry time, or `None` to leave it unchanged.
     pub until: Option<u64>,
@@ -198,14 +200,14 @@ impl Append<'_> {
     }
 }
 
-/// The phase of a saga.
+/// Whether a saga is running, parked or finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// In progress. Another engine may claim the saga once its lease has expired.
+    /// The saga is in progress. Another engine may claim it once its lease has expired.
     Running,
-    /// Waiting for an operator.
+    /// The saga cannot continue until an operator resolves it.
     Parked,
-    /// Completed or undone.
+    /// The saga has finished: it was either completed or undone.
     Ended,
 }
 
@@ -214,15 +216,15 @@ pub enum Phase {
 pub struct Head {
     /// The id of the saga.
     pub saga: SagaId,
-    /// Its phase.
+    /// Whether the saga is running, parked or finished.
     pub phase: Phase,
-    /// The number of the current epoch. Each new owner increases it.
+    /// The saga's epoch: a fencing token that increases each time an engine claims the saga.
     pub epoch: u64,
-    /// The number of records.
+    /// The number of records that the saga has in the log.
     pub length: u64,
-    /// The owner, and when its lease expires.
+    /// Which engine owns the saga, and when its lease expires.
     pub lease: Lease,
-    /// Whether a cancel was requested.
+    /// Whether someone has asked to cancel the saga.
     pub is_cancelled: bool,
     /// The time of the last append, in microseconds since the Unix epoch.
     pub changed: u64,
@@ -231,18 +233,18 @@ pub struct Head {
 /// A saga with all its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Its state.
+    /// The saga's current state, including its phase and lease.
     pub head: Head,
-    /// Its records, the oldest first.
+    /// The saga's records, oldest first.
     pub records: Vec<Vec<u8>>,
 }
 
 /// Which sagas to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListFilter {
-    /// Running sagas whose lease expires at or before this time.
+    /// Running sagas whose lease expires at or before this time, in microseconds since the Unix epoch.
     Due(u64),
-    /// Sagas that wait for an operator.
+    /// Parked sagas, which are waiting for an operator.
     Parked,
     /// All sagas.
     All,
@@ -263,7 +265,7 @@ impl ListFilter {
 backends::capability! {
     /// Describes what a backend supports.
     pub struct Capability {
-        /// The name of the backend in errors and metrics.
+        /// The backend's name, as it appears in errors and metrics.
         pub backend: &'static str,
         /// Whether acknowledged records survive when the process exits.
         pub durable: bool = false,

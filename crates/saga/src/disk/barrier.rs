@@ -34,7 +34,7 @@ const MIGRATIONS: &[&str] = &["
 /// Makes a step and its compensation idempotent, for a service that stores its rows in a local directory.
 ///
 /// Each effect is applied at most once and undone at most once, even if calls arrive repeatedly or out of
-/// order. The effect and the barrier's mark are written in one transaction.
+/// order. The effect and the barrier's record of it are written in one transaction.
 #[derive(Clone, Debug)]
 pub struct DiskBarrier {
     disk: Disk,
@@ -149,8 +149,9 @@ impl DiskBarrier {
         undone.await?
     }
 
-    /// Deletes the marks written before `before`, in microseconds since the Unix epoch, and returns how many it
-    /// deleted. Choose a time so long ago that no call from then can still be in flight.
+    /// Deletes the barrier's records of old steps, and returns how many it deleted. A record is old if it was
+    /// written before `before`, in microseconds since the Unix epoch. Choose a time so long ago that no call
+    /// from then can still be in flight.
     ///
     /// Not cancel safe, but safe to retry.
     ///

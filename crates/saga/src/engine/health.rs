@@ -60,17 +60,18 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// - The errors of [`SagaLog::health`], and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
-    /// - The error from a write that the log rejected within the last 30 s, until such a write succeeds again.
+    /// - The error from a write that the log rejected within the last 30 s, unless a write of the same kind has
+    ///   succeeded since.
     /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
-    ///   none has succeeded. The failures of a single saga do not count if others have succeeded before.
-    ///   Neither do the failures of a step that was already failing 30 s before another one succeeded.
+    ///   none has succeeded. Two cases are ignored: only one saga is failing and others have succeeded before,
+    ///   or a step had already been failing for 30 s when another step succeeded.
     /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s while sagas were waiting. That
     ///   is the case if [`execute`](Self::execute) has rejected a saga and all
-    ///   [`max_running`](crate::EngineBuilder::max_running) slots are still taken, or if a saga is due and
-    ///   recovery is stalled.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, either
-    ///   because its records are corrupt, or while this engine is idle and does not [`watch`](Self::watch). The
-    ///   message names the saga.
+    ///   [`max_running`](crate::EngineBuilder::max_running) slots are still taken, or if a saga's lease has
+    ///   expired and recovery is stalled.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, and either
+    ///   its records are corrupt, or this engine is idle and is not running [`watch`](Self::watch). The message
+    ///   names the saga.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             let engine = &*self.0;

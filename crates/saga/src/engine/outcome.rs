@@ -67,7 +67,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Put a timeout around this call. If the saga's process has exited, the saga continues only when another
     /// process [recovers](Self::watch) it.
     ///
-    /// Cancel safe: the saga continues.
+    /// Cancel safe: if you drop the future, the saga continues in the background, as with
+    /// [`execute`](Self::execute).
     ///
     /// # Errors
     ///
@@ -102,7 +103,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// Returns [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote it. Also fails if the log does.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote it. Also returns an error if the
+    /// log fails.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,

@@ -52,19 +52,20 @@ const PARKED_PER_INTERVAL: usize = 1_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovered {
-    /// All steps were done.
+    /// The number of sagas that completed all their steps.
     pub completed: u64,
-    /// The steps that had an effect were undone.
+    /// The number of sagas that were undone by their compensations.
     pub undone: u64,
-    /// Parked: an operator has to decide.
+    /// The number of sagas that were parked, and now wait for an operator.
     pub parked: u64,
-    /// Claimed, finished or parked by another engine, before or during the recovery.
+    /// The number of sagas that another engine claimed, finished or parked, before or during this recovery.
     pub taken: u64,
-    /// Left for another version of your code, because this one cannot read them or is missing one of their
-    /// steps. They still need recovery. See [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
+    /// The number of sagas that were left for another version of your code, because this one cannot read them
+    /// or is missing one of their steps. They still need recovery. See
+    /// [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
     pub foreign: u64,
-    /// Not finished because the log failed, so they still need recovery. If this engine had already claimed
-    /// one, it claims it again once the lease has expired.
+    /// The number of sagas that did not finish because the log failed. They still need recovery. If this engine
+    /// had already claimed one, it claims it again once the lease has expired.
     pub failed: u64,
 }
 

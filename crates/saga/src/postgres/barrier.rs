@@ -26,7 +26,7 @@ const MIGRATIONS: &[&str] = &[include_str!("barrier1.sql")];
 /// Makes a step and its compensation idempotent, for a service that stores its rows in PostgreSQL.
 ///
 /// Each effect is applied at most once and undone at most once, even if calls arrive repeatedly or out of
-/// order. The effect and the barrier's mark commit together in your transaction.
+/// order. The effect and the barrier's record of it commit together in your transaction.
 ///
 /// ```no_run
 /// use backends::Postgres;
@@ -80,7 +80,7 @@ impl PostgresBarrier {
     /// # Errors
     ///
     /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
-    /// dashes, colons and underscores. Also fails if the connection does.
+    /// dashes, colons and underscores. Also returns an error if the connection fails.
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a barrier", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
@@ -174,9 +174,9 @@ impl PostgresBarrier {
         }
     }
 
-    /// Deletes the marks of steps that were first called before `before`, in microseconds since the Unix epoch,
-    /// and returns how many it deleted. Choose a time so long ago that no call from then can still be in
-    /// flight.
+    /// Deletes the barrier's records of steps that were first called before `before`, in microseconds since the
+    /// Unix epoch, and returns how many it deleted. Choose a time so long ago that no call from then can still
+    /// be in flight.
     ///
     /// # Errors
     ///
@@ -184,7 +184,7 @@ impl PostgresBarrier {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the marks may or may not have been deleted.
+    /// If the future is dropped, the records may or may not have been deleted.
     pub async fn forget(&self, before: u64) -> Result<usize> {
         let sql =
             "WITH old AS (DELETE FROM patterns.saga_barriers1 WHERE barrier = $1 AND at < $2 RETURNING 1)
