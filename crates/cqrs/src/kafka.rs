@@ -165,7 +165,7 @@ async fn wait_until_read(tail: &Tail, offsets: &[i64], time_limit: Duration) -> 
         return Ok(());
     }
 
-    let text = "the brokers sent no record in time";
+    let text = "timed out waiting for a record from the brokers";
     let error = tail
         .take_error()
         .unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, "open", text));
@@ -207,7 +207,7 @@ impl Feed for KafkaFeed {
         };
 
         let deleted = || {
-            let text = format!("the brokers have deleted events of shard {shard} after {after}");
+            let text = format!("the brokers have deleted events of shard {shard} after position {after}");
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
 

@@ -267,7 +267,7 @@ pub(crate) fn check_store(backend: &'static str, name: &str, shards: u32) -> Res
 
     if !(1..=Checkpoint::MAX_SHARDS).contains(&shards) {
         return Err(invalid(format!(
-            "{shards} shards: use 1 to {}",
+            "a store cannot have {shards} shards: use 1 to {}",
             Checkpoint::MAX_SHARDS
         )));
     }

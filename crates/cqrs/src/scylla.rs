@@ -338,8 +338,9 @@ impl Feed for CqlStore {
 
         // `read_log` has returned `None` if the log ends before `after`.
         let lost = || {
-            let text =
-                format!("the log of shard {shard} ends before {after}, which was seen: events were lost");
+            let text = format!(
+                "the log of shard {shard} had reached event {after}, but is now shorter: events were lost"
+            );
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
 

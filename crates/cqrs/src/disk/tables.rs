@@ -199,7 +199,10 @@ impl<P: TableProjection> TableSink<P> {
                 return Err(too_many_parked(P::NAME));
             }
             BatchOutcome::Replaced => {
-                let text = format!("the tables of {} are now of another version", P::NAME);
+                let text = format!(
+                    "another process has replaced the tables of {} with a different version",
+                    P::NAME
+                );
                 return Err(Error::new(ErrorKind::Closed, "disk", "apply", text));
             }
         }

@@ -109,7 +109,7 @@ impl Partition {
                 if !remaining.is_zero() {
                     continue;
                 }
-                let text = "the brokers sent no record in time";
+                let text = "timed out waiting for a record from the brokers";
                 return Err(Error::new(ErrorKind::Timeout, BACKEND, "read", text).mark_idempotent());
             };
 
@@ -238,7 +238,7 @@ pub(super) fn is_harmless(error: &KafkaError) -> bool {
 
 #[cold]
 pub(super) fn damaged() -> Error {
-    let text = "the topic has records that are not events of a relay";
+    let text = "the topic has records that are not events written by a relay";
     Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
 }
 

@@ -110,7 +110,9 @@ impl KafkaRelay {
         .await?;
 
         if partitions.cast_signed() != shards {
-            let text = format!("the topic {topic} has {partitions} partitions for {shards} shards");
+            let text = format!(
+                "the topic {topic} has {partitions} partitions for {shards} shards: it needs one per shard"
+            );
             return Err(Error::new(ErrorKind::Config, BACKEND, "open", text));
         }
 
@@ -310,7 +312,7 @@ impl KafkaRelay {
         let is_in_store = stored.last().is_some_and(|stored| is_same_event(&stored, &last));
         if !is_in_store {
             let text = format!(
-                "the topic has {last:?}, and the store does not: remove the topic to copy all events again"
+                "the topic has {last:?}, but the store does not: remove the topic to copy all events again"
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "relay", text));
         }

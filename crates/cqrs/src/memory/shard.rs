@@ -93,7 +93,7 @@ impl Shard {
 
         // The links between events have 32 bits.
         if self.log.last_number() + events.len() as u64 > u64::from(u32::MAX) {
-            let text = "a shard in memory has room for 2^32 events";
+            let text = "the in-memory shard is full: it has room for 2^32 events";
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, "append", text)
                 .with_retry(Retry::Never)
                 .into());

@@ -87,7 +87,7 @@ pub(super) fn submit(inner: &Arc<Inner>, append: PendingAppend) -> Result<()> {
 
     let pushed = inner.queues.shared.push(inner, ShardAppend { shard, append });
     pushed.map_err(|_| {
-        let text = format!("{MAX_WAITING} appends wait");
+        let text = format!("too many appends are queued (the limit is {MAX_WAITING})");
         Error::new(ErrorKind::Overloaded, BACKEND, "append", text)
     })
 }

@@ -121,6 +121,7 @@ impl Inner {
 
 /// The error for a log or a stream that is shorter than before.
 fn lost_events(what: &str, end: u64, after: u64) -> Error {
-    let text = format!("{what} ends at {end}, and {after} was seen: the server has lost events");
+    let text =
+        format!("{what} ends at event {end}, but had already reached {after}: the server has lost events");
     Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
 }

@@ -144,7 +144,7 @@ impl PostgresStore {
             .and_then(|text| str::from_utf8(text).ok()?.parse().ok());
 
         let unreadable = || {
-            let text = format!("the checkpoint {register} is damaged, or from a later release");
+            let text = format!("the checkpoint {register} is corrupt, or was written by a newer version");
             Error::new(ErrorKind::Corrupt, BACKEND, OP, text)
         };
         Ok((stored.revision, checkpoint.ok_or_else(unreadable)?))

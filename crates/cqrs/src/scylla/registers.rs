@@ -65,7 +65,14 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
         // The register is still at `revision`, so the write is sent again.
     }
 
-    let unknown = || Error::new(ErrorKind::Timeout, BACKEND, "save", "no attempt was decided");
+    let unknown = || {
+        Error::new(
+            ErrorKind::Timeout,
+            BACKEND,
+            "save",
+            "the outcome of the write is unknown",
+        )
+    };
     Err(ambiguous_error.unwrap_or_else(unknown))
 }
 

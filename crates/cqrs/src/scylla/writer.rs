@@ -241,7 +241,14 @@ impl Writer {
             }
         }
 
-        let unknown = || Error::new(ErrorKind::Timeout, BACKEND, "append", "no attempt was decided");
+        let unknown = || {
+            Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                "append",
+                "the outcome of the write is unknown",
+            )
+        };
         Err(last_error.unwrap_or_else(unknown))
     }
 
