@@ -345,7 +345,7 @@ fn check_length(op: &'static str, record: &[u8]) -> Result<()> {
         return Ok(());
     }
     let text = format!(
-        "a record of {} bytes; the maximum is {MAX_RECORD_BYTES}",
+        "a record of {} bytes is too large: the maximum is {MAX_RECORD_BYTES}",
         record.len()
     );
     Err(Error::new(ErrorKind::Invalid, BACKEND, op, text))

@@ -156,7 +156,7 @@ impl<L: SagaLog> Operator<L> {
                     Ok(vec![Event::Retried, Event::Refused { step: index, why }])
                 }
                 _ => Err(format!(
-                    "saga {saga} is not parked at a pivot {step}, nor at such a step before it"
+                    "saga {saga} is not parked at {step}, or is being undone, or is past its pivot"
                 )),
             })
             .await
@@ -202,7 +202,12 @@ impl<L: SagaLog> Operator<L> {
         async move {
             let (head, replay) = self.read("park", saga).await?;
             if !ListFilter::Due(self.now()).matches(&head) {
-                return Err(self.invalid("park", format!("saga {saga} is not waiting for an engine")));
+                return Err(self.invalid(
+                    "park",
+                    format!(
+                        "saga {saga} is not waiting for an engine: it is finished, parked or still leased"
+                    ),
+                ));
             }
 
             let events = parking_events(&replay, head.is_cancelled, why);

@@ -158,7 +158,7 @@ fn check_step(step: &PlannedStep, earlier: &[PlannedStep]) -> Result<(), String>
     let has_valid_length = (1..=MAX_NAME_LEN).contains(&name.len());
     if !has_valid_length || name.contains(|c: char| c == '/' || c.is_control()) {
         return Err(format!(
-            "{name:?} is not a valid name of a step: use 1 to {MAX_NAME_LEN} bytes without / and control characters"
+            "{name:?} is not a valid name for a step: use 1 to {MAX_NAME_LEN} bytes without / or control characters"
         ));
     }
 

@@ -507,7 +507,7 @@ fn is_claimable(current: &Head, seen: &Head) -> bool {
 /// The error after other changes came first each time.
 #[cold]
 fn contention_error(op: &'static str) -> Error {
-    let message = format!("{MAX_ATTEMPTS} other changes of the saga came first");
+    let message = format!("the write conflicted with other changes to the saga {MAX_ATTEMPTS} times");
     Error::new(ErrorKind::Overloaded, BACKEND, op, message)
 }
 

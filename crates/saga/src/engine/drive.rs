@@ -257,7 +257,7 @@ fn check_can_begin<T, S, L: SagaLog>(engine: &Inner<T, S, L>, value: &mut T) -> 
     let overloaded_since = &engine.vitals.overloaded_since;
     if engine.running.count() > engine.max_running {
         overloaded_since.set(overloaded_since.get().unwrap_or_else(|| engine.now()));
-        let why = format!("{} sagas are running", engine.max_running);
+        let why = format!("too many sagas are running (the limit is {})", engine.max_running);
         return Err(error(ErrorKind::Overloaded, why));
     }
     overloaded_since.clear();

@@ -77,7 +77,10 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
     pub(super) async fn append(&mut self, event: &Event<'_>, in_progress: StepSet) -> Result<u64> {
         let Some(state) = self.progress.state_after(event, self.plan) else {
             let backend = self.engine.log.capability().backend;
-            let why = format!("{event:?} does not fit saga {}", self.owned.saga);
+            let why = format!(
+                "{event:?} is not valid in the current state of saga {}",
+                self.owned.saga
+            );
             return Err(Error::new(ErrorKind::Corrupt, backend, "append", why));
         };
 

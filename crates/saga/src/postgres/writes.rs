@@ -120,7 +120,7 @@ impl Writer {
         let op = write.op();
         let (reply, receiver) = oneshot::channel();
         if self.queue.push(self, Job { write, reply }).is_err() {
-            let text = format!("{QUEUE_CAPACITY} writes wait");
+            let text = format!("too many writes are queued (the limit is {QUEUE_CAPACITY})");
             return Err(Error::new(ErrorKind::Overloaded, BACKEND, op, text));
         }
 

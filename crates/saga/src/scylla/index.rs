@@ -128,7 +128,7 @@ impl Inner {
 
         // Callers that waited during a failed attempt fail as well, instead of trying one after the other.
         if self.part_failures.load(Ordering::Relaxed) != failures_before_lock {
-            let message = "the index cannot be written to";
+            let message = "cannot write to the log's index table";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, context.op, message));
         }
 
