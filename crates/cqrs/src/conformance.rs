@@ -1,8 +1,9 @@
 //! The test cases that every implementation of [`EventStore`](crate::EventStore) must pass.
 //!
-//! Run each of the [`cases`] with a new [`Fixture`], which holds an empty store and a second handle to it. A
-//! case panics if the store violates the [contract](crate::EventStore). Each step of a case may take up to 30
-//! s.
+//! Run each of the [`cases()`] with a new [`Fixture`], which holds an empty store and a second handle to it. A
+//! case panics if the store violates the [contract](crate::EventStore).
+//!
+//! Each step of a case may take up to 30 s.
 
 use std::{sync::Arc, time::Duration};
 

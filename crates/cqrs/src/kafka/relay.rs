@@ -39,9 +39,10 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), MAX_PAUSE);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Copies the events in a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them. One relay
-/// is enough. If several run concurrently, or if a relay is restarted, readers still get every event once and
-/// in order.
+/// Copies the events in a store to a Kafka topic, where a [`KafkaFeed`](crate::KafkaFeed) reads them.
+///
+/// One relay is enough. If several run concurrently, or if a relay is restarted, readers still get every event
+/// once and in order.
 ///
 /// ```no_run
 /// # async fn f(store: cqrs::Memory) -> cqrs::Result<()> {
