@@ -1,7 +1,8 @@
 //! The test cases that every implementation of [`SagaLog`](crate::SagaLog) must pass.
 //!
-//! Run each of the [`cases`] with a new [`Fixture`], which holds an empty log, a second handle to it, and a log
-//! with a different name on the same backend. A case panics if the log violates the [contract](crate::SagaLog).
+//! Run each of the [`cases()`] with a new [`Fixture`], which holds an empty log, a second handle to it, and a
+//! log with a different name on the same backend. A case panics if the log violates the
+//! [contract](crate::SagaLog).
 
 #![expect(
     clippy::unwrap_used,
