@@ -1,16 +1,17 @@
 //! Building blocks for writing your own backend. You do not need them to use the built-in backends.
 //!
-//! A backend implements [`Stream`](crate::Stream), whose [`join`](crate::Stream::join) returns a [`Member`]
-//! for each consumer. The background task of the consumer calls it in a loop:
+//! A backend implements [`Stream`](crate::Stream), whose [`join`](crate::Stream::join) returns a [`Member`] for
+//! each consumer. The consumer's background task calls these methods in a loop:
 //!
 //! 1. [`Member::beat`] is the heartbeat. It renews the lease, and returns the [`Assignment`] of partitions.
-//!    An [`Assignor`] computes it for servers that do not.
+//!    If your server does not assign partitions itself, use an [`Assignor`].
 //! 2. [`Member::exchange`] takes a [`FetchRequest`], stores its acknowledgements, and returns the next
 //!    entries in a [`FetchResponse`].
 //! 3. [`Member::wait`] sleeps until there may be new entries.
 //!
-//! Order per key, retries and dead letters are the consumer's job. A backend only stores the [`Attempts`] of
-//! an entry, as opaque bytes. The cases of `streams::conformance` (feature `conformance`) check a backend.
+//! The consumer takes care of per-key ordering, retries and dead letters. A backend only stores the [`Attempts`] of
+//! an entry, as opaque bytes. To test your backend, run the cases in `streams::conformance` (feature
+//! `conformance`).
 
 #[doc(inline)]
 pub use crate::{

@@ -1,7 +1,7 @@
-//! The cases that every backend of this crate must pass. Run them if you implement one.
+//! Conformance tests that every stream backend must pass. Run them if you implement your own backend.
 //!
-//! A case gets a [`Fixture`] of streams that have no other users. It panics if they break the
-//! [contract](crate::Stream).
+//! Each test case takes a [`Fixture`] with streams that nothing else uses. The case panics if the backend violates
+//! the [contract](crate::Stream).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ mod leases;
 mod letters;
 mod restarts;
 
-/// The streams that a case uses.
+/// The streams that a conformance test runs against.
 #[derive(Clone, Debug)]
 pub struct Fixture {
     stream: Arc<dyn crate::DynStream>,

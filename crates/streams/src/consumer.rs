@@ -38,7 +38,7 @@ use crate::{
 /// [`Options::parallel`], call `take` from several tasks, or work on the records of one batch concurrently.
 ///
 /// If you drop the consumer, it leaves the group immediately, and other members receive its unacknowledged records.
-/// This counts as a crash for the records that you have taken, so prefer [`close`](Self::close).
+/// The records that you have taken use up an attempt, as they would in a crash, so prefer [`close`](Self::close).
 ///
 /// You have to finish each record within [`Options::ack_timeout`]. The records of one batch share a timer, which
 /// restarts whenever one of them is acknowledged or fails.
@@ -69,25 +69,25 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Records that were delivered.
+    /// The number of records delivered.
     pub delivered: u64,
-    /// Deliveries that were redeliveries. They are also counted in `delivered`.
+    /// The number of redeliveries. They are also counted in `delivered`.
     #[doc(alias = "redelivered")]
     pub again: u64,
-    /// Records that were acknowledged.
+    /// The number of records acknowledged.
     pub acked: u64,
-    /// Attempts that failed, through [`Consumer::fail`] or by exceeding the ack timeout.
+    /// The number of attempts that were reported with [`Consumer::fail`] or exceeded the ack timeout.
     pub failed: u64,
-    /// Acknowledgements that came too late. These records are handled again.
+    /// The number of acknowledgements that came too late. Their records are redelivered.
     pub late: u64,
-    /// Records that became dead letters.
+    /// The number of records moved to the dead-letter stream.
     pub dead: u64,
-    /// Records that were deleted before they were handled, by another program or by the retention of a Kafka topic.
-    /// On Redis, only records that a consumer of the group had fetched are counted.
+    /// The number of records that another program or Kafka's retention deleted before they were handled. On Redis,
+    /// only records that a consumer of the group had fetched are counted.
     pub lost: u64,
-    /// Records that were discarded by [`drop_key`](crate::drop_key).
+    /// The number of records discarded by [`drop_key`](crate::drop_key).
     pub dropped: u64,
-    /// Backend calls that failed, including calls to delete handled records.
+    /// The number of failed backend calls, including calls to delete handled records.
     #[doc(alias = "errors")]
     pub troubles: u64,
 }
@@ -306,8 +306,8 @@ impl Consumer {
         self.end_attempt(delivery, Outcome::Failed, reason)
     }
 
-    /// Moves a record to the dead letters without further attempts. If there is no dead-letter stream, this acts like
-    /// [`fail`](Self::fail), so that the record is not lost.
+    /// Moves a record to the dead-letter stream without further attempts. If there is no dead-letter stream, this
+    /// acts like [`fail`](Self::fail), so that the record is not lost.
     ///
     /// Returns `false` if this consumer no longer holds the record.
     pub fn reject(&self, delivery: &Delivery, reason: &str) -> bool {
@@ -331,7 +331,7 @@ impl Consumer {
         self.end_attempt(delivery, Outcome::Postponed(delay), reason)
     }
 
-    /// Ends an attempt that did not succeed. Returns `false` if this consumer no longer holds the entry.
+    /// Records an unsuccessful attempt. Returns `false` if this consumer no longer holds the entry.
     fn end_attempt(&self, delivery: &Delivery, outcome: Outcome, reason: &str) -> bool {
         let reason = shorten(reason);
         let is_held = self
@@ -364,7 +364,7 @@ impl Consumer {
             .extend(delivery.ticket, self.shared.now())
     }
 
-    /// Starts the time limit of these entries.
+    /// Starts the ack timeout of these entries.
     pub(crate) fn start_timeouts(&self, deliveries: &[Delivery]) {
         let tickets: Vec<_> = deliveries.iter().map(|delivery| delivery.ticket).collect();
         self.shared
@@ -373,8 +373,8 @@ impl Consumer {
             .start_timeouts(&tickets, self.shared.now());
     }
 
-    /// Notes that the caller keeps this entry for a retry of its own, so that the backlog of its key does not
-    /// fill the buffer.
+    /// Marks the entry's key as blocked while the caller retries the entry itself, so that the backlog of its key
+    /// does not fill the buffer.
     pub(crate) fn block_key(&self, delivery: &Delivery) {
         self.shared.queue.lock().block_lane(delivery.key_hash());
     }
@@ -443,22 +443,22 @@ impl Consumer {
         self.shared.queue.lock().buffered_bytes()
     }
 
-    /// Checks that the consumer makes progress, without calling the backend.
+    /// Checks that the consumer is making progress, without calling the backend.
     ///
     /// The check fails if records are ready and none has succeeded for 30 s, whether your handlers fail, hang or
-    /// are never called. It passes during a long call with no other record ready, while records are postponed or
-    /// wait for a [`Shaper`](crate::Shaper), and if some keys fail while others succeed.
+    /// are never called. It still passes if a handler is slow but no other record is ready, if records are
+    /// postponed or held back by a [`Shaper`](crate::Shaper), or if only some keys are failing.
     ///
     /// # Errors
     ///
-    /// The message names the cause. [`Stream::health`] also reports the first three, for the consumers that
-    /// joined through its handle.
+    /// The error message states the cause. [`Stream::health`] also reports the first three of these errors, for the
+    /// consumers that joined through that stream handle.
     ///
     /// | when | kind |
     /// |---|---|
-    /// | the latest request to the backend, the dead letters or the permits of its shaper has failed | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | the latest request to the backend, the dead-letter stream or a shaper's permits failed | [`Unavailable`](ErrorKind::Unavailable) |
     /// | the lease expired 30 s ago, and the backend does not respond | `Unavailable` |
-    /// | blocked keys fill the buffer | [`Overloaded`](ErrorKind::Overloaded) |
+    /// | the buffer is full of records whose keys are waiting for a retry | [`Overloaded`](ErrorKind::Overloaded) |
     /// | records have been ready, or attempts have kept failing, for 30 s without a success | `Unavailable` |
     /// | the consumer is closing or closed | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
@@ -510,8 +510,8 @@ impl Consumer {
         }
     }
 
-    /// Simulates a crash, so that you can test recovery. The consumer forgets all records and stops without leaving
-    /// its group.
+    /// Simulates a crash, so that you can test recovery. The consumer drops the records that it holds, and stops
+    /// without leaving its group.
     pub fn abandon(self) {
         self.crash();
     }

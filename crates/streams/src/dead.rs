@@ -31,16 +31,16 @@ const MAX_REASON_BYTES: usize = 1_000;
 /// Where a dead letter came from and why it failed. This is stored in the headers that start with `dead-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The stream it comes from.
+    /// The name of the stream that the record came from.
     pub stream: String,
-    /// The group that could not handle it.
+    /// The consumer group that failed to handle the record.
     pub group: String,
-    /// Its id in that stream.
+    /// The record's id in the original stream.
     #[doc(alias = "id")]
     pub place: EntryId,
-    /// How often it was delivered.
+    /// How many times the record was delivered.
     pub attempts: u32,
-    /// The reason of the last failure, up to 1,000 bytes.
+    /// The reason for the last failure, truncated to 1,000 bytes.
     pub reason: String,
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Ticket {
 }
 
 impl Delivery {
-    /// Returns the record that was appended.
+    /// Returns the delivered record.
     #[must_use]
     pub fn record(&self) -> &Record {
         &self.record

@@ -126,8 +126,8 @@ struct Group {
 }
 
 impl DiskStream {
-    /// Opens the stream with this name, or creates it. If this process has already opened it, the result is another
-    /// handle on the same stream.
+    /// Opens the stream with this name, or creates it. If this process has already opened it, you get another
+    /// handle to the same stream.
     ///
     /// # Errors
     ///
@@ -209,7 +209,7 @@ impl DiskStream {
         .await
     }
 
-    /// Deletes the stream with all its groups.
+    /// Deletes the stream and all its consumer groups.
     ///
     /// # Errors
     ///
@@ -217,7 +217,7 @@ impl DiskStream {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have deleted it.
+    /// A dropped call may have deleted the stream.
     pub async fn remove(&self) -> Result<()> {
         for group in self.0.groups.lock().iter_mut() {
             group.is_removed = true;

@@ -18,14 +18,14 @@ pub struct Position(pub u64, pub u64);
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
-    /// The partition, from 0.
+    /// The partition number, starting at 0.
     pub partition: u32,
     /// The position in the partition.
     pub position: Position,
 }
 
 impl EntryId {
-    /// Returns the id of the entry at this offset, for backends that number the entries of a partition.
+    /// Creates an id from a partition and an offset, for backends that identify entries by a single number.
     #[must_use]
     pub const fn at_offset(partition: u32, offset: u64) -> Self {
         Self {
@@ -41,8 +41,8 @@ impl EntryId {
 
     /// Returns whether this is a provisional id, for a record that gets its position after its transaction commits.
     ///
-    /// The partition is final. The position is unique in the stream, but the record is delivered with a different
-    /// one. Only `PostgresStream::append_in` returns such ids.
+    /// The partition of a provisional id is final. Its position is unique in the stream, but differs from the
+    /// position that consumers will see. Only `PostgresStream::append_in` returns such ids.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX

@@ -5,7 +5,7 @@ use backends::{Error, ErrorKind, Result, Retry};
 
 use crate::Stream;
 
-/// A group of a stream, as returned by [`Stream::groups`](crate::Stream::groups).
+/// A consumer group of a stream, as returned by [`Stream::groups`](crate::Stream::groups).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Group {
@@ -13,7 +13,7 @@ pub struct Group {
     pub name: String,
     /// How many records the group has not handled yet.
     pub waiting: u64,
-    /// How many consumers it has.
+    /// The number of consumers in the group.
     pub consumers: usize,
 }
 

@@ -4,7 +4,8 @@
 //!
 //! [`Handoff::send`] delivers a message to its [`Target`] immediately if it can, as a *live* message. Otherwise it
 //! appends the message to a stream, as a *hint*. A background task *replays* the hints. A *run* is the lifetime of
-//! one [`Handoff`]. It counts its own hints by key, and inherits those of earlier runs.
+//! one [`Handoff`]. Each run counts its own hints per key, and also replays the hints that earlier runs left
+//! behind.
 
 use std::{
     fmt,
@@ -117,21 +118,21 @@ pub struct HandoffBuilder {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Messages that were delivered immediately.
+    /// The number of messages that were delivered immediately.
     pub delivered: u64,
-    /// Messages that became hints.
+    /// The number of messages that were stored as hints for later delivery.
     pub hinted: u64,
-    /// Hints that were delivered.
+    /// The number of hints (stored messages) that were delivered.
     pub replayed: u64,
-    /// Hints that had expired when the target was back.
+    /// The number of hints that were discarded because they expired before they could be delivered.
     pub expired: u64,
-    /// Hints that the target rejected permanently.
+    /// The number of hints that the target rejected permanently.
     pub refused: u64,
-    /// Messages that could not be stored. [`Handoff::send`] returned an error for each.
+    /// The number of messages that could not be stored as hints. [`Handoff::send`] returned an error for each.
     pub rejected: u64,
-    /// Hints written by this handoff that the stream has lost, for example when a backup was restored.
+    /// The number of hints that this handoff stored but the stream lost, for example because a backup was restored.
     pub lost: u64,
-    /// The total size of the waiting hints in bytes.
+    /// The total size in bytes of the hints that are waiting to be delivered.
     pub bytes: u64,
 }
 
@@ -147,7 +148,7 @@ struct Inner<T> {
     next_live_probe: Mutex<Instant>,
     /// The results of deliveries. A live message that fails is left out, because its hint is tried immediately.
     progress: Progress,
-    /// Since when the replay has held hints that it cannot start, by the uptime of its consumer.
+    /// When the replay started to hold hints that it cannot send yet, measured as the uptime of its consumer.
     waiting_since: Mutex<Option<Duration>>,
     /// The result of the latest message that had to be stored.
     refusal: Refusal,
@@ -241,8 +242,8 @@ impl HandoffBuilder {
         Self { expiry, ..self }
     }
 
-    /// Sets the clock for the window and the expiry. Like the system clock, it must not reset when the process
-    /// restarts.
+    /// Sets the clock that measures the age of hints, for [`window`](Self::window) and [`expiry`](Self::expiry). It
+    /// must keep counting across process restarts, as the system clock does.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
             clock: Arc::new(clock),
@@ -267,7 +268,7 @@ impl HandoffBuilder {
         // - No other member competes for these entries, so a short lease is safe. It shortens a start after a
         //   crash.
         // - Acknowledgements wait for up to `LINGER` before they are stored. A crash in that time makes their
-        //   hints come again, as a lost response does.
+        //   hints be redelivered, as a lost response does.
         let mut options = Options::new()
             .ack_timeout(Duration::from_secs(3_600))
             .drain(Duration::ZERO)
@@ -352,7 +353,8 @@ impl<T: Target> Handoff<T> {
             return Ok(Sent::Hinted);
         };
 
-        // Without new hints, only those of a failing key would probe the target, and it would stay down.
+        // While new hints are rejected, only the hints of a failing key would probe the target, so it would stay
+        // marked as down. Let this message probe it instead.
         if let Some(record) = untried
             && error.retry() != Retry::Ambiguous
             && shared.may_probe(key_hash)
@@ -381,14 +383,14 @@ impl<T: Target> Handoff<T> {
     ///
     /// # Errors
     ///
-    /// The message names the cause.
+    /// The error message states the cause.
     ///
     /// | when | kind |
     /// |---|---|
     /// | hints have been waiting for 30 s without a successful delivery, because calls fail or hang | [`Unavailable`](ErrorKind::Unavailable) |
-    /// | the latest request to the stream of hints has failed | `Unavailable` |
-    /// | the latest message could not be stored, within the last 30 s | the kind of the error that `send` returned |
-    /// | the stream of hints was closed | [`Closed`](ErrorKind::Closed) |
+    /// | the latest request to the hint stream failed | `Unavailable` |
+    /// | the latest attempt to store a hint failed, within the last 30 s | the kind of the error that `send` returned |
+    /// | the hint stream was closed | [`Closed`](ErrorKind::Closed) |
     pub fn health(&self) -> Result<()> {
         let backend = self.consumer.backend;
         if self.consumer.is_closing_or_closed() {
@@ -400,7 +402,7 @@ impl<T: Target> Handoff<T> {
             ));
         }
 
-        // Hints wait in the replay, or still in its consumer.
+        // Undelivered hints are either held by the replay or still queued in its consumer.
         let held_since = *self.shared.waiting_since.lock();
         let queued_since = self.consumer.queue.lock().waiting_since(self.consumer.now());
         let queued_since = queued_since.map(|time| time.since(Time::ZERO));
@@ -421,19 +423,19 @@ impl<T: Target> Handoff<T> {
         self.shared.state.is_target_down.load(Ordering::Acquire)
     }
 
-    /// Returns whether hints are being delivered.
+    /// Returns whether stored hints are currently being replayed to the target.
     #[must_use]
     pub fn is_replaying(&self) -> bool {
         self.shared.latencies.is_replaying()
     }
 
-    /// Returns the number of waiting hints.
+    /// Returns the number of hints that are waiting to be delivered.
     #[must_use]
     pub fn waiting(&self) -> u64 {
         self.shared.state.pending.load(Ordering::Acquire)
     }
 
-    /// Waits until there are no hints. Cancel safe.
+    /// Waits until no hints are left to deliver. Cancel safe.
     pub async fn drained(&self) {
         loop {
             let mut drained = std::pin::pin!(self.shared.drained.notified());

@@ -20,7 +20,9 @@ use crate::consumer_state::ConsumerState;
 /// This is longer than [`PERIOD`], because readiness probes call that check.
 const MAX_UNATTENDED: Duration = Duration::from_secs(300);
 
-/// The consumers of a stream in this process. A backend keeps one list for each handle, returns it from
+/// Tracks the consumers of a stream in this process, so that a health check can report stalled ones.
+///
+/// A backend keeps one list per stream handle, returns it from
 /// [`Member::watchlist`](crate::backend::Member::watchlist), and [checks](Self::check) it in
 /// [`Stream::health`](crate::Stream::health).
 #[derive(Debug, Default)]
@@ -46,15 +48,15 @@ pub(crate) enum Activity {
 pub(crate) type ByActivity<T> = [T; 5];
 
 impl Watchlist {
-    /// Checks that the backend accepts records and serves all running consumers.
+    /// Checks that the backend is accepting records, and that no running consumer is stalled.
     ///
     /// # Errors
     ///
-    /// The errors of [`Consumer::health`](crate::Consumer::health), except those of handlers;
-    /// [`Unavailable`](backends::ErrorKind::Unavailable) if a consumer has taken none of its ready records for
-    /// five minutes;
-    /// [`Overloaded`](backends::ErrorKind::Overloaded) after an append that found no space, until another one
-    /// succeeds or 30 s have passed.
+    /// Returns the errors of [`Consumer::health`](crate::Consumer::health), except those caused by failing
+    /// handlers. Returns [`Unavailable`](backends::ErrorKind::Unavailable) if a consumer has had records ready for
+    /// five minutes (or its ack timeout, if that is longer) and none was taken. Returns
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) after an append failed because the backend was full, until
+    /// another append succeeds or 30 s have passed.
     pub fn check(&self) -> Result<()> {
         let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
         for consumer in consumers
@@ -68,7 +70,8 @@ impl Watchlist {
         self.appends.check(self.now())
     }
 
-    /// Records the result of an append. Pass its error as `refusal` if the backend was full.
+    /// Records the result of an append for the health check. Pass the error if the append failed because the
+    /// backend was full, and `None` otherwise.
     pub fn note_append(&self, refusal: Option<&Error>) {
         let Some(error) = refusal else {
             return self.appends.accepted();

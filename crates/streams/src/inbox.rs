@@ -1,8 +1,8 @@
 //! Exact deduplication: each message is handled once, however often it is delivered.
 //!
 //! An [`Inbox`] *claims* a message in its store, runs the handler, and marks the message as handled. It renews the
-//! claim while the handler runs, so inboxes in other processes wait for the result. The store forgets a message after
-//! its *retention* period, so choose one that is longer than any duplicate can be delayed.
+//! claim while the handler runs, so inboxes in other processes wait for the result. The store forgets a message
+//! after its *retention* period, so choose a period that is longer than the longest possible delay of a duplicate.
 
 use std::{
     convert::Infallible,
@@ -52,7 +52,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_m
 /// The id of a message, set by its publisher. It is the same each time the message is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
-    /// The publisher.
+    /// The id of the publisher that sent the message.
     pub publisher: u64,
     /// The message's sequence number. Each publisher counts from 0 or 1, without gaps.
     pub sequence: u64,
@@ -83,10 +83,11 @@ pub struct Id {
 pub struct Inbox<Store = Sequences> {
     store: Store,
     filter: Option<Bloom>,
-    /// Whether this is the only writer of the store. Only then does the filter know every handled message.
+    /// Whether this is the only writer of the store. Only in that case does the filter contain every handled
+    /// message.
     is_exclusive: bool,
-    /// Identifies the claims of this inbox. Its own calls are kept apart by `locks`, so a call takes over the
-    /// claim that a dropped one has left.
+    /// Identifies the claims of this inbox. `locks` serializes this inbox's calls for each message, so a call can
+    /// take over the claim that a dropped call left behind.
     owner: u64,
     lease: Duration,
     locks: Locks,
@@ -99,9 +100,9 @@ pub struct Inbox<Store = Sequences> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InboxStats {
-    /// Messages that were new.
+    /// The number of messages that were not duplicates.
     pub fresh: u64,
-    /// Duplicates, which were not handled again.
+    /// The number of duplicates that were skipped.
     pub repeated: u64,
     /// The Bloom filter's false positives: new messages that it reported as already seen.
     pub filter: Observed,
@@ -149,7 +150,7 @@ impl<Store: InboxStore> Inbox<Store> {
     #[doc(hidden)]
     pub async fn open(plan: Plan, store: Store) -> Result<Self> {
         let filter = Bloom::new(plan)?;
-        // The filter must know every handled message. Whether a hash was new to it does not matter.
+        // The filter must contain every handled message. It does not matter whether a hash was already in it.
         store.each(&mut |id| _ = filter.insert_hash(hash(id))).await?;
 
         Ok(Self {
@@ -158,8 +159,9 @@ impl<Store: InboxStore> Inbox<Store> {
         })
     }
 
-    /// Sets how long other inboxes wait for a message after this inbox stops renewing its claim. The default is 10 s,
-    /// and the minimum is 30 ms. Your handler may run for longer than the lease.
+    /// Sets how long this inbox's claim on a message lasts if it is not renewed, for example after a crash. Other
+    /// inboxes wait this long before they handle the message. The default is 10 s, and the minimum is 30 ms. Your
+    /// handler may run for longer than the lease.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(MIN_LEASE, store::MAX_DURATION);
@@ -168,8 +170,8 @@ impl<Store: InboxStore> Inbox<Store> {
 
     /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a duplicate.
     ///
-    /// If the message is being handled elsewhere, this waits for the result. A store with claims needs a Tokio
-    /// runtime with time enabled, unless it is on disk.
+    /// If the message is being handled elsewhere, this waits for the result. If the store supports claims and is
+    /// not on disk, you need a Tokio runtime with time enabled.
     ///
     /// # Errors
     ///
@@ -225,7 +227,8 @@ impl<Store: InboxStore> Inbox<Store> {
         }
     }
 
-    /// Returns the theoretical false-positive rate of the filter in its current state, or 0 if there is no filter.
+    /// Returns the theoretical false-positive rate of the Bloom filter in its current state, or 0 if there is no
+    /// filter.
     #[must_use]
     pub fn expected_rate(&self) -> f64 {
         self.filter.as_ref().map_or(0.0, Bloom::expected_rate)
@@ -282,7 +285,7 @@ impl<Store: InboxStore> Inbox<Store> {
             }
         };
 
-        // A write that fails may have been stored, so the filter comes first.
+        // Update the filter first, because a write that returns an error may still have been stored.
         if let Some(filter) = &self.filter {
             filter.insert_hash(hash);
         }
@@ -335,7 +338,7 @@ impl<Store: InboxStore> Inbox<Store> {
         }
 
         let began_at = Instant::now();
-        // Tokio's clock may stand still in a test, while the store pauses by another one.
+        // A test may pause Tokio's clock while the store sleeps on a different clock.
         let mut paused = Duration::ZERO;
         let mut backoff = BACKOFF;
         loop {

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Delivery, Record};
 
 impl Record {
-    /// Creates a record whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature `json`.
+    /// Creates a record whose payload is `value` serialized as JSON. NaN and infinite floats become `null`.
+    /// Requires the `json` feature.
     ///
     /// ```
     /// use streams::{Consumer, Memory, Options, Record, Stream};
@@ -43,11 +44,11 @@ impl Record {
 }
 
 impl Delivery {
-    /// Parses the payload as JSON. Feature `json`.
+    /// Parses the payload as JSON. Requires the `json` feature.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if the payload is not JSON of this type. If your handler returns
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the payload cannot be parsed as a `T`. If your handler returns
     /// this error, the record becomes a dead letter without further attempts.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         json::from_slice(self.payload())

@@ -49,7 +49,7 @@ use member::KafkaMember;
 
 const BACKEND: &str = "kafka";
 
-/// A stream on Apache Kafka, stored as a topic. Clones share one handle.
+/// A stream on Apache Kafka, stored as a topic. Clones refer to the same stream handle.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -140,11 +140,11 @@ impl KafkaBuilder {
         Self { linger, ..self }
     }
 
-    /// Uses the Kafka consumer group `id` for `group`, instead of `STREAM.GROUP`. This takes over an existing
-    /// group at its committed offsets. Stop its former consumers first.
+    /// Uses the Kafka consumer group `id` for `group`, instead of `STREAM.GROUP`. Use this to take over an existing
+    /// Kafka group and continue from its committed offsets. Stop that group's old consumers first.
     ///
-    /// Only handles with this setting know the group. [`remove_group`](Stream::remove_group) deletes it with its
-    /// offsets in all topics.
+    /// The group is visible only to stream handles that were built with this setting.
+    /// [`remove_group`](Stream::remove_group) deletes the Kafka group, including its offsets for all other topics.
     ///
     /// ```no_run
     /// # async fn f(kafka: backends::Kafka) -> streams::Result<()> {
@@ -249,7 +249,7 @@ fn producer_config(kafka: &Kafka, linger: Duration, max_batch_bytes: usize) -> C
 }
 
 impl KafkaStream {
-    /// Returns a builder with the defaults: 16 partitions, and as many replicas as the brokers choose.
+    /// Returns a builder with the defaults: 16 partitions, and the brokers' default replication factor.
     pub fn builder() -> KafkaBuilder {
         KafkaBuilder::default()
     }
@@ -264,7 +264,7 @@ impl KafkaStream {
         Ok(topic.partitions().await?.is_some())
     }
 
-    /// Deletes the topic, for all its users.
+    /// Deletes the Kafka topic. This affects every process that uses it.
     ///
     /// # Errors
     ///
@@ -387,7 +387,7 @@ impl Stream for KafkaStream {
         call.finish(ids)
     }
 
-    /// The session timeout of the stream takes the place of the lease.
+    /// Adds a member to a group. Kafka ignores the lease, and uses the stream's session timeout instead.
     async fn join(&self, group: &str, _lease: Duration) -> Result<Box<dyn Member>> {
         self.0.check_open("join")?;
         Ok(Box::new(KafkaMember::new(Arc::clone(&self.0), group)?))
@@ -429,7 +429,7 @@ impl Stream for KafkaStream {
         self.0.watchlist.check()
     }
 
-    /// Leaves the connection open for its other users.
+    /// Closes the stream, but not the connection, which may be shared.
     async fn close(&self) -> Result<()> {
         if self.0.is_closed.swap(true, Ordering::AcqRel) {
             return Ok(());

@@ -21,17 +21,17 @@ const COMMAND: &str = "streams-command";
 /// The number of records that are read at once for their keys.
 const PAGE_RECORDS: usize = 128;
 
-/// A key that is blocked in a group, as returned by [`Stream::blocked_keys`].
+/// A key whose records are held up behind a failed record, as returned by [`Stream::blocked_keys`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockedKey {
-    /// The key.
+    /// The blocked key.
     pub key: Bytes,
-    /// The record that blocks it.
+    /// The id of the record that blocks the key.
     pub id: EntryId,
-    /// The attempts that this record has used.
+    /// How many attempts the blocking record has used.
     pub attempts: u32,
-    /// The time until its next attempt, or zero if the attempt is due.
+    /// The time until the blocking record is retried, or zero if the retry is already due.
     pub retry_in: Duration,
 }
 
@@ -61,9 +61,9 @@ pub async fn hurry_key(stream: &impl Stream, group: &str, key: impl Into<Bytes>)
 /// Discards all records of `key` that `group` has not handled, without turning them into dead letters. Records that
 /// are appended later are delivered as usual, and other groups are not affected.
 ///
-/// The call returns when the request is stored in the stream. The consumer of the key carries it out when it has
-/// read that far, and may deliver records of the key until then. [`Stats::dropped`](crate::Stats::dropped)
-/// counts the discarded ones.
+/// The call returns when the request is stored in the stream. The consumer that owns the key carries it out when it
+/// reaches the request in the stream. Until then, it may still deliver records with that key.
+/// [`Stats::dropped`](crate::Stats::dropped) counts the discarded ones.
 ///
 /// # Errors
 ///

@@ -7,14 +7,14 @@
 //! 1. [`Stream::append`] stores a [`Record`] in the partition of its key, and returns its [`EntryId`].
 //! 2. The background task of a [`Consumer`] fetches the entries of the partitions that it owns, through the
 //!    [`Member`] of the backend, into a queue in memory.
-//! 3. [`Consumer::take`] returns entries of that queue as [`Delivery`]s, one of each key at a time.
-//! 4. The background task stores acknowledgements. It also stores the attempts of entries that have failed,
-//!    and moves those that have used them up to the dead letters.
+//! 3. [`Consumer::take`] returns entries of that queue as [`Delivery`]s, one per key at a time.
+//! 4. The background task stores acknowledgements. It also stores the attempt count of each failed entry, and
+//!    moves an entry to the dead-letter stream when it has no attempts left.
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/streams/`. The README there links to each.
+//! This documentation does not include the pages in `docs/`, or the examples, Lua scripts and SQL files in
+//! `crates/streams/`. The crate's README in the repository links to all of them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod algorithm;
@@ -71,11 +71,11 @@ pub use crate::redis::RedisStream;
 pub use algorithm::meter::Meter;
 #[doc(hidden)]
 pub use backend::{Attempts, BoxFuture, Capability, DynStream, Entry, Member};
-/// The version of the `metrics` crate that this crate counts with; see [`backends::telemetry`]. Feature
-/// `metrics`.
+/// Re-export of the `metrics` crate, in the version that this crate records its metrics with. Requires the
+/// `metrics` feature. See [`backends::telemetry`].
 #[cfg(feature = "metrics")]
 pub use backends::telemetry::metrics;
-/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+/// Re-export of version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
 pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry};

@@ -10,10 +10,13 @@ use clock::{Clock as _, Time, WallClock};
 
 use crate::{EntryId, Record, algorithm::attempts::Attempts, health::Watchlist, store::BoxFuture};
 
-/// The backend's side of a consumer. Only one task calls it. All methods are cancel safe unless stated otherwise.
+/// A consumer's membership in a group, which each backend implements. Only the consumer's background task calls it.
+/// All methods are cancel safe unless stated otherwise.
 pub trait Member: fmt::Debug + Send + 'static {
-    /// Sends a heartbeat, which renews the lease and releases the partitions in `given_up`. The member must hold no
-    /// entries from those. Returns the partitions that it now owns. Must be called several times per lease.
+    /// Sends a heartbeat, which renews the lease and releases the partitions in `given_up`. Returns the partitions
+    /// that the member now owns.
+    ///
+    /// Call this several times per lease period. Release a partition only when you hold no entries from it.
     #[doc(alias = "heartbeat")]
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>>;
 
@@ -24,38 +27,42 @@ pub trait Member: fmt::Debug + Send + 'static {
     #[doc(alias = "fetch")]
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>>;
 
-    /// Returns when there may be new entries since the last exchange began.
+    /// Waits until new entries may have arrived since the start of the last [`exchange`](Self::exchange).
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Leaves the group. Entries that are not acknowledged go to the other members. As after releasing a partition,
-    /// those without saved attempts count as never delivered.
+    /// Leaves the group, so that other members receive the unacknowledged entries. Entries without saved attempts
+    /// count as never delivered, just as when a partition is released.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
-    /// Replaces the *attempts* of entries: how often each was delivered and has failed, and when it is due again.
-    /// They are kept until the entries are acknowledged. They are stored by the next exchange, or by the call that
-    /// releases their partition. Entries of partitions that the member does not own are ignored.
+    /// Saves the retry state of each entry: how many times it was delivered and has failed, and when its next
+    /// attempt is due.
     ///
-    /// The default implementation stores nothing. The next owner then knows only [`Entry::tries`], and does not wait
-    /// out the retry delay.
+    /// The state is written to the backend by the next [`exchange`](Self::exchange), or by the call that releases
+    /// the entry's partition. It replaces any earlier state, and is kept until the entry is acknowledged. Entries
+    /// in partitions that the member does not own are ignored.
+    ///
+    /// The default implementation stores nothing. In that case, the partition's next owner sees only
+    /// [`Entry::tries`], and retries without waiting for the rest of the delay.
     fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
         let _ = attempts;
     }
 
-    /// The saved attempts of an entry that the last exchange returned. Only entries whose
-    /// [`tries`](Entry::tries) are not 0 are looked up.
+    /// Returns the saved retry state of an entry from the last [`exchange`](Self::exchange). The consumer calls
+    /// this only for entries whose [`tries`](Entry::tries) is not 0.
     fn attempts(&self, id: EntryId) -> Option<Attempts> {
         let _ = id;
         None
     }
 
-    /// Tells the member its consumer's [`Options::ack_timeout`](crate::Options::ack_timeout). If other programs
-    /// can read in the same group, the member leaves them their entries for this long. The default does nothing.
+    /// Called with the consumer's [`Options::ack_timeout`](crate::Options::ack_timeout). If other programs can read
+    /// in the same group, the member waits this long before it takes over their unacknowledged entries. The default
+    /// implementation does nothing.
     fn set_ack_timeout(&mut self, timeout: Duration) {
         let _ = timeout;
     }
 
-    /// Tells the member its consumer's [`Options::idle_poll_interval`](crate::Options::idle_poll_interval), if
-    /// that is set. The default does nothing.
+    /// Called with the consumer's [`Options::idle_poll_interval`](crate::Options::idle_poll_interval), if that
+    /// option is set. The default implementation does nothing.
     fn set_idle_poll_interval(&mut self, interval: Duration) {
         let _ = interval;
     }
@@ -65,88 +72,90 @@ pub trait Member: fmt::Debug + Send + 'static {
         WallClock.now()
     }
 
-    /// Why handled records could not be deleted, if that has happened since the last call. Such a failure
-    /// must not stop the delivery of entries, so no other call returns it.
+    /// Returns the error if deleting handled records has failed since the last call. Other methods do not return
+    /// this error, because it must not stop the delivery of entries.
     fn take_cleanup_error(&mut self) -> Option<Error> {
         None
     }
 
-    /// Returns a reader that can fetch records again, if the backend supports that. Without it, a consumer keeps the
-    /// backlog of a blocked key in memory. The answer must be the same for the whole life of the member.
+    /// Returns a reader that can fetch records again, if the backend supports that. Without it, a consumer keeps
+    /// the backlog of a blocked key in memory. A member must always return `Some`, or always `None`.
     fn rereader(&self) -> Option<&dyn Reread> {
         None
     }
 
-    /// Returns the list through which [`Stream::health`](crate::Stream::health) learns of consumers that make no
-    /// progress, if the stream has one. The consumer adds itself.
+    /// Returns the stream's watchlist, if it has one. The consumer adds itself to the list, so that
+    /// [`Stream::health`](crate::Stream::health) can report it if it stalls.
     fn watchlist(&self) -> Option<&Watchlist> {
         None
     }
 }
 
-/// Reads records by their ids, without any effect on a group.
+/// Reads records by id, without changing the state of any consumer group.
 pub trait Reread: Send + Sync {
-    /// Returns each of `ids`, which are sorted, with its record, or with `None` if that was deleted.
+    /// Reads the records with the given `ids`, which are sorted. Returns each id with its record, or with `None` if
+    /// the record was deleted.
     ///
-    /// A call may leave out the last ids of a partition, to limit its time or its memory. It answers at least
-    /// one id, or fails. Cancel safe.
+    /// To limit its time or memory use, a call may omit the last ids of a partition. It must either return at least
+    /// one id or fail. Cancel safe.
     fn reread<'a>(&'a self, ids: &'a [EntryId]) -> BoxFuture<'a, Result<Vec<RereadRecord>>>;
 }
 
-/// An id with its record, or with `None` if that was deleted.
+/// An entry id and its record. The record is `None` if it was deleted.
 pub type RereadRecord = (EntryId, Option<Record>);
 
 /// The partitions that are assigned to a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
-    /// All partitions that it owns.
+    /// All partitions that the member owns.
     pub partitions: Vec<u32>,
-    /// The partitions that are being revoked for other members. The member releases each one once it holds no entries
-    /// from it.
+    /// The partitions that the member has to hand over to other members. The member releases each one once it holds
+    /// no entries from it.
     #[doc(alias = "revoked")]
     pub leaving: Vec<u32>,
 }
 
-/// The request of [`Member::exchange`].
+/// The argument of [`Member::exchange`]: what to store, and how much to fetch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchRequest {
-    /// Acknowledgements: the entries that were handled.
+    /// The ids of the entries to acknowledge.
     #[doc(alias = "acks")]
     pub done: Vec<EntryId>,
-    /// Retries: entries that are about to be delivered again, each with the number of the attempt.
+    /// The entries that are about to be retried, each with its attempt number.
     #[doc(alias = "retries")]
     pub again: Vec<(EntryId, u32)>,
     /// Maximum number of entries to return.
     #[doc(alias = "max_entries")]
     pub room: usize,
-    /// Revoked partitions, of which no entries may be returned.
+    /// The partitions that are being handed over to other members. Do not return entries from them.
     #[doc(alias = "revoked")]
     pub leaving: Vec<u32>,
-    /// This and all earlier acknowledgements must be stored when the call returns, even if that costs extra.
+    /// If `true`, the acknowledgements in this and all earlier requests must be stored before the call returns,
+    /// even if that takes extra work.
     pub flush: bool,
 }
 
 /// The response to a [`FetchRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FetchResponse {
-    /// The entries. Those of a partition are in order.
+    /// The fetched entries, in order within each partition.
     pub entries: Vec<Entry>,
-    /// Number of unhandled entries that were deleted.
+    /// The number of entries that were deleted before the group handled them.
     pub lost: u64,
     /// Acknowledgements that could not be stored. The next [`FetchRequest`] includes them again.
     #[doc(alias = "unstored_acks")]
     pub unsettled: Vec<EntryId>,
 }
 
-/// A record in a stream.
+/// A record that was fetched from a stream, with its id and delivery count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its id in the stream.
+    /// The record's id in the stream.
     #[doc(alias = "id")]
     pub place: EntryId,
     /// The record that was appended.
     pub record: Record,
-    /// How often it may have been delivered before, and at least 1 if it has [saved
+    /// How many times the record may have been delivered before. This is at least 1 if it has [saved
     /// attempts](Member::attempts).
     #[doc(alias = "deliveries")]
     pub tries: u32,

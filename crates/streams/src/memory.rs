@@ -554,7 +554,7 @@ impl Member for MemoryMember {
         log.cursors[self.group].progress.attempts(id.offset())
     }
 
-    /// Tokio's clock, which tests can pause.
+    /// Returns the time from Tokio's clock, which tests can pause.
     fn now(&self) -> Time {
         Time::from_nanos(self.shared.now())
     }

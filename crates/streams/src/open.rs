@@ -40,7 +40,7 @@ pub type SharedStream = Arc<dyn DynStream>;
 /// Redis, Kafka or PostgreSQL.
 ///
 /// You get the same stream as from `DiskStream::open`, `KafkaStream::builder().open` and so on. If the backend does
-/// not allow the name, its [substitute](Name::or_substitute) is used instead.
+/// not allow the name, a [substitute](Name::or_substitute) is derived from it.
 ///
 /// ```
 /// use streams::{Consumer, Options, Record, Stream};
@@ -87,7 +87,7 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
 /// Cancel safe.
 pub async fn open_existing(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
     let name = Name::new(name)?;
-    // Without any backend but memory, the name is only checked.
+    // If only the in-memory backend is compiled in, the name is validated but not used.
     let _ = &name;
 
     match backend.choose("streams", &["disk", "redis", "kafka", "postgres"])? {

@@ -10,7 +10,8 @@ use crate::{
 /// Longer durations are capped at a year, so that adding them to a time cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);
 const MAX_BUFFERED_BYTES: usize = 128 << 20;
-/// Kafka has 4 kB for the attempts of a partition, so many fit only if neighbouring records are due together.
+/// Kafka allows 4 kB for the retry state of a partition. Many retries fit into that only if neighbouring records
+/// are due at the same time.
 const KAFKA_JITTER_SPAN: u64 = 1_024;
 /// Kafka removes a member that holds up a rebalance for five minutes.
 const KAFKA_MAX_HANDOVER: Duration = Duration::from_secs(240);
@@ -103,7 +104,8 @@ impl Options {
     /// Sets how many records a consumer may hold, including records that are queued behind others with the same key.
     /// The default is 262,144.
     ///
-    /// Once the buffer is half full, the backlog of a key that is slow or waiting for a retry stays on the backend.
+    /// Once the buffer is half full, records that are queued behind a slow or failing record stay on the backend
+    /// instead of in memory.
     pub fn max_buffered(mut self, entries: usize) -> Self {
         self.rules.max_buffered = entries.max(self.rules.prefetch);
         self
@@ -111,13 +113,14 @@ impl Options {
 
     /// Sets the total size in bytes of the records that a consumer may hold. The default is 128 MiB.
     ///
-    /// The size of a fetch is estimated from recent records, so unusually large records can exceed the limit once.
-    /// The default limit does not count records that you have already taken, so a batch can have any size. If you set
-    /// a limit yourself, it counts them too.
+    /// The size of a fetch is estimated from recent records, so a fetch of unusually large records can exceed the
+    /// limit temporarily. The default limit does not count records that you have already taken, so a batch can have
+    /// any size. If you set a limit yourself, it counts them too.
     ///
-    /// Once the buffer is half full, records that cannot be delivered yet stay on the backend, and take 48 bytes each
-    /// in the buffer. If that still fills it, other keys wait, and [`Consumer::health`](crate::Consumer::health)
-    /// reports it. A backend that cannot [read records again](crate::backend::Reread) has no limit by default.
+    /// Once the buffer is half full, records that cannot be delivered yet stay on the backend, and take 48 bytes
+    /// each in the buffer. If the buffer fills up even so, other keys have to wait, and
+    /// [`Consumer::health`](crate::Consumer::health) reports it. If the backend cannot [read records
+    /// again](crate::backend::Reread), there is no limit by default.
     pub fn max_buffered_bytes(mut self, bytes: usize) -> Self {
         self.max_buffered_bytes = Some(bytes.max(1));
         self.rules.limits_bytes_in_flight = true;
@@ -173,16 +176,20 @@ impl Options {
         }
     }
 
-    /// Sets the longest time between two polls of an idle consumer; 64 ms on Redis and 50 ms on PostgreSQL by
-    /// default. Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands
-    /// a second instead of about 300. Other backends ignore it.
+    /// Sets the longest time between two polls of an idle consumer. The default is 64 ms on Redis and 50 ms on
+    /// PostgreSQL.
+    ///
+    /// Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands a
+    /// second instead of about 300. Other backends ignore it.
     ///
     /// The interval doubles with each empty poll up to this limit, and drops again with the next record. After a
-    /// quiet period, a record may wait this long if another program has appended it on Redis, or another handle on
-    /// PostgreSQL. On Redis, an idle consumer also looks for the abandoned entries of other programs only once in
-    /// 15 intervals.
+    /// quiet period, a new record may be delayed by up to this interval. On Redis, this applies to records that
+    /// another program appended, and on PostgreSQL to records that were appended through another stream handle. On
+    /// Redis, an idle consumer also checks only once every 15 intervals for entries that other programs have
+    /// abandoned.
     ///
-    /// The [lease](Self::lease) is still renewed four times per lease, and on PostgreSQL each renewal also polls.
+    /// The [lease](Self::lease) is still renewed four times per lease period, and on PostgreSQL each renewal also
+    /// polls.
     pub fn idle_poll_interval(self, interval: Duration) -> Self {
         Self {
             idle_poll_interval: Some(interval.clamp(Duration::from_millis(1), MAX_DURATION)),
@@ -213,8 +220,8 @@ impl Options {
     /// Starts a new group with the records that are appended after [`Consumer::join`](crate::Consumer::join), instead
     /// of the oldest one. An existing group continues where it stopped.
     ///
-    /// The skipped records count as handled, so they are deleted unless another group waits for them. On Kafka,
-    /// a group whose offsets have expired counts as new.
+    /// The skipped records count as handled, so they are deleted unless another group still needs them. On Kafka, a
+    /// group whose offsets have expired counts as new.
     ///
     /// Kafka does not let us set the offsets of a group that has members. So if one `group_id` reads several
     /// topics, call [`Stream::create_group_at_end`] on each before the first consumer joins. Otherwise `join`

@@ -65,11 +65,11 @@ const MIGRATIONS: &[&str] = &[
     include_str!("postgres/streams2.sql"),
 ];
 
-/// A stream in PostgreSQL. Clones share one handle.
+/// A stream in PostgreSQL. Clones refer to the same stream handle.
 ///
 /// Concurrent appends are batched into one transaction. To use the stream as a transactional outbox, call
-/// [`append_in`](Self::append_in) with your own transaction. The records are then stored if and only if your rows
-/// are.
+/// [`append_in`](Self::append_in) with your own transaction. The records are then committed atomically with your
+/// own changes.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -120,8 +120,8 @@ impl PostgresStream {
         Self::open_with_partitions(postgres, name, PARTITIONS).await
     }
 
-    /// Opens or creates the stream with this number of partitions. It cannot be changed later, and all users
-    /// of the stream must pass the same one.
+    /// Opens or creates the stream with this number of partitions. The number cannot be changed later, and every
+    /// process that opens the stream must pass the same number.
     ///
     /// # Errors
     ///
@@ -188,7 +188,7 @@ impl PostgresStream {
         migration(schema, "streams", MIGRATIONS)
     }
 
-    /// Deletes the stream with all its groups, for all its users.
+    /// Deletes the stream and all its consumer groups. This affects every process that uses the stream.
     ///
     /// # Errors
     ///
@@ -196,7 +196,7 @@ impl PostgresStream {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have deleted it.
+    /// A dropped call may have deleted the stream.
     pub async fn remove(&self) -> Result<()> {
         let delete = "WITH records AS (DELETE FROM patterns.stream_records1 WHERE stream = $1),
              pending AS (DELETE FROM patterns.stream_pending2 WHERE stream = $1),
@@ -214,10 +214,10 @@ impl PostgresStream {
     /// Consumers see the records at most 50 ms after the commit, with the default `Options::idle_poll_interval`. If
     /// you use another driver, call the SQL function `stream_append1` instead.
     ///
-    /// You can use any isolation level, and call this several times in one transaction. The first call under
-    /// `READ COMMITTED` waits for its partitions, and returns the ids at which the records are delivered. Any other
-    /// call returns [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot is missing the latest
-    /// records of a partition. Such records get their positions after the commit.
+    /// You can use any isolation level, and call this several times in one transaction. Under `READ COMMITTED`, the
+    /// first call waits for the partition locks, and returns the records' final ids. Any other call returns
+    /// [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot is missing the latest records of
+    /// a partition. Such records get their positions after the commit.
     ///
     /// # Errors
     ///
@@ -480,7 +480,7 @@ impl Stream for PostgresStream {
         self.0.watchlist.check()
     }
 
-    /// Leaves the connection open for its other users.
+    /// Closes the stream, but not the connection, which may be shared.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
         // Wake the waiting members, so that they see that the stream is closed.

@@ -1,15 +1,14 @@
-//! Streams on Redis and Valkey, single and cluster. Feature `redis`.
+//! Streams on Redis and Valkey, on a single server or a cluster. Requires the `redis` feature.
 //!
-//! A stream has several *partitions*, each a Redis stream with the server's own consumer groups. A *member*
-//! is one consumer of a group, and owns some partitions while it renews its lease. This file opens the
-//! stream and appends to it; the module `member` reads from it.
+//! A stream has several *partitions*, each a Redis stream with the server's own consumer groups. A *member* is one
+//! consumer of a group, and owns some partitions for as long as it renews its lease. A stream uses these keys:
 //!
 //! | key | holds |
 //! |---|---|
 //! | `{NAME}:streams1` | a hash with the number of partitions |
 //! | `{NAME:0}:streams1`, .. | the records of each partition |
 //! | `{NAME}:streams1:GROUP` | a hash with the members of a group and their partitions |
-//! | `{NAME:0}:streams1:attempts:GROUP`, .. | a hash with the attempts to handle each unacknowledged entry |
+//! | `{NAME:0}:streams1:attempts:GROUP`, .. | a hash with the retry state of unacknowledged entries |
 //!
 //! The braces are hash tags of Redis Cluster, and `streams1` names the version of this layout. An entry has
 //! the fields `k` (key), `p` (payload) and `h.HEADER`, so any program that reads Redis streams can read it.
@@ -64,7 +63,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of wake-ups that the subscription buffers.
 const WAKEUP_BUFFER: usize = 64;
 
-/// A stream on Redis or Valkey. Clones share one handle.
+/// A stream on Redis or Valkey. Clones refer to the same stream handle.
 ///
 /// ```no_run
 /// # async fn f() -> streams::Result<()> {
@@ -117,8 +116,8 @@ struct Scripts {
 impl RedisStream {
     /// Opens the stream with this name, or creates it with 16 partitions. Needs a Tokio runtime.
     ///
-    /// The name is not a Redis key. If another program has a Redis stream under that key, its entries are not
-    /// read, and a warning is logged.
+    /// The name is not used as a Redis key directly. If another program has created a Redis stream whose key is
+    /// `name`, its entries are not read, and a warning is logged.
     ///
     /// # Errors
     ///
@@ -133,8 +132,8 @@ impl RedisStream {
         Self::open_with_partitions(redis, name, PARTITIONS).await
     }
 
-    /// Opens or creates the stream with this number of partitions. It cannot be changed later, and all users
-    /// of the stream must pass the same one.
+    /// Opens or creates the stream with this number of partitions. The number cannot be changed later, and every
+    /// process that opens the stream must pass the same number.
     ///
     /// # Errors
     ///
@@ -200,7 +199,7 @@ impl RedisStream {
             .map_err(|error| redis_error(redis.backend(), "open", error))
     }
 
-    /// Deletes the stream with all its groups, for all its users.
+    /// Deletes the stream and all its consumer groups. This affects every process that uses the stream.
     ///
     /// # Errors
     ///
@@ -208,7 +207,7 @@ impl RedisStream {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may leave parts of the stream.
+    /// A dropped call may leave the stream partly deleted.
     pub async fn remove(&self) -> Result<()> {
         let shared = &*self.0;
         let mut batch = Batch::with_capacity(shared.partition_keys.len());
@@ -474,7 +473,7 @@ impl Stream for RedisStream {
         self.0.watchlist.check()
     }
 
-    /// Leaves the connection open for its other users.
+    /// Closes the stream, but not the connection, which may be shared.
     async fn close(&self) -> Result<()> {
         self.0.is_closed.store(true, Ordering::Release);
         // Wake the waiting members, so that they see that the stream is closed.

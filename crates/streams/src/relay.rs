@@ -9,7 +9,7 @@ use crate::{Consumer, Delivery, Options, Record, Stream, algorithm::delivery_que
 
 const ID_HEADER: &str = "relay-id";
 const REDELIVERED_HEADER: &str = "relay-redelivered";
-/// The maximum number of records of one append.
+/// The maximum number of records per append.
 const MAX_BATCH: usize = 1_000;
 /// The ack timeout and the drain time of the relay. It is very long, because appends have timeouts of their own. A
 /// partition then stays with this process until its appends have finished. Otherwise another process could copy a
@@ -82,7 +82,8 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
             () = pause => Vec::new(),
         };
 
-        // The new owner of a lost record marks its own copy, and may already have copied later records of the key.
+        // If a record's partition has moved, the new owner marks its own copy, and may already have copied later
+        // records of the key.
         ambiguous.retain(|delivery| consumer.shared.ownership(delivery) != Ownership::Lost);
 
         // The first `repeat_count` records of the batch are the ambiguous ones.
@@ -129,8 +130,8 @@ pub async fn relay(from: &impl Stream, group: &str, to: &impl Stream, stop: impl
     }
 }
 
-/// A consumer that simulates a crash when dropped, unless it was closed. Its successor then knows that records may
-/// have been copied.
+/// A consumer that simulates a crash when dropped, unless it was closed. The next consumer then marks its copies as
+/// possible duplicates.
 struct CrashOnDrop(Consumer);
 
 impl Drop for CrashOnDrop {

@@ -30,14 +30,15 @@ mod pacer;
 use feeder::{Feeder, MAX_BATCHES};
 use pacer::Pacer;
 
-/// The channels between feeder and pacer hold several messages about each batch, so that neither side blocks.
+/// The channels between the feeder and the pacer have room for several messages per batch, so that neither side
+/// blocks.
 const CHANNEL_CAPACITY: usize = 4 * MAX_BATCHES;
 
 /// Hands out consecutive time windows in which records may be released. Shapers that use the same permits share one
 /// rate.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
-    /// Leases the next free window of this length, and returns its start and end according to [`PreciseClock`]. Time
-    /// that nobody leased cannot be used later.
+    /// Leases the next free window of this length, and returns its start and end according to [`PreciseClock`].
+    /// Time that passes without being leased is not saved up for later.
     ///
     /// # Errors
     ///
@@ -45,7 +46,7 @@ pub trait Permits: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses its window.
+    /// If you drop the call, its window may go unused.
     fn lease(&self, length: Duration) -> impl Future<Output = Result<(Time, Time)>> + Send;
 }
 
@@ -55,7 +56,8 @@ impl<P: Permits> Permits for Arc<P> {
     }
 }
 
-/// Permits for shapers within one process. Clones share the rate. See [`Shaper`] for an example.
+/// In-memory [`Permits`], for shapers in one process. Shapers that use clones of the same value share one rate. See
+/// [`Shaper`] for an example.
 #[derive(Clone, Debug, Default)]
 pub struct LocalPermits(Arc<Mutex<Timeline>>);
 

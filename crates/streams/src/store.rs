@@ -161,7 +161,7 @@ backends::contract! {
         ///
         /// Fails if the backend cannot serve requests, or will soon be unable to.
         /// [`Overloaded`](backends::ErrorKind::Overloaded) means that the backend is full, or that too many records
-        /// are kept for a group without consumers, which the message names.
+        /// are being kept for a group that has no consumers. The error message names that group.
         ///
         /// Also returns the errors of [`Consumer::health`](crate::Consumer::health), with two differences: failing
         /// handlers are ignored, and records that no handler takes are reported only after five minutes.
@@ -206,7 +206,8 @@ backends::capability! {
         pub shared: bool = false,
         /// Whether records survive a restart.
         pub durable: bool = false,
-        /// Whether a dead member is removed when its lease expires. If not, the servers decide when to remove it.
+        /// Whether a crashed consumer is removed from its group when its lease expires. If `false`, the server
+        /// decides when to remove it.
         pub leases: bool = false,
         /// Number of partitions, which limits how many members of a group can work at the same time.
         pub partitions: u32,

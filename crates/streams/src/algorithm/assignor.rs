@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::backend::Assignment;
 
-/// The members of a group and their partitions, for backends whose servers do not assign them.
+/// Assigns partitions to the members of a consumer group. Use it in a backend whose server does not do that itself.
 ///
-/// A member keeps its partitions for as long as it renews its lease. Partitions are spread evenly, so members differ
-/// by at most one. A member with too many releases the surplus once it holds no entries from them.
+/// A member keeps its partitions for as long as it renews its lease. Partitions are spread evenly, so the members'
+/// partition counts differ by at most one. A member that has too many partitions releases each extra one as soon as
+/// it holds no entries from it.
 ///
 /// ```
 /// let mut assignor = streams::backend::Assignor::new(4);
@@ -26,12 +27,12 @@ pub struct Assignor {
     owners: Vec<Option<u64>>,
 }
 
-/// When the lease of a member ends.
+/// The lease of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
-    /// The time at which the lease ends.
+    /// When the lease expires.
     end: u64,
-    /// Its duration. The lease never ends later than this after `now`, even if the clock is set back.
+    /// The duration of the lease. It never has more time left than this, even if the clock is set back.
     length: u64,
 }
 
@@ -45,8 +46,8 @@ impl Assignor {
         }
     }
 
-    /// Returns whether the member is known. A member whose lease has expired stays known until another member sends a
-    /// heartbeat. After that, its partitions may have been reassigned.
+    /// Returns whether `member` is in the group. A member whose lease has expired stays in the group until another
+    /// member sends a heartbeat. After that, its partitions may have been reassigned.
     #[must_use]
     pub fn contains(&self, member: u64) -> bool {
         self.members.contains_key(&member)
@@ -62,7 +63,8 @@ impl Assignor {
 
     /// Renews a member's lease, frees the partitions that it has given up, and returns its new assignment.
     ///
-    /// `now` and `lease` can be in any unit, as long as it is the same. If the clock was set back, leases restart.
+    /// `now` and `lease` can be in any unit, as long as both use the same one. If the clock was set back, each
+    /// lease expires at most its full length after `now`.
     pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
         // If the clock was set back, shorten the leases that are now too long. Drop the leases that have expired.
         self.members.retain(|_, Lease { end, length }| {
@@ -97,7 +99,7 @@ impl Assignor {
         }
     }
 
-    /// Gives `member` its part of the free partitions. Returns how many of its partitions it has to give up.
+    /// Gives `member` its share of the free partitions. Returns how many of its partitions it has to give up.
     fn take_partitions(&mut self, member: u64, given_up: &[u32]) -> usize {
         // Each member should have from `min` to `max` partitions.
         let min = self.owners.len() / self.members.len();
@@ -122,13 +124,13 @@ impl Assignor {
             return owned - max;
         }
 
-        // Without a free partition, another member gets its minimum only if this one gives one up.
+        // If no partition is free, another member can reach its minimum only if this member gives up a partition.
         let has_free = self.owners.contains(&None);
         let must_give_one_up = owned > min && is_other_short && !has_free;
         usize::from(must_give_one_up)
     }
 
-    /// Removes a member, with all its partitions.
+    /// Removes a member from the group, and frees its partitions.
     pub fn leave(&mut self, member: u64) {
         self.members.remove(&member);
         for owner in &mut self.owners {
@@ -136,9 +138,8 @@ impl Assignor {
         }
     }
 
-    /// The stored form, in which each number is a big-endian `u64`: the number of members; for each member
-    /// its id, and the end and the length of its lease; and the owner of each partition. An owner of 0 stands
-    /// for none.
+    /// Serializes the assignor as big-endian `u64`s: the number of members, then each member's id, lease expiry and
+    /// lease length, then the owner of each partition (0 for none).
     #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut numbers = vec![self.members.len() as u64];
@@ -150,7 +151,7 @@ impl Assignor {
         numbers.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 
-    /// Reads what [`encode`](Self::encode) returned; `None` for anything else.
+    /// Parses the output of [`encode`](Self::encode). Returns `None` if the bytes are not valid.
     #[cfg(any(test, fuzzing, feature = "postgres"))]
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         const NUMBERS_PER_MEMBER: usize = 3;

@@ -18,10 +18,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{EntryId, Position};
 
-/// What a group knows about the attempts to handle a record: how many there were, and when the next one is
-/// due.
+/// The retry state of a record in a consumer group: the number of attempts so far, and when the next one is due.
 ///
-/// A backend [stores](crate::backend::Member::save_attempts) it without looking into it.
+/// A backend [stores](crate::backend::Member::save_attempts) it as opaque bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempts {
     /// Attempts that have started, or may have.
@@ -75,8 +74,10 @@ const VERSION: u8 = 1;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
 impl Attempts {
-    /// The stored form, with numbers in big endian: the version (1 byte), the status (1), the count (4), the
-    /// failures (4), and the due time in milliseconds (8).
+    /// Serializes the retry state for storage.
+    ///
+    /// The layout is the format version (1 byte), the status (1 byte), the attempt count (4 bytes), the failure
+    /// count (4 bytes), and the time of the next attempt in milliseconds (8 bytes). Numbers are big-endian.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION, self.status as u8];
@@ -86,7 +87,7 @@ impl Attempts {
         bytes
     }
 
-    /// Reads what [`to_bytes`](Self::to_bytes) returned; `None` for anything else.
+    /// Parses the output of [`to_bytes`](Self::to_bytes). Returns `None` if the bytes are not in that format.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let ([VERSION, status], rest) = bytes.split_first_chunk()? else {

@@ -87,9 +87,9 @@ pub(crate) struct DeliveryQueue {
     next_timeout_check: Time,
     /// How much of the buffer all these collections use.
     usage: Usage,
-    /// The size of recent records, by which fetches are limited.
+    /// The typical size of recent records, which is used to limit the size of a fetch.
     typical_bytes: usize,
-    /// Since when the buffer has been full of entries, and the activity count of `in_flight` at that time.
+    /// When the buffer became full, and the activity count of `in_flight` at that time.
     full_since: Option<(Time, u64)>,
     /// Keys whose next entry is in their backlog.
     starved_keys: VecDeque<u64>,
@@ -115,13 +115,13 @@ pub(crate) struct Rules {
     pub(crate) max_buffered_bytes: usize,
     /// Whether that size includes the entries in flight.
     pub(crate) limits_bytes_in_flight: bool,
-    /// Whether the backend can read records again, so that those which wait need not stay in memory.
+    /// Whether the backend can read records again, so that queued records do not have to stay in memory.
     pub(crate) can_reread: bool,
     pub(crate) retry: RetryPolicy,
     /// How many neighbouring entries get the same jitter.
     pub(crate) jitter_span: u64,
-    /// How long an entry may be handled before it counts as failed. The time of an entry starts when the
-    /// previous one of the same `take` is finished.
+    /// How long an entry may be handled before it counts as failed. An entry's timer starts when the previous entry
+    /// from the same `take` is finished.
     pub(crate) ack_timeout: Duration,
     /// Maximum number of entries of one key that are being handled at the same time.
     pub(crate) max_in_flight_per_key: usize,
@@ -149,9 +149,9 @@ impl TakeMode {
 struct QueuedEntry {
     id: EntryId,
     record: Record,
-    /// The hash of its key; [`NO_KEY_HASH`] without one. Entries without a key have no lane.
+    /// The hash of its key, or [`NO_KEY_HASH`] if it has none. Entries without a key have no lane.
     key_hash: u64,
-    /// The earlier attempts. The one in progress is added when it ends.
+    /// The earlier attempts. The current attempt is added when it finishes.
     attempts: Attempts,
     /// When it exceeds its maximum age. This is [`NEVER`] for most entries.
     expires: Time,
@@ -251,8 +251,7 @@ impl DeliveryQueue {
         self.acks.push(id);
     }
 
-    /// Whether a handler should call `take`: there may be an entry for it, or a last chance waits until a
-    /// handler is free.
+    /// Whether a handler should call `take`, because an entry may be ready, or a last chance needs a free handler.
     pub(crate) fn is_ready(&self) -> bool {
         if self.is_paused {
             return false;
@@ -339,7 +338,7 @@ impl DeliveryQueue {
         self.retries.count_new_entries(ready_before - waiting, waiting);
     }
 
-    /// Acknowledges an entry; `false` if this consumer no longer holds it.
+    /// Acknowledges an entry. Returns `false` if this consumer no longer holds it.
     pub(crate) fn ack(&mut self, ticket: Ticket) -> bool {
         let Some(item) = self.end_delivery(ticket) else {
             return false;
@@ -349,9 +348,9 @@ impl DeliveryQueue {
         true
     }
 
-    /// Ends an attempt that did not succeed, and returns whether the entry becomes a dead letter, or `None` if this
-    /// consumer no longer holds it. Later entries of its key that were already delivered are taken back and delivered
-    /// again after it.
+    /// Records an unsuccessful attempt. Returns whether the entry becomes a dead letter, or `None` if this consumer
+    /// no longer holds it. Later entries of its key that were already delivered are taken back and delivered again
+    /// after it.
     pub(crate) fn fail(&mut self, ticket: Ticket, now: Time, outcome: Outcome, reason: &str) -> Option<bool> {
         let mut item = self.end_delivery(ticket)?;
         self.now = now;
@@ -394,7 +393,7 @@ impl DeliveryQueue {
         Some(false)
     }
 
-    /// Restarts the time limit of an entry; `false` if this consumer no longer holds it.
+    /// Restarts the ack timeout of an entry. Returns `false` if this consumer no longer holds it.
     pub(crate) fn extend(&mut self, ticket: Ticket, now: Time) -> bool {
         self.in_flight.extend(ticket, now)
     }
@@ -404,7 +403,7 @@ impl DeliveryQueue {
         Some(self.in_flight.timeout_start(ticket)? + self.rules.ack_timeout)
     }
 
-    /// Starts the time limit of entries that were only waiting so far.
+    /// Starts the ack timeout of entries that were taken without one.
     pub(crate) fn start_timeouts(&mut self, tickets: &[Ticket], now: Time) {
         self.in_flight
             .start_timeouts(tickets, now, self.rules.ack_timeout);
@@ -424,11 +423,11 @@ impl DeliveryQueue {
             return 0;
         }
 
-        // Eight checks for each timeout, because a check scans all batches.
+        // Check only eight times per ack timeout, because each check scans all batches.
         self.next_timeout_check = now + self.rules.ack_timeout / 8;
         let mut count = 0;
-        // With early delivery, batches are handled in order, so the time of one starts when the
-        // earlier ones are finished.
+        // With early delivery, batches are handled in order, so a batch's timer starts when the earlier ones are
+        // finished.
         let in_order = self.rules.max_in_flight_per_key > 1;
         for TimedOut { ticket, is_handled } in self.in_flight.timed_out(now, in_order) {
             if is_handled {
@@ -504,8 +503,8 @@ impl DeliveryQueue {
         self.dead.iter().cloned().collect()
     }
 
-    /// Takes the result of writing an entry to the dead letters, in the order of [`dead`](Self::dead). A
-    /// written entry is acknowledged, and any other one moves to the end.
+    /// Records the result of writing a dead letter. Call it in the order of [`dead`](Self::dead). The entry is
+    /// acknowledged if the write succeeded, and moves to the back of the queue otherwise.
     pub(crate) fn finish_dead(&mut self, id: EntryId, is_written: bool) {
         // Its partition may have been lost during the write.
         if self.dead.front().is_none_or(|dead| dead.id() != id) {
@@ -540,8 +539,8 @@ impl DeliveryQueue {
         !self.acks.is_empty()
     }
 
-    /// Drops delivered entries of all partitions but these: other members handle them. Returns whether there
-    /// were any.
+    /// Drops the delivered entries of all other partitions, because other members now handle them. Returns whether
+    /// there were any.
     pub(crate) fn drop_lost_partitions(&mut self, partitions: &[u32]) -> bool {
         let was_any_interrupted = self.interrupt(|partition| !partitions.contains(&partition), false);
         self.changed_attempts
@@ -570,12 +569,12 @@ impl DeliveryQueue {
         !interrupted.is_empty()
     }
 
-    /// Forgets all entries. Those that are finished later are delivered again elsewhere.
+    /// Drops all entries. If a handler finishes one after this, it is still redelivered to another consumer.
     pub(crate) fn end(&mut self) {
         *self = Self::new(self.rules);
     }
 
-    /// How many deliveries have ended in any way, or were extended.
+    /// How many deliveries have finished, with any outcome, or were extended.
     pub(crate) fn activity_count(&self) -> u64 {
         self.in_flight.activity_count()
     }
@@ -622,7 +621,7 @@ impl DeliveryQueue {
         new_entries.extend(extract(&mut self.unloaded_retries, |item| !is_assigned(item)));
         let (started_retries, waiting_retries) = self.retries.remove(|item| !is_assigned(item));
 
-        // No handler got these, so the attempts that were stored for them are taken back.
+        // No handler got these, so roll back the attempts that were stored for them.
         self.changed_attempts
             .extend(started_retries.iter().map(|item| (item.id, item.attempts)));
         for item in new_entries.iter().chain(&started_retries).chain(&waiting_retries) {
@@ -717,7 +716,7 @@ impl DeliveryQueue {
         }
     }
 
-    /// Ends the delivery with this ticket, and returns its entry; `None` if it has already ended.
+    /// Finishes the delivery with this ticket, and returns its entry, or `None` if it was already finished.
     fn end_delivery(&mut self, ticket: Ticket) -> Option<QueuedEntry> {
         let item = self.in_flight.remove(ticket)?;
         self.retries.ended(&item);

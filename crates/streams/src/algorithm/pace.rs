@@ -34,8 +34,8 @@ impl Timeline {
 
 /// The times at which one consumer may let entries depart.
 ///
-/// A departure lies within a leased window, and at least `interval` after the previous one. It also lies at
-/// least `interval` before the end of its window, because another consumer's window may start there.
+/// Each departure is within a leased window, and at least `interval` after the previous one. It is also at least
+/// `interval` before the end of its window, because another consumer's window may start there.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     interval: u64,
@@ -62,8 +62,8 @@ impl Slots {
         }
     }
 
-    /// When the next entry may depart: `now` or later; `None` if that needs another window. Windows that are
-    /// used up are dropped.
+    /// Returns when the next entry may depart (`now` or later), or `None` if another window has to be leased first.
+    /// Windows that are used up are dropped.
     pub(crate) fn next_slot(&mut self, now: u64) -> Option<u64> {
         loop {
             let window = *self.windows.front()?;
@@ -84,8 +84,8 @@ impl Slots {
             .sum()
     }
 
-    /// How many departures fit in before this consumer has to pause for a later window; `None` if it has no
-    /// later window. Adjacent windows are merged, so there is a pause between any two.
+    /// How many departures fit in before this consumer has to pause until a later window, or `None` if it has no
+    /// later window. Adjacent windows are merged, so there is always a gap between two windows.
     pub(crate) fn capacity_before_pause(&self, now: u64) -> Option<u64> {
         if self.windows.len() < 2 {
             return None;
@@ -98,7 +98,7 @@ impl Slots {
         usable_time / self.interval
     }
 
-    /// The earliest time of a departure in `window`. It may lie beyond its end.
+    /// The earliest time of a departure in `window`. The result may be past the end of the window.
     fn first_slot_in(&self, window: Window, now: u64) -> u64 {
         window.start.max(now).max(self.earliest)
     }

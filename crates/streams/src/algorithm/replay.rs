@@ -23,7 +23,7 @@ pub(crate) struct LiveLatency {
     pub(crate) current: u64,
 }
 
-/// The share that stands for all of the time.
+/// The share that means 100% of the time.
 const FULL_SHARE: u64 = 1_024;
 const MIN_SHARE: u64 = 8;
 /// The additive increase after a batch that did not slow live traffic down.
@@ -60,8 +60,8 @@ impl ReplayThrottle {
 
     /// Notes that a batch was delivered in `elapsed`, and returns how long to pause for live traffic.
     ///
-    /// There is no pause while the number of hints grows: live messages then queue behind the hints of their
-    /// keys, so only the end of the replay helps them.
+    /// There is no pause while the number of hints grows. In that case, live messages are queuing behind the hints
+    /// of their keys, so the best way to help them is to finish the replay.
     pub(crate) fn pause_after(&mut self, elapsed: u64, live: Option<LiveLatency>, is_growing: bool) -> u64 {
         let live_to_protect = if is_growing { None } else { live };
         let Some(LiveLatency { baseline, current }) = live_to_protect else {
@@ -84,7 +84,7 @@ impl ReplayThrottle {
             (self.share + SHARE_STEP).min(FULL_SHARE / 2)
         };
 
-        // The pause makes `elapsed` the fraction `share / FULL_SHARE` of batch and pause together.
+        // Choose the pause so that `elapsed / (elapsed + pause)` equals `share / FULL_SHARE`.
         elapsed.saturating_mul(FULL_SHARE - self.share) / self.share
     }
 }

@@ -21,9 +21,9 @@ const BATCH: usize = 256;
 /// A letter is kept until you [send it back](Self::redrive) or [discard](Self::discard) it, even if other groups read
 /// the dead-letter stream. Letters from other streams that share the dead-letter stream are left alone.
 ///
-/// Only one call can work on the letters at a time, and other calls wait up to 30 s for it. On Kafka, a waiting call
-/// can also make a long-running call fail with [`Conflict`](backends::ErrorKind::Conflict). The letters that it has
-/// not reached stay where they are.
+/// Only one call can access the dead letters at a time, and other calls wait up to 30 s for it. On Kafka, a waiting
+/// call can also make a long-running call fail with [`Conflict`](backends::ErrorKind::Conflict). The letters that
+/// the failed call has not processed stay in the dead-letter stream.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
@@ -68,9 +68,10 @@ pub struct DeadLetter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redriven {
-    /// Records that were moved back to their stream.
+    /// The number of records that were moved back to their original stream.
     pub back: u64,
-    /// Records that came from other streams. They stay in the dead-letter stream.
+    /// The number of records that were skipped because they came from other streams. They stay in the dead-letter
+    /// stream.
     pub others: u64,
 }
 
@@ -93,7 +94,7 @@ pub async fn redrive(dead_letters: &impl Stream, stream: &impl Stream) -> Result
 }
 
 impl<'a> DeadLetters<'a> {
-    /// Creates a handle to the letters that consumers of `stream` have written to `dead_letters`.
+    /// Creates a handle to the dead letters that consumers of `stream` have written to `dead_letters`.
     pub fn new(dead_letters: &'a impl Stream, stream: &'a impl Stream) -> Self {
         Self {
             letters: dead_letters,
@@ -101,7 +102,8 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
-    /// Returns up to `limit` letters for which `filter` returns `true`, sorted by id. The letters are not removed.
+    /// Returns up to `limit` dead letters for which `filter` returns `true`, sorted by id. The letters are not
+    /// removed.
     ///
     /// # Errors
     ///
@@ -110,7 +112,7 @@ impl<'a> DeadLetters<'a> {
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe. After a dropped call, the next one waits for up to 10 s.
+    /// Cancel safe. If you drop the call, the next call may have to wait up to 10 s for the lock.
     pub async fn list(
         &self,
         limit: usize,
@@ -121,8 +123,8 @@ impl<'a> DeadLetters<'a> {
         reader.close(listed).await
     }
 
-    /// Sends back the letters for which `filter` returns `true`. Call it once you have fixed the cause of the
-    /// failures.
+    /// Sends the dead letters for which `filter` returns `true` back to their stream. Call this once you have fixed
+    /// the cause of the failures.
     ///
     /// Each record is appended to its stream again, with its attempts reset. Only the group in which it failed
     /// receives it, and other groups skip it. The call covers the letters that existed when it started, so a record
@@ -145,7 +147,7 @@ impl<'a> DeadLetters<'a> {
         reader.close(redriven).await
     }
 
-    /// Deletes the letters for which `filter` returns `true`, and returns how many were deleted.
+    /// Deletes the dead letters for which `filter` returns `true`, and returns how many were deleted.
     ///
     /// # Errors
     ///
@@ -200,7 +202,7 @@ impl<'a> DeadLetters<'a> {
             redriven.others += others;
 
             // A record that was sent back with an earlier page may have failed again since. Its new letter is
-            // skipped, or the call might never end.
+            // skipped, because otherwise the call might never finish.
             selected.retain(|letter| !sent.contains(letter.origin.place));
 
             if let Some(groups) = self.groups().await? {
@@ -275,7 +277,8 @@ impl<'a> DeadLetters<'a> {
         }
     }
 
-    /// Reads the next page, and selects the letters of this stream that match the filter; `None` at the end.
+    /// Reads the next page, and selects the letters of this stream that match the filter. Returns `None` at the
+    /// end.
     async fn next_page(&self, reader: &mut Reader<'_>, filter: Filter<'_>) -> Result<Option<Page>> {
         let Some(entries) = reader.next_page().await? else {
             return Ok(None);
@@ -328,7 +331,7 @@ impl SentBack {
 
 /// The letters from one read.
 struct Page {
-    /// Those of this stream that match the filter.
+    /// The letters of this stream that match the filter.
     selected: Vec<DeadLetter>,
     /// The number of records that are not letters of this stream.
     others: u64,

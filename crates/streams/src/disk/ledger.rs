@@ -22,8 +22,9 @@ use crate::{
     },
 };
 
-/// Stores the handled messages of an [`Inbox`](crate::Inbox) in a local directory, in the order in which they
-/// were handled. It survives `kill -9` and a power cut.
+/// An on-disk store for an [`Inbox`](crate::Inbox), which records the ids of handled messages in a local directory.
+///
+/// The ids are stored in the order in which the messages were handled, and survive `kill -9` and a power cut.
 #[derive(Clone, Debug)]
 pub struct DiskLedger {
     disk: Disk,
@@ -51,12 +52,12 @@ const FORGET_ROWS: i64 = 16;
 const PAGE_ROWS: i64 = 10_000;
 
 impl DiskLedger {
-    /// Opens the ledger of the inbox with this name. Without a [`retention`](Self::retention), it forgets
-    /// nothing.
+    /// Opens the store for the inbox named `inbox`. It keeps message ids forever, unless you set a
+    /// [`retention`](Self::retention) period.
     ///
     /// # Errors
     ///
-    /// The errors of [`DiskStream::open`](crate::DiskStream::open).
+    /// The same as [`DiskStream::open`](crate::DiskStream::open).
     ///
     /// # Cancel safety
     ///
@@ -73,7 +74,8 @@ impl DiskLedger {
         })
     }
 
-    /// Forgets each message some time after `retention` has passed, as new ones are stored.
+    /// Sets how long the id of a handled message is kept. Expired ids are deleted gradually as new ones are stored,
+    /// so an id may be kept for longer.
     ///
     /// # Errors
     ///
@@ -83,11 +85,11 @@ impl DiskLedger {
         Ok(self)
     }
 
-    /// How many messages were handled. Cancel safe.
+    /// Returns the number of handled messages that are currently stored. Cancel safe.
     ///
     /// # Errors
     ///
-    /// The errors of the disk.
+    /// Fails on a disk error.
     pub async fn count(&self) -> Result<u64> {
         let inbox = self.inbox.to_string();
         let read = self.disk.read("count", move |connection| {

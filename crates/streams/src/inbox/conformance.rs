@@ -1,6 +1,7 @@
-//! The cases that a store must pass if inboxes share it. Run them if you implement one. Feature `conformance`.
+//! Conformance tests for a store that several inboxes share. Run them if you implement your own store. Requires the
+//! `conformance` feature.
 //!
-//! Each case gets two handles of an empty store, as two processes would have them.
+//! Each test uses two handles to the same empty store, to simulate two processes.
 
 use std::{
     collections::BTreeSet,
@@ -31,14 +32,14 @@ const SHORT: Duration = Duration::from_millis(200);
 /// How long a case waits for something that has to happen.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Runs every case, on a Tokio runtime with time.
+/// Runs all conformance tests against your store. Needs a Tokio runtime with time enabled.
 ///
-/// `open` returns a new handle of the store with a name and a retention. The names are short words. Add a
-/// prefix that no other test uses.
+/// `open` is called with a store name and a retention period, and must return a new handle to that store. The names
+/// are short words such as `race`, so add a prefix that no other test uses.
 ///
 /// # Panics
 ///
-/// If the store breaks the [contract](InboxStore).
+/// Panics if the store violates the [contract](InboxStore).
 pub async fn check<S: InboxStore>(open: impl AsyncFn(&str, Duration) -> S) {
     let pair = async |name: &str, retention| [open(name, retention).await, open(name, retention).await];
 

@@ -15,8 +15,8 @@ use super::{
     store::{MAX_DURATION, check_retention},
 };
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) in memory, and forgets each after a retention period.
-/// Clones refer to the same store.
+/// An in-memory store for an [`Inbox`](super::Inbox). It keeps the id of each handled message for a retention
+/// period. Clones refer to the same store.
 #[derive(Clone)]
 pub struct MemoryInbox {
     messages: Arc<Mutex<Messages>>,
@@ -38,7 +38,7 @@ struct Message {
 }
 
 impl MemoryInbox {
-    /// Creates an empty store.
+    /// Creates an empty store that remembers each handled message for `retention`.
     ///
     /// # Errors
     ///

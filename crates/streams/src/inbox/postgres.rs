@@ -33,11 +33,12 @@ const PAGE_ROWS: i64 = 5_000;
 /// The longest time between two clean-ups while messages are stored.
 const MAX_CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) in PostgreSQL, for all processes, and forgets each after
-/// a retention period. Clones refer to the same store.
+/// A PostgreSQL store for an [`Inbox`](super::Inbox), shared between processes. It keeps the id of each handled
+/// message for a retention period. Clones refer to the same store.
 ///
-/// With the feature `tokio-postgres-0_7`, `once_in` commits a message together with its effect. If you use another
-/// driver, call the SQL functions `inbox_claim1` and `inbox_forget1`, which [`migration`](Self::migration) describes.
+/// With the `tokio-postgres-0_7` feature, `once_in` marks a message as handled in the same transaction as your own
+/// changes. If you use another driver, call the SQL functions `inbox_claim1` and `inbox_forget1`, which
+/// [`migration`](Self::migration) describes.
 #[derive(Clone, Debug)]
 pub struct PostgresInbox(Arc<Inner>);
 
@@ -62,7 +63,7 @@ impl PostgresInbox {
     /// # Errors
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; [`Config`](crate::ErrorKind::Config) if `retention` is zero. Connection errors are
+    /// colons and underscores. [`Config`](crate::ErrorKind::Config) if `retention` is zero. Connection errors are
     /// passed on.
     pub async fn open(postgres: Postgres, name: &str, retention: Duration) -> Result<Self> {
         check_name(BACKEND, "inbox", name)?;
@@ -91,8 +92,8 @@ impl PostgresInbox {
     /// for a duplicate. Roll the transaction back after an error.
     ///
     /// Changes made in `tx` are committed exactly once, no matter when a process crashes. If another transaction is
-    /// handling the message, this waits for it to finish. At isolation levels above READ COMMITTED, it then fails
-    /// with an error that is safe to retry.
+    /// handling the message, this waits for it to finish. At isolation levels above READ COMMITTED, the call fails
+    /// after that wait, with an error that is safe to retry.
     ///
     /// ```no_run
     /// use backends::{HandlerResult, Postgres};

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::dead::check_name;
 
-/// Stores the handled messages of an [`Inbox`](super::Inbox) on Redis or Valkey, for all processes, and forgets each
-/// after a retention period. Clones refer to the same store.
+/// A Redis or Valkey store for an [`Inbox`](super::Inbox), shared between processes. It keeps the id of each
+/// handled message for a retention period. Clones refer to the same store.
 ///
-/// Set `maxmemory-policy noeviction`, because a message is handled again if the server evicts it. The same happens if
-/// the server loses it in a failover.
+/// Set `maxmemory-policy noeviction`, because a message is handled again if the server evicts its id. The same
+/// happens if the id is lost in a failover.
 #[derive(Clone, Debug)]
 pub struct RedisInbox(Arc<Inner>);
 
@@ -42,7 +42,7 @@ impl RedisInbox {
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores; [`Config`](backends::ErrorKind::Config) if `retention` is zero.
+    /// dashes, colons and underscores. [`Config`](backends::ErrorKind::Config) if `retention` is zero.
     pub fn new(redis: Redis, name: &str, retention: Duration) -> Result<Self> {
         check_name(redis.backend(), "inbox", name)?;
         let retention = check_retention(redis.backend(), retention)?;
@@ -132,7 +132,8 @@ impl InboxStore for RedisInbox {
         release.run(redis, &[self.key(id)], &owner).await.map(drop)
     }
 
-    /// Also fails if the server may evict messages, provided that the user may call `INFO`.
+    /// Checks that the store works, and that the server is not configured to evict message ids. The second check is
+    /// skipped if the Redis user is not allowed to run `INFO`.
     async fn health(&self) -> Result<()> {
         let redis = &self.0.redis;
         redis.health_for_writes().await?;

@@ -9,9 +9,9 @@ use crate::algorithm::progress::Progress;
 
 /// An in-memory store for a fixed set of publishers whose sequence numbers have no gaps.
 ///
-/// It has one bit for each sequence number of a publisher, and drops the bits below the lowest number that is not
-/// handled. Its size therefore depends on the number of publishers rather than messages, and it never forgets a
-/// message. For other ids, use a [`MemoryInbox`](super::MemoryInbox).
+/// It has one bit for each sequence number of a publisher, and drops the bits below the lowest unhandled number.
+/// Its size therefore depends on the number of publishers rather than messages, and it never forgets a message. For
+/// other ids, use a [`MemoryInbox`](super::MemoryInbox).
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Publisher>>]>);
 

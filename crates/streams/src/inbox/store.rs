@@ -12,55 +12,60 @@ use super::Id;
 /// The longest retention or lease: about a century. Every store can add it to its time.
 pub(super) const MAX_DURATION: Duration = Duration::from_secs(36_500 * 86_400);
 
-/// Remembers exactly which messages have been handled.
+/// The storage of an [`Inbox`](super::Inbox): an exact record of which messages have been handled.
 ///
-/// A store that several inboxes use at the same time also implements [`claim`](Self::claim),
-/// [`complete`](Self::complete) and [`release`](Self::release). The module `conformance` checks such a store.
+/// If several inboxes will use your store at the same time, also implement [`claim`](Self::claim),
+/// [`complete`](Self::complete) and [`release`](Self::release). You can test such a store with the `conformance`
+/// module.
 pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
-    /// Whether the message was handled. Cancel safe.
+    /// Returns whether the message has been handled. Cancel safe.
     ///
     /// # Errors
     ///
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     fn contains(&self, id: Id) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Rejects an id that [`insert`](Self::insert) would reject. An [`Inbox`](super::Inbox) calls this before the
-    /// handler, so that such a message takes no effect. The default accepts every id.
+    /// Checks that [`insert`](Self::insert) would accept this id. An [`Inbox`](super::Inbox) calls this first, so
+    /// that the handler does not run for a message that cannot be marked as handled. The default implementation
+    /// accepts every id.
     ///
     /// # Errors
     ///
-    /// If the store cannot hold the id.
+    /// Fails if the store cannot hold the id.
     fn validate_id(&self, id: Id) -> Result<()> {
         let _ = id;
         Ok(())
     }
 
-    /// Marks a message as handled. If this writes the message's effect in the same transaction, no message takes
-    /// effect twice, no matter when the process crashes.
+    /// Marks a message as handled. If your implementation writes the handler's changes in the same transaction, no
+    /// message takes effect twice, no matter when the process crashes.
     ///
     /// # Errors
     ///
-    /// If the message cannot be stored.
+    /// Fails if the message id cannot be stored.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have stored it.
+    /// A dropped call may have marked the message as handled.
     fn insert(&self, id: Id) -> impl Future<Output = Result<()>> + Send;
 
-    /// Calls `visit` with every handled message, in the order of handling if it is known.
+    /// Calls `visit` with the id of every handled message. If the store records the order in which they were
+    /// handled, it uses that order.
     ///
     /// # Errors
     ///
-    /// If the store cannot be read.
+    /// Fails if the store cannot be read.
     fn each(&self, visit: &mut (dyn FnMut(Id) + Send)) -> impl Future<Output = Result<()>> + Send;
 
-    /// Claims a message for `owner` until `lease` has passed, in one atomic step, unless it is handled or
-    /// another owner has a claim. A repeated call renews the claim. The default stores no claims, and asks
+    /// Atomically claims a message for `owner` for the duration of `lease`, unless it is already handled or claimed
+    /// by another owner.
+    ///
+    /// Calling this again renews the claim. The default implementation stores no claims, and only calls
     /// [`contains`](Self::contains).
     ///
     /// # Errors
     ///
-    /// If the store cannot be read or written.
+    /// Fails if the store cannot be read or written.
     ///
     /// # Cancel safety
     ///
@@ -77,25 +82,25 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         }
     }
 
-    /// Marks a message as handled and releases its claim, whoever holds it. In a store with claims, calling this
-    /// again succeeds. The default calls [`insert`](Self::insert).
+    /// Marks a message as handled and releases its claim, whoever holds it. If the store supports claims, this must
+    /// be idempotent. The default implementation calls [`insert`](Self::insert).
     ///
     /// # Errors
     ///
-    /// If the message cannot be stored.
+    /// Fails if the message id cannot be stored.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have stored it.
+    /// A dropped call may have marked the message as handled.
     fn complete(&self, id: Id) -> impl Future<Output = Result<()>> + Send {
         self.insert(id)
     }
 
-    /// Releases the claim on a message if `owner` holds it. The default does nothing.
+    /// Releases the claim on a message if `owner` holds it. The default implementation does nothing.
     ///
     /// # Errors
     ///
-    /// If the store cannot be written.
+    /// Fails if the store cannot be written.
     ///
     /// # Cancel safety
     ///
@@ -105,17 +110,17 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Waits for `duration` on the clock by which this store's claims expire. An inbox calls this between renewals
-    /// and retries. The default uses Tokio's timer. Cancel safe.
+    /// Sleeps for `duration`, on the same clock that this store uses to expire claims. An inbox calls this between
+    /// renewals and between retries. The default implementation uses Tokio's timer. Cancel safe.
     fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send {
         tokio::time::sleep(duration)
     }
 
-    /// Checks that the store works. The default looks up a message. Cancel safe.
+    /// Checks that the store works. The default implementation looks up a message. Cancel safe.
     ///
     /// # Errors
     ///
-    /// If the store cannot be read, or fails to forget old messages.
+    /// Fails if the store cannot be read, or cannot delete expired message ids.
     fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async { self.contains(Id::default()).await.map(drop) }
     }
@@ -127,9 +132,9 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 pub enum Claim {
     /// The message is new, and the caller now holds its claim.
     Acquired,
-    /// The message is new. The store has no claims, so another inbox may handle it at the same time.
+    /// The message is new, but the store does not support claims, so another inbox may handle it at the same time.
     Unguarded,
-    /// Another owner has the claim.
+    /// Another inbox has claimed the message.
     Busy,
     /// The message has already been handled.
     Handled,

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 
 use crate::{dead::check_name, shaper::Permits};
 
-/// Permits on a Redis server: all [`Shaper`](crate::Shaper)s with the same name share one rate, in whatever
-/// process they run.
+/// Lets [`Shaper`](crate::Shaper)s in different processes share one rate through Redis. Shapers whose permits have
+/// the same name share the rate.
 ///
-/// The permits use the server's clock. Each process knows that clock to within half of its fastest round trip, so
-/// releases by two processes may be too close together by that much.
+/// The permits use the server's clock. Each process estimates that clock with an error of up to half its fastest
+/// round trip, so two processes may release records that much closer together than the interval.
 pub struct RedisPermits {
     redis: Arc<Redis>,
     /// Has the end of the last leased window.

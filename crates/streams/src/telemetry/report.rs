@@ -10,16 +10,18 @@ use crate::{Options, Stream, dead};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Updates the gauges of a group every 10 s, until the stream is closed. Feature `metrics`.
+/// Reports a consumer group's backlog as metrics every 10 s, until the stream is closed. Requires the `metrics`
+/// feature.
 ///
-/// Spawn it in any process, because it needs no consumer. Pass the options of the group's consumers, from which
-/// it takes the stream for dead letters. While a backend fails, the gauges keep their last values. Cancel safe.
+/// You can spawn this in any process, even one without a consumer. Pass the same `options` as you give the group's
+/// consumers, so that it can find their dead-letter stream. While a backend is failing, the gauges keep their last
+/// values. Cancel safe.
 ///
 /// | gauge | value |
 /// |---|---|
-/// | `patterns.streams.waiting` | the records that the group has not handled |
-/// | `patterns.streams.oldest_waiting_seconds` | the age of the oldest of them, since this handle of the stream first saw it |
-/// | `patterns.streams.dead_now` | the letters in the stream for dead letters, including those of other groups that share it |
+/// | `patterns.streams.waiting` | the number of records that the group has not handled |
+/// | `patterns.streams.oldest_waiting_seconds` | the time since this stream handle first saw the oldest of them |
+/// | `patterns.streams.dead_now` | the number of letters in the dead-letter stream, from all groups that use it |
 ///
 /// ```
 /// use streams::{Consumer, Memory, Options};
