@@ -2,13 +2,14 @@
 //!
 //! A backend implements [`Bus`](crate::Bus) in three steps:
 //!
-//! 1. To publish, it numbers the message with a [`Publisher`] and sends it. [`frame`] encodes a message for
-//!    servers that transport only bytes.
-//! 2. To subscribe, it requests a superset of the pattern from its server, and calls [`Hub::subscribe`].
+//! 1. To publish, it gives the message a sequence number with a [`Publisher`], and sends it. [`frame`] encodes
+//!    a message for servers that transport only bytes.
+//! 2. To subscribe, it asks its server for at least the topics that match the pattern, and calls
+//!    [`Hub::subscribe`].
 //! 3. It passes every message that it receives to the [`Hub`], which matches patterns and applies the
 //!    overflow policies. These therefore behave the same on every backend.
 //!
-//! A backend that stores messages also gives each a [`Receipt`], through which it is
+//! A backend that stores messages also attaches a [`Receipt`] to each message, so that the message can be
 //! [acknowledged](Acknowledge).
 
 pub mod frame;

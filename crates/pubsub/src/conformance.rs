@@ -1,7 +1,7 @@
-//! The conformance suite: the cases that every backend of this crate must pass.
+//! Conformance tests that every bus backend must pass. Run them if you implement your own backend.
 //!
-//! Each case gets a [`Fixture`]: two handles on a bus that nothing else uses. A case panics when the bus
-//! breaks the [contract](crate::Bus). The test setup must not lose messages in transit, and each event must
+//! Each test case takes a [`Fixture`] with two handles to a bus that nothing else uses. The case panics if the bus
+//! violates the [contract](crate::Bus). The test setup must not lose messages in transit, and each event must
 //! arrive within 30 s.
 
 use std::{sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ mod requests;
 mod subscriptions;
 mod wildcards;
 
-/// The bus that a case runs on.
+/// The bus that a conformance test runs against.
 #[derive(Clone, Debug)]
 pub struct Fixture {
     bus: Arc<dyn DynBus>,
@@ -31,7 +31,7 @@ pub struct Fixture {
 // Defines `Case`: a named test that takes a `Fixture`, and may need a `Capability`.
 backends::conformance_case!(Fixture, Capability);
 
-/// Returns all cases.
+/// Returns all test cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let modules = [
@@ -49,7 +49,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Fixture {
-    /// Creates a fixture from two handles of one bus.
+    /// Creates a fixture from two handles to the same bus.
     pub fn new(bus: Arc<dyn DynBus>, other: Arc<dyn DynBus>) -> Self {
         Self { bus, other }
     }

@@ -44,7 +44,7 @@ pub enum Event {
 pub enum Cause {
     /// The connection to the server was lost and has been restored.
     Disconnected,
-    /// Another node serves the topic now.
+    /// The topic has moved to another server node.
     Moved,
     /// The server dropped messages because this process read them too slowly.
     Overrun,

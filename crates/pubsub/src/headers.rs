@@ -7,10 +7,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// The size in bytes of the two lengths before each header.
 const LENGTHS_SIZE: usize = 2 + 4;
 
-/// The headers of a message: names with values, in order. A name may occur more than once.
+/// The headers of a message: an ordered list of name-value pairs. A name may occur more than once.
 ///
-/// They are stored in the format in which they are sent. Each header is the length of the name in 2 bytes,
-/// the length of the value in 4 bytes, the name and the value. Numbers are big-endian.
+/// Headers are stored in their wire format. Each one consists of the name's length (2 bytes), the value's length (4
+/// bytes), the name and the value. Numbers are big-endian.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers(Bytes);
 
@@ -56,7 +56,8 @@ impl Headers {
         }
     }
 
-    /// Decodes headers that [`encoded`](Self::encoded) returned. Returns `None` if any of them is invalid.
+    /// Parses headers from the wire format that [`encoded`](Self::encoded) returns. Returns `None` if any header is
+    /// invalid.
     #[must_use]
     pub fn decode(bytes: Bytes) -> Option<Self> {
         let mut remaining = &bytes[..];
@@ -66,7 +67,7 @@ impl Headers {
         Some(Self(bytes))
     }
 
-    /// Returns the bytes that are sent.
+    /// Returns the headers in their wire format.
     #[must_use]
     pub fn encoded(&self) -> &Bytes {
         &self.0

@@ -131,17 +131,18 @@ pub struct DeliveryBatch {
     wakers: Vec<Waker>,
 }
 
-/// A subscription under [`Overflow::Block`] is full. No subscription got the message, which is returned
-/// here.
+/// The error returned when a subscription with [`Overflow::Block`] is full. It contains the message, which was not
+/// delivered to any subscription.
 #[derive(Clone, Debug)]
 pub struct Full(pub Message);
 
-/// The hub is closed. No subscription got the message.
+/// The error returned when the hub is closed. The message was not delivered to any subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Closed;
 
 impl Hub {
-    /// Creates a hub for the messages of this backend.
+    /// Creates a hub without subscriptions. `backend` is the name of the backend, which is used as a label in
+    /// metrics.
     #[must_use]
     pub fn new(backend: &'static str) -> Self {
         Self(Arc::new(Inner {
@@ -152,8 +153,8 @@ impl Hub {
         }))
     }
 
-    /// Subscribes to all messages delivered from now on. The subscription owns `hook`, and drops it when it is
-    /// dropped itself.
+    /// Subscribes to the messages that match `pattern`, from now on. `hook` is dropped together with the
+    /// subscription.
     ///
     /// # Errors
     ///
@@ -212,7 +213,7 @@ impl Hub {
     ///
     /// # Errors
     ///
-    /// [`Full`] when a subscription under [`Overflow::Block`] has no capacity left.
+    /// [`Full`] when a subscription with [`Overflow::Block`] has no capacity left.
     pub fn try_deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Full> {
         // The channels that match the topic come from a cache of this thread. `put_back` below returns them.
         let matched = Match::take(message.topic(), &self.0.routes);
@@ -244,7 +245,7 @@ impl Hub {
 
     /// Delivers a message once all matching subscriptions have capacity for it.
     ///
-    /// Cancel-safe: a dropped call has delivered the message to no subscription.
+    /// Cancel safe: if you drop the call, no subscription receives the message.
     ///
     /// # Errors
     ///
@@ -290,7 +291,7 @@ impl Hub {
         self.gap_where(cause, |_| true);
     }
 
-    /// Reports a gap to the subscriptions whose pattern `is_affected` selects.
+    /// Reports a gap to the subscriptions for whose pattern `is_affected` returns `true`.
     pub fn gap_where(&self, cause: Cause, is_affected: impl Fn(&Pattern) -> bool) {
         for (key, channel) in &self.0.channels.lock().open {
             if !is_affected(key.pattern()) {
@@ -304,7 +305,7 @@ impl Hub {
         }
     }
 
-    /// Closes every subscription, after it has received its queued messages.
+    /// Closes all subscriptions. Subscribers still receive the messages that are already queued.
     pub fn close(&self) {
         let mut channels = self.0.channels.lock();
         channels.is_closed = true;
@@ -319,7 +320,8 @@ impl Hub {
 }
 
 impl DeliveryBatch {
-    /// Wakes the subscribers that wait for the messages delivered so far.
+    /// Wakes the subscribers that have received messages in this batch so far, without waiting for the batch to be
+    /// dropped.
     pub fn wake(&mut self) {
         if !self.wakers.is_empty() {
             wake_all(mem::take(&mut self.wakers));
@@ -327,7 +329,7 @@ impl DeliveryBatch {
     }
 }
 
-/// This is a function of its own, so that a delivery that wakes no subscriber stays short.
+/// This is a separate function, so that a delivery that wakes no subscriber stays short.
 #[cold]
 fn wake_all(wakers: Vec<Waker>) {
     for waker in wakers {
@@ -422,7 +424,7 @@ pub(crate) struct ChannelReader {
     hub: Arc<Inner>,
     key: ChannelKey,
     channel: Arc<Channel>,
-    /// The number by which the ring or queue knows this reader.
+    /// The index of this reader in the ring or queue.
     index: usize,
 }
 
@@ -440,7 +442,7 @@ impl ChannelReader {
         }
     }
 
-    /// Returns events that were taken but not consumed to the group, for its other members.
+    /// Puts unconsumed events back into the group's queue, so that other members receive them.
     pub(crate) fn put_back(&self, events: Vec<Event>) {
         if let (ChannelKey::Group(..), Kind::Queue(queue)) = (&self.key, &self.channel.kind) {
             queue.put_back(events);

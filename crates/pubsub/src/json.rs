@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Message, Topic};
 
 impl Message {
-    /// Creates a message whose payload is `value` as JSON, with `null` for NaN and the infinities. Feature
-    /// `json`.
+    /// Creates a message whose payload is `value` serialized as JSON. NaN and infinite floats become `null`.
+    /// Requires the `json` feature.
     ///
     /// ```
     /// use pubsub::Message;
@@ -37,7 +37,7 @@ impl Message {
         Ok(Self::new(topic, payload))
     }
 
-    /// Parses the payload as JSON. The value may borrow from the message. Feature `json`.
+    /// Parses the payload as JSON. The value may borrow from the message. Requires the `json` feature.
     ///
     /// # Errors
     ///

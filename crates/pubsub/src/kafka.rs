@@ -1,22 +1,40 @@
-//! A bus on Apache Kafka. Feature `kafka`.
+//! A bus on Apache Kafka. Requires the `kafka` feature.
 //!
-//! | | |
-//! |---|---|
-//! | Kafka topic | holds all topics that begin with the same token. The first message creates it; a subscription does not |
-//! | message | is a record in the binary mode of the CloudEvents Kafka protocol binding. Records of other producers can be read too; their topic is the name of the Kafka topic |
-//! | order | is kept among messages with the same key, or among messages of the same topic if they have no key |
-//! | publishing | returns when all in-sync replicas have the message. The broker discards duplicates that the driver's retries cause |
-//! | group | is one consumer group per pattern, with each subscription as a member. Each partition belongs to one member. Messages that a member leaves unacknowledged are delivered again. After a crash, recently acknowledged ones may be too, up to about twice the capacity in total |
-//! | messages that the brokers delete or lose before they are read | are reported as a [`Gap`](crate::Event::Gap) |
-//! | Kafka topic that is deleted and created again | is read from its beginning, after a `Gap`. Some messages may arrive twice |
-//! | Kafka topic that cannot be read or is not authorized | is reported as a `Gap` and by `health` until it can be read. None of its messages are skipped |
-//! | messages that together exceed the limit of a Kafka topic | are sent in parts |
-//! | closing | takes at most [`KafkaBuilder::drain`] plus the time that the brokers need. Groups receive messages only during the first half of `drain`; other members get the rest |
-//! | first member of a new group | waits in `subscribe` until the brokers have formed the group, which takes 3 s by default |
-//! | [`Overflow::Block`](crate::Overflow::Block) | leaves messages on the brokers until the subscriber has capacity |
-//! | Kafka topic for a new first token | is found within [`KafkaBuilder::discovery`], and read from its beginning |
-//! | new partition of a Kafka topic | is found within the same time, but by groups within 5 minutes |
-//! | start of a group | is when its first member subscribes, or when its Kafka topic is created while it has a member |
+//! # Topics and messages
+//!
+//! - All bus topics with the same first token share one Kafka topic. Publishing creates that Kafka topic, but
+//!   subscribing does not.
+//! - Each message is a record in the binary mode of the `CloudEvents` Kafka protocol binding. You can also read
+//!   records from other producers. Their topic is the name of the Kafka topic.
+//! - Messages with the same key stay in order. Messages without a key stay in order within their topic.
+//! - Publishing returns when all in-sync replicas have the message. The broker discards any duplicates that the
+//!   driver's retries cause.
+//! - A batch that exceeds the size limit of its Kafka topic is sent in several parts.
+//! - Subscriptions find a new Kafka topic within [`KafkaBuilder::discovery`], and read it from the beginning. They
+//!   find a new partition within the same time, except that groups can take up to 5 minutes.
+//! - With [`Overflow::Block`](crate::Overflow::Block), messages stay on the brokers until the subscriber has
+//!   capacity.
+//!
+//! # Groups
+//!
+//! - A group uses one Kafka consumer group per pattern, and each subscription is a member. Each partition belongs
+//!   to one member.
+//! - Messages that a member leaves unacknowledged are redelivered. After a crash, recently acknowledged messages
+//!   may be redelivered too, up to about twice the subscription's capacity in total.
+//! - By default, a new group starts with the messages published after its first member subscribes. If its Kafka
+//!   topic is created later, while the group has a member, the group reads it from the beginning.
+//! - The first member of a new group waits in `subscribe` until the brokers have formed the group, which takes
+//!   3 s by default.
+//!
+//! # Failures and shutdown
+//!
+//! - If the brokers delete or lose messages before you read them, you get a [`Gap`](crate::Event::Gap).
+//! - If a Kafka topic is deleted and recreated, you get a `Gap`, and the new topic is read from the beginning.
+//!   Some messages may arrive twice.
+//! - If a Kafka topic cannot be read, for example because access is denied, you get a `Gap`, and `health` fails
+//!   until the topic is readable. None of its messages are skipped.
+//! - Closing takes at most [`KafkaBuilder::drain`] plus the time that the brokers need. Group members receive
+//!   messages only during the first half of `drain`. The remaining messages go to other members.
 
 use std::{
     collections::HashMap,
@@ -128,7 +146,7 @@ impl KafkaBus {
         KafkaBuilder::default()
     }
 
-    /// Returns the counters since the bus was created.
+    /// Returns how many records and bytes the bus has received from the brokers since it was created.
     #[must_use]
     pub fn stats(&self) -> KafkaStats {
         let received = self.shared.readers.received();

@@ -7,7 +7,7 @@
 //!
 //! ## How a message travels
 //!
-//! 1. [`Bus::publish`] numbers the message, and passes it to the backend.
+//! 1. [`Bus::publish`] gives the message a sequence number, and passes it to the backend.
 //! 2. In each subscribing process, the backend delivers it to a [`backend::Hub`].
 //! 3. The hub finds the matching subscriptions in its index, and queues the message for each. If a queue
 //!    is full, its [`Overflow`] policy applies.
@@ -15,8 +15,8 @@
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/pubsub/`. The README there links to each.
+//! This documentation does not include the pages in `docs/`, or the examples in `crates/pubsub/`. The crate's
+//! README in the repository links to all of them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 // Some tests run both inside and outside of this crate, and refer to it by name.

@@ -22,7 +22,7 @@ const CAPABILITY: Capability = Capability::new("memory").groups().back_pressure(
 /// long batch.
 const WAKE_EVERY: usize = 32;
 
-/// A bus within one process.
+/// An in-memory bus, for publishers and subscribers in the same process.
 ///
 /// Each clone is another publisher on the same bus. When the last clone is dropped, subscribers receive their
 /// queued messages and then [`Closed`](crate::Event::Closed).
@@ -61,13 +61,13 @@ impl Memory {
         }
     }
 
-    /// Publishes without waiting.
+    /// Publishes a message without waiting.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Bus::close). [`Overloaded`](crate::ErrorKind::Overloaded)
-    /// when a subscription under [`Overflow::Block`](crate::Overflow::Block) is full. In that case, no subscription
-    /// has received the message.
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Bus::close).
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) when a subscription with
+    /// [`Overflow::Block`](crate::Overflow::Block) is full. In that case, no subscription has received the message.
     pub fn try_publish(&self, message: Message) -> Result<()> {
         let result = self.try_deliver(message);
         telemetry::count_published(CAPABILITY.backend, result.per_message());

@@ -60,9 +60,9 @@ static NO_ATTRIBUTES: Attributes = Attributes {
 /// number is also missing if the call that published the message failed or was dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Origin {
-    /// A random number for each handle; 0 before the message is published.
+    /// The random id of the bus handle that published the message, or 0 if it has not been published.
     pub publisher: u64,
-    /// The sequence number, starting at 1; 0 before the message is published.
+    /// The message's sequence number, starting at 1 for each publisher, or 0 if it has not been published.
     pub sequence: u64,
 }
 
@@ -116,7 +116,7 @@ impl Message {
         self.modify(|body| body.attributes_mut().key = Some(key.into()))
     }
 
-    /// Sets an id, by which receivers can recognise the message. The default id is its [`Origin`].
+    /// Sets an id, which receivers can use to detect duplicates. The default id is its [`Origin`].
     #[must_use]
     pub fn with_id(self, id: impl Into<String>) -> Self {
         self.modify(|body| body.attributes_mut().id = Some(Bytes::from(id.into())))
@@ -154,7 +154,7 @@ impl Message {
         &self.0.payload
     }
 
-    /// Returns the key.
+    /// Returns the key, if there is one.
     #[must_use]
     pub fn key(&self) -> Option<&Bytes> {
         self.attributes().key.as_ref()
@@ -187,8 +187,8 @@ impl Message {
         }
     }
 
-    /// Acknowledges the message. This has an effect only under [`Acks::Manual`](crate::Acks::Manual), and
-    /// only the first time.
+    /// Acknowledges the message. This has an effect only with [`Acks::Manual`](crate::Acks::Manual), and only the
+    /// first time.
     pub fn ack(&self) {
         if let Some(receipt) = &self.0.receipt {
             receipt.acknowledge();
@@ -244,7 +244,7 @@ impl Message {
     }
 }
 
-/// Copies a shared body. This is a function of its own because it is much longer than the usual path.
+/// Copies a shared body. This is a separate function because it is much longer than the usual path.
 #[cold]
 fn unshare(body: &mut Arc<Body>) -> &mut Body {
     Arc::make_mut(body)
@@ -261,7 +261,7 @@ impl Body {
 pub struct MessageBuilder(Body);
 
 impl MessageBuilder {
-    /// Starts a message without a key, headers or an id.
+    /// Creates a builder for a message without a key, headers or an id.
     #[must_use]
     pub fn new(topic: Topic, payload: Bytes, origin: Origin) -> Self {
         Self(Body {
@@ -301,7 +301,7 @@ impl MessageBuilder {
         self
     }
 
-    /// Sets where the message is acknowledged.
+    /// Attaches the receipt that is used to acknowledge the message to the backend.
     #[must_use]
     pub fn receipt(mut self, receipt: Receipt) -> Self {
         self.0.receipt = Some(receipt);
@@ -341,7 +341,8 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Sets the origin of a message, unless it has one.
+    /// Gives the message this publisher's id and the next sequence number. A forwarded message keeps its existing
+    /// origin.
     #[must_use]
     #[inline]
     pub fn stamp(&self, message: Message) -> Message {

@@ -18,9 +18,9 @@ pub type SharedBus = Arc<dyn DynBus>;
 /// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. A directory cannot carry messages, so a
 /// disk backend gives you an in-memory bus, which is not shared between processes.
 ///
-/// Buses with different names, or on different Redis databases, never receive each other's messages. You get the same
-/// bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If the backend does
-/// not allow the name, its [substitute](Name::or_substitute) is used instead.
+/// Buses with different names, or on different Redis databases, never receive each other's messages. You get the
+/// same bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If the
+/// backend does not allow the name, a [substitute](Name::or_substitute) is derived from it.
 ///
 /// ```
 /// use pubsub::{Backend, Bus, Event, Message, Options, SharedBus};
@@ -53,8 +53,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
 
     let bus: SharedBus = match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {
         Storage::Memory => {
-            // The backend keeps one bus for each name, so that all who open it share it. It calls `health` to
-            // replace a bus that was closed.
+            // The backend keeps one bus for each name, so that all callers share it. It calls `health` to replace a
+            // bus that was closed.
             let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
             backend
                 .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))

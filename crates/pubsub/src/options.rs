@@ -19,7 +19,7 @@ pub struct Options {
     /// `None` until `check` chooses the default of the backend.
     pub(crate) overflow: Option<Overflow>,
     pub(crate) group: Option<Arc<str>>,
-    /// Whether the server knows the group by exactly that name.
+    /// Whether the group name is passed to the server unchanged.
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only Kafka stores groups"))]
     pub(crate) is_group_exact: bool,
     pub(crate) start: Start,
@@ -37,10 +37,11 @@ pub enum Overflow {
     DropOldest,
     /// The new message is dropped.
     DropNewest,
-    /// The new message replaces the queued one with the same key. Messages without a key use their topic as
-    /// the key. Each key takes one slot in the queue; a new key displaces the oldest message.
+    /// The new message replaces the queued one with the same key. Messages without a key use their topic as the
+    /// key. Each key takes one slot in the queue. If the queue is full, a message with a new key evicts the oldest
+    /// message.
     Conflate,
-    /// The subscription is closed after you have read the queued messages.
+    /// The subscription is closed. You can still read the messages that are already queued.
     Disconnect,
 }
 
@@ -48,15 +49,15 @@ pub enum Overflow {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
-    /// With messages published after `subscribe` has returned. A group that existed before continues where it
+    /// Starts with the messages that are published after `subscribe` returns. An existing group continues where it
     /// stopped.
     #[default]
     New,
-    /// With the oldest stored message.
+    /// Starts with the oldest stored message.
     Beginning,
-    /// With the first message published at this time or later.
+    /// Starts with the first message published at this time or later.
     At(SystemTime),
-    /// After the last messages that an earlier subscription acknowledged, as given by its
+    /// Resumes after the messages that an earlier subscription acknowledged. Pass that subscription's
     /// [position](crate::Subscription::position).
     After(Position),
 }
@@ -113,8 +114,10 @@ impl Options {
         }
     }
 
-    /// Joins a group as [`group`](Self::group) does, but on Kafka uses exactly this consumer group id, without adding
-    /// the bus's prefix or the pattern. This takes over an existing group at its committed offsets. Stop its former
+    /// Joins a group as [`group`](Self::group) does, but on Kafka uses exactly this consumer group id, without
+    /// adding the bus's prefix or the pattern.
+    ///
+    /// Use this to take over an existing Kafka group and continue from its committed offsets. Stop that group's old
     /// consumers first.
     ///
     /// All members need the same pattern, because each member skips the messages that do not match its own pattern.
@@ -138,8 +141,8 @@ impl Options {
         Self { acks, ..self }
     }
 
-    /// For implementors of a backend: fills in the defaults, and validates the options against the
-    /// capabilities of the backend.
+    /// Fills in the defaults, and validates the options against a backend's capabilities. You need this only to
+    /// implement a backend.
     ///
     /// # Errors
     ///
@@ -173,7 +176,7 @@ impl Options {
         Ok(())
     }
 
-    /// Describes the first option that the backend does not have.
+    /// Describes the first option that the backend does not support.
     fn unsupported_option(&self, capability: &Capability) -> Option<&'static str> {
         if !capability.groups && self.group.is_some() {
             Some("groups")
@@ -196,7 +199,7 @@ impl Default for Options {
 }
 
 impl Overflow {
-    /// All policies.
+    /// All overflow policies.
     pub const ALL: [Self; 5] = [
         Self::Block,
         Self::DropOldest,

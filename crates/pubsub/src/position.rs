@@ -4,15 +4,16 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
-/// The point up to which a subscription has acknowledged messages, as an offset for each log.
+/// The point up to which a subscription has acknowledged messages. Use it to resume from there later.
 ///
-/// On Kafka, a log is a partition, such as `orders/0`. To store a position, convert it to and from a string with
-/// `Display` and `FromStr`.
+/// A position holds one offset per log. On Kafka, a log is a partition, such as `orders/0`. To store a position,
+/// convert it to and from a string with `Display` and `FromStr`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position(BTreeMap<Arc<str>, u64>);
 
 impl Position {
-    /// Iterates over the logs, each with the offset of its first unacknowledged message.
+    /// Iterates over the logs (partitions, on Kafka), yielding each one's name and the offset of its first
+    /// unacknowledged message.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(log, &offset)| (&**log, offset))
     }

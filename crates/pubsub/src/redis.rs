@@ -1,18 +1,38 @@
-//! A bus on Redis and Valkey, single and cluster. Feature `redis`.
+//! A bus on Redis and Valkey, on a single server or a cluster. Requires the `redis` feature.
 //!
-//! | | |
-//! |---|---|
-//! | delivery | at most once. A server stores no messages, and drops those it sends while the connection is down. A [`Gap`](crate::Event::Gap) reports the loss |
-//! | order | is kept for each publisher and topic; on a cluster, for each publisher and first token. During a failover, messages that the old master received may arrive late, after the [`Gap`](crate::Event::Gap). If later ones of their publisher may be missing, another gap is reported there |
-//! | single server | a topic is a channel and a pattern is a glob. Wildcards in a glob also match dots; the bus drops the excess messages |
-//! | cluster | one sharded channel for each slot, chosen by the first token of the topic. `orders.*` needs one channel; `>` and `*.x` need all of them, on connections to all masters |
-//! | databases | Buses on the databases 0 to 30 are separate; higher ones count as 30. A bus of release 0.1.0 hears all databases, and is heard by all |
-//! | moved slots and promoted replicas | are followed within a second. A [`Gap`](crate::Event::Gap) is reported to the affected subscriptions |
-//! | slow subscribers | are handled by their [`Overflow`](crate::Overflow) policy. The bus keeps reading the connection |
-//! | message format | a versioned [frame] of at most 8 MiB, because servers disconnect subscribers with much more unsent data |
-//! | failover | may lose messages that the old master did not replicate. Such losses are not reported |
-//! | master that becomes a replica | A publisher notices that within a second of its next message, and connects again. Until its address leads to a master, `health` fails, and its messages reach only the subscribers of the replica |
-//! | master cut off from its cluster | Subscribers leave it as soon as another master has its slots. Publishers that know no other master continue to publish there without any subscribers, unless the servers set `cluster-allow-pubsubshard-when-down no` |
+//! # Delivery
+//!
+//! - Messages are delivered at most once. The server does not store them, so messages that are published while a
+//!   subscriber is disconnected are lost. A [`Gap`](crate::Event::Gap) reports the loss.
+//! - Messages with the same publisher and topic stay in order. On a cluster, so do messages with the same
+//!   publisher and first token.
+//! - If a subscriber is slow, its [`Overflow`](crate::Overflow) policy applies. The bus keeps reading from the
+//!   connection.
+//! - Each message is sent as a versioned [frame] of at most 8 MiB, because servers disconnect a subscriber that
+//!   has much more unsent data than that.
+//!
+//! # Channels
+//!
+//! - On a single server, each topic is a channel and each pattern is a glob. Glob wildcards also match dots, so
+//!   the bus filters out the extra messages.
+//! - On a cluster, there is one sharded channel per slot, and the topic's first token selects the channel.
+//!   `orders.*` needs one channel. `>` and `*.x` need all of them, and connections to all masters.
+//! - Buses on databases 0 to 30 are isolated from each other. Higher databases are treated as database 30. A bus
+//!   from version 0.1.0 of this crate exchanges messages with all databases.
+//!
+//! # Failover
+//!
+//! - The bus follows a moved slot or a promoted replica within a second, and reports a
+//!   [`Gap`](crate::Event::Gap) to the affected subscriptions.
+//! - A failover may lose messages that the old master did not replicate. These losses are not reported.
+//! - Messages that the old master received may arrive late, after the `Gap`. If later messages from the same
+//!   publisher may be missing, another gap is reported at that point.
+//! - If a master becomes a replica, a publisher detects this within a second of its next message, and reconnects.
+//!   Until its address points to a master again, `health` fails, and its messages reach only the replica's
+//!   subscribers.
+//! - If a master is cut off from its cluster, subscribers leave it as soon as another master takes over its slots.
+//!   Publishers that have no address of another master keep publishing to it, and nobody receives their messages.
+//!   To prevent that, set `cluster-allow-pubsubshard-when-down no` on the servers.
 
 use std::sync::Arc;
 

@@ -87,7 +87,7 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: a dropped call leaves no subscription.
+    /// Cancel safe: a dropped call leaves no subscription behind.
     pub async fn new(bus: B) -> Result<Self> {
         let inbox = format!("reply-{:016x}", random_id());
         Self::with_inbox(bus, &Topic::parse(&inbox)?).await
@@ -101,7 +101,7 @@ impl<B: Bus> Requester<B> {
     ///
     /// # Cancel safety
     ///
-    /// Cancel-safe: a dropped call leaves no subscription.
+    /// Cancel safe: a dropped call leaves no subscription behind.
     pub async fn with_inbox(bus: B, inbox: &Topic) -> Result<Self> {
         // Several requesters may share `inbox`, so each adds a random token of its own.
         let inbox = format!("{inbox}.{:016x}", random_id());
@@ -133,12 +133,12 @@ impl<B: Bus> Requester<B> {
 
     /// Publishes a request and returns the first reply.
     ///
-    /// Cancel-safe, except that a dropped call may have published the request.
+    /// Cancel safe, except that a dropped call may have published the request.
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if no reply arrives in time; the request may have been handled.
-    /// [`Closed`](crate::ErrorKind::Closed) if the bus is closed. Otherwise the error with which
+    /// [`Timeout`](crate::ErrorKind::Timeout) if no reply arrives within `max_wait`. The request may still have
+    /// been handled. [`Closed`](crate::ErrorKind::Closed) if the bus is closed. Otherwise the error with which
     /// [`Bus::publish`] failed.
     pub async fn request(&self, message: Message, max_wait: Duration) -> Result<Message> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
@@ -214,7 +214,7 @@ impl Drop for Dispatcher {
     }
 }
 
-/// Removes a request when its call ends or is dropped.
+/// Removes a request when its call returns or is dropped.
 struct RequestGuard<'a> {
     pending: &'a PendingRequests,
     number: u64,

@@ -119,7 +119,8 @@ impl<T: Clone + PartialEq> Routes<T> {
 
     /// Removes one value that equals `value` from `pattern`. Returns whether there was one.
     ///
-    /// The value is dropped at once or, if a match still sees it, with the next change.
+    /// The value is dropped immediately, unless a running match is still using it. In that case, the next change
+    /// drops it.
     pub fn remove(&self, pattern: &Pattern, value: &T) -> bool {
         self.apply_to_both(Change {
             pattern: pattern.clone(),

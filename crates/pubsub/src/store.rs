@@ -10,7 +10,7 @@ use crate::{Message, Options, Pattern, Subscription};
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
-    /// A message bus between publishers and subscribers, which do not need to know each other.
+    /// A publish/subscribe message bus: each published message goes to the subscriptions that match its topic.
     ///
     /// # Contract
     ///
@@ -74,23 +74,22 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// Cancel-safe: a dropped call leaves no subscription.
+        /// Cancel safe: a dropped call leaves no subscription behind.
         fn subscribe(
             &self,
             pattern: &Pattern,
             options: Options,
         ) -> impl Future<Output = Result<Subscription>> + Send;
 
-        /// Checks that the backend responds. Cancel-safe.
+        /// Checks that the backend responds. Cancel safe.
         ///
         /// # Errors
         ///
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the bus. Later calls fail with [`Closed`](crate::ErrorKind::Closed). Subscribers receive
-        /// their queued messages, and then [`Closed`](crate::Event::Closed). Closing twice is not an error.
-        /// Cancel-safe.
+        /// Closes the bus. Later calls fail with [`Closed`](crate::ErrorKind::Closed). Subscribers receive their
+        /// queued messages, and then [`Closed`](crate::Event::Closed). Closing twice is not an error. Cancel safe.
         ///
         /// # Errors
         ///

@@ -68,18 +68,18 @@ pub struct Stats {
     pub delivered: u64,
     /// The number of messages reported as [`Lagged`](Event::Lagged).
     pub lost: u64,
-    /// The number of gaps, each of an unknown number of messages.
+    /// The number of [`Gap`](Event::Gap) events. Each one stands for an unknown number of lost messages.
     pub gaps: u64,
 }
 
 /// The backend's state for a subscription. It is dropped when the subscription is.
 pub trait SubscriptionHook: fmt::Debug + Send + Sync {
-    /// Returns how far the subscription has acknowledged, if the backend stores messages.
+    /// Returns the position up to which the subscription has acknowledged messages, if the backend stores messages.
     fn position(&self) -> Option<Position> {
         None
     }
 
-    /// Called when the subscriber requests the event after the message at this position.
+    /// Called when the subscriber has moved past the message at `position`, by asking for the next event.
     #[doc(alias = "advance")]
     fn pass(&mut self, position: u64) {
         let _ = position;
@@ -108,12 +108,13 @@ impl Subscription {
     /// Waits for the next event, in order. Returns `None` after [`Closed`](Event::Closed). The call
     /// acknowledges the previous message, unless [`Acks::Manual`] is set.
     ///
-    /// Cancel-safe: a dropped call loses no event.
+    /// Cancel safe: no event is lost if you drop the call.
     pub async fn next(&mut self) -> Option<Event> {
         poll_fn(|context| self.poll_cooperatively(context)).await
     }
 
-    /// Returns the next event if there is one. Also returns `None` after [`Closed`](Event::Closed).
+    /// Returns the next event without waiting. Returns `None` if no event is queued, or after
+    /// [`Closed`](Event::Closed).
     pub fn try_next(&mut self) -> Option<Event> {
         match self.poll(None) {
             Poll::Ready(event) => event,
@@ -152,7 +153,7 @@ impl Subscription {
     /// Returns the next event. If there is none, `waker` is woken when one arrives.
     #[inline]
     fn poll(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
-        // Only a subscription with a hook of its backend can get messages with receipts.
+        // Only a subscription with a backend hook can get messages with receipts.
         if self.hook.is_some() {
             return self.poll_with_acks(waker);
         }

@@ -19,7 +19,7 @@ use name::{Name, invalid};
 /// case-sensitive. (Kafka limits the names of its own topics to 249 bytes of ASCII letters, digits and
 /// `._-`.)
 ///
-/// Parse a topic once and reuse it: parsing computes what matching needs. Clones share the result.
+/// Parse a topic once and reuse it, because parsing precomputes data for matching. Cloning is cheap.
 ///
 /// ```
 /// let topic = pubsub::Topic::parse("orders.eu.created")?;

@@ -237,7 +237,7 @@ impl<'a, T, F: FnMut(&'a T)> Search<'a, '_, T, F> {
             self.visit_candidate(extend_hash(hash, STAR_HASH), candidate);
         }
 
-        // What remains are the patterns that go on after this prefix in another way.
+        // The remaining patterns continue after this prefix in some other way.
         if counts.continues == 0 {
             return;
         }

@@ -1,17 +1,21 @@
-//! Encodes a message as bytes, for servers that transport only payloads.
+//! The wire format of a message. It packs the topic, metadata and payload into one *frame*, for servers that can
+//! transport only bytes.
 //!
-//! | bytes | what |
+//! | size in bytes | field |
 //! |---|---|
 //! | 1 | the format version: 1 |
-//! | 1 | flags for the optional parts: 1 key, 2 id, 4 headers. The upper five bits are left to the backend: a single Redis server has the database plus one there, a Redis cluster the epoch of the slot map |
-//! | 8 | the publisher's number |
+//! | 1 | flags for the optional fields that are present: 1 for the key, 2 for the id, 4 for the headers |
+//! | 8 | the publisher's id |
 //! | 8 | the sequence number of the message |
-//! | 2 + n | the topic: its length and its text |
-//! | 4 + n each | the key, the id and the [headers](crate::Headers), if present |
+//! | 2 + n | the topic, prefixed with its length |
+//! | 4 + n each | the key, the id and the [headers](crate::Headers), if present, each prefixed with its length |
 //! | rest | the payload |
 //!
-//! Numbers are big-endian. A decoder refuses unknown versions. To introduce a new version, first deploy a
-//! release that reads it everywhere, then one that writes it.
+//! The upper five bits of the flags are reserved for the backend. On a single Redis server they hold the database
+//! number plus one, and on a Redis cluster they hold the epoch of the slot map.
+//!
+//! Numbers are big-endian. The decoder rejects unknown versions. To introduce a new version, first deploy code that
+//! can read it to every process, and then code that writes it.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -27,7 +31,7 @@ const FIXED_LEN: usize = 1 + 1 + 8 + 8 + 2;
 /// The size in bytes of the length before an optional part.
 const PART_PREFIX_LEN: usize = 4;
 
-/// Returns the length of the frame of a message.
+/// Returns the encoded size of `message` in bytes.
 #[must_use]
 pub fn len(message: &Message) -> usize {
     let mut len = FIXED_LEN + message.topic().as_str().len() + message.payload().len();
@@ -37,8 +41,8 @@ pub fn len(message: &Message) -> usize {
     len
 }
 
-/// Appends the frame of a message. Each part must be shorter than 4 GiB, which the size limit of the backend
-/// ensures.
+/// Encodes `message`, and appends the frame to `out`. Each field must be shorter than 4 GiB, so check the backend's
+/// message size limit first.
 pub fn encode(message: &Message, out: &mut impl BufMut) {
     let parts = optional_parts(message);
     let origin = message.origin();
@@ -63,7 +67,7 @@ pub fn encode(message: &Message, out: &mut impl BufMut) {
     out.put_slice(message.payload());
 }
 
-/// Decodes a frame without copying its parts. Returns `None` if the frame is not valid.
+/// Decodes a frame into a message, without copying the data. Returns `None` if the frame is not valid.
 #[must_use]
 pub fn decode(mut frame: Bytes) -> Option<Message> {
     if frame.len() < FIXED_LEN {

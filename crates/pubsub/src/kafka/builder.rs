@@ -19,7 +19,7 @@ use crate::{backend::Publisher, telemetry};
 const BROKER_DEFAULT: i32 = -1;
 
 /// How messages are compressed. The brokers store them in the same form, unless the Kafka topic has its own
-/// setting. Subscribers read all of these, whatever their own setting.
+/// setting. Subscribers can read every format, regardless of their own setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Compression {
@@ -120,8 +120,8 @@ impl KafkaBuilder {
         self
     }
 
-    /// Sets how many messages may be in flight to the brokers; 100,000 by default. Beyond that, calls to publish
-    /// wait, and fail with [`Overloaded`](crate::ErrorKind::Overloaded) after the request timeout.
+    /// Sets how many messages may be in flight to the brokers. The default is 100,000. At that limit, publishing
+    /// waits, and fails with [`Overloaded`](crate::ErrorKind::Overloaded) after the request timeout.
     pub fn in_flight(self, messages: u32) -> Self {
         Self {
             in_flight: messages.max(1),
@@ -129,7 +129,7 @@ impl KafkaBuilder {
         }
     }
 
-    /// Sets how long a message waits for others to be sent in the same batch; 1 ms by default.
+    /// Sets how long a message waits for others to be sent in the same batch. The default is 1 ms.
     pub fn linger(self, linger: Duration) -> Self {
         Self { linger, ..self }
     }
@@ -149,13 +149,13 @@ impl KafkaBuilder {
         }
     }
 
-    /// Sets how often subscriptions look for new Kafka topics and partitions; 1 s by default. Topics that this bus
-    /// creates are found immediately.
+    /// Sets how often subscriptions look for new Kafka topics and partitions. The default is 1 s. Topics that this
+    /// bus creates are found immediately.
     ///
-    /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a
-    /// wildcard lists all topics of the brokers each time, so choose a longer interval if there are
-    /// thousands. A pattern with a later wildcard lists them a tenth as often, to find topics of other
-    /// producers with dots in their names.
+    /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a wildcard
+    /// lists all topics of the brokers each time, so choose a longer interval if there are thousands. A pattern
+    /// with a wildcard after its first token lists all topics only every tenth time, to find other producers'
+    /// topics that have dots in their names.
     pub fn discovery(self, interval: Duration) -> Self {
         Self {
             discovery: interval.max(Duration::from_millis(10)),
@@ -163,15 +163,16 @@ impl KafkaBuilder {
         }
     }
 
-    /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed
-    /// or another member takes over a partition; 5 s by default. While the bus closes, they receive queued
-    /// messages during the first half of this time.
+    /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed or
+    /// another member takes over a partition. The default is 5 s.
+    ///
+    /// While the bus closes, they receive queued messages during the first half of this time.
     pub fn drain(self, drain: Duration) -> Self {
         Self { drain, ..self }
     }
 
-    /// Sets the session timeout: a group removes a member that has been silent for this long; 10 s by
-    /// default. Brokers accept 6 s to 30 min, unless they are configured otherwise.
+    /// Sets how long a member may go without a heartbeat before it is removed from its group. The default is 10 s.
+    /// Brokers accept 6 s to 30 min, unless they are configured otherwise.
     pub fn session(self, session: Duration) -> Self {
         Self { session, ..self }
     }

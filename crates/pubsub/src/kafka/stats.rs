@@ -2,13 +2,13 @@
 
 use std::sync::atomic::AtomicU64;
 
-/// Counters of a [`KafkaBus`](crate::KafkaBus).
+/// Counts the traffic that a [`KafkaBus`](crate::KafkaBus) has received from the brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KafkaStats {
     /// The number of records received from the brokers, whether or not a pattern matched them.
     pub records: u64,
-    /// The total size of their keys and payloads, in bytes.
+    /// The total size in bytes of the keys and payloads received from the brokers.
     pub bytes: u64,
 }
 
