@@ -194,7 +194,7 @@ impl ConsumerState {
     /// The error of a `close` that has left entries without a stored acknowledgement. They are delivered
     /// again.
     pub(crate) fn unclean_close_error(&self) -> Error {
-        let text = "entries were still being handled, or acknowledgements could not be stored";
+        let text = "entries were still being handled when the consumer stopped, or acknowledgements could not be stored";
         Error::new(ErrorKind::Timeout, self.backend, "close", text)
     }
 

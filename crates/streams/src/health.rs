@@ -117,14 +117,14 @@ impl ConsumerState {
         let overdue = queue.lease_overdue(self.now());
         if overdue >= PERIOD {
             let cause = format!(
-                "its lease has ended, and has not been renewed in the {} s since",
+                "its lease has ended and has not been renewed for {} s",
                 overdue.as_secs()
             );
             return Err(self.stalled(ErrorKind::Unavailable, cause));
         }
 
         if queue.is_clogged() {
-            let cause = "its buffer is full of records that wait for retries, so no other key is served: \
+            let cause = "its buffer is full of records that are waiting for retries, so no other key is served: \
                          raise `max_buffered_bytes` or `max_buffered`";
             return Err(self.stalled(ErrorKind::Overloaded, cause));
         }

@@ -133,7 +133,7 @@ impl PostgresStream {
     pub async fn open_with_partitions(postgres: Postgres, name: &str, partitions: u32) -> Result<Self> {
         check_name(BACKEND, "stream", name)?;
         if !(1..=MAX_PARTITIONS).contains(&partitions) {
-            let text = format!("{partitions} partitions: use 1 to 4,096");
+            let text = format!("a stream cannot have {partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
 

@@ -152,7 +152,7 @@ impl RedisStream {
         check_name(backend, "stream", name)?;
 
         if !(1..=MAX_PARTITIONS).contains(&partitions) {
-            let text = format!("{partitions} partitions: use 1 to 4,096");
+            let text = format!("a stream cannot have {partitions} partitions: use 1 to 4,096");
             return Err(Error::new(ErrorKind::Invalid, backend, "open", text));
         }
 

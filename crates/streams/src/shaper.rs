@@ -138,7 +138,7 @@ impl Shaper {
         sink: impl FnMut(&Delivery, Time) -> bool + Send + 'static,
     ) -> Result<Self> {
         if interval.is_zero() {
-            let text = "the interval between departures must be above zero";
+            let text = "the interval between records must be above zero";
             return Err(Error::new(ErrorKind::Invalid, "shaper", "start", text));
         }
 
@@ -162,7 +162,7 @@ impl Shaper {
                     ErrorKind::Unavailable,
                     "shaper",
                     "start",
-                    "no thread can be started",
+                    "cannot start the shaper's thread",
                 )
                 .with_source(error)
             })?;

@@ -258,7 +258,7 @@ fn describe() {
             OLDEST_WAITING,
             "Age of the oldest record that a group has not handled",
         );
-        describe_gauge(DEAD_NOW, "Dead letters that wait for an operator");
+        describe_gauge(DEAD_NOW, "Dead letters that have not been redriven or discarded");
     }
 }
 

@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
                 // repeated.
                 Ok(fetched) => {
                     request.done = fetched.unsettled;
-                    let text = "the removal of some letters could not be stored";
+                    let text = "some dead letters could not be removed";
 
                     Error::new(
                         ErrorKind::Unavailable,
@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
 
     fn conflict(&self) -> Error {
         let text = format!(
-            "another consumer of the group {GROUP} works on {}",
+            "another consumer of the group {GROUP} has locked the dead letters in {}",
             self.stream.name()
         );
 

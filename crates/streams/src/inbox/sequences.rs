@@ -109,7 +109,10 @@ impl InboxStore for Sequences {
 /// Each number in between takes a bit, so this bounds the memory.
 fn check_gap(id: Id, low_watermark: u64) -> Result<()> {
     if id.sequence.saturating_sub(low_watermark) > MAX_GAP {
-        let text = format!("publisher {} skips more than {MAX_GAP} messages", id.publisher);
+        let text = format!(
+            "the sequence numbers of publisher {} have a gap of more than {MAX_GAP} messages",
+            id.publisher
+        );
         return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));
     }
     Ok(())

@@ -452,6 +452,6 @@ fn overloaded() -> Error {
         ErrorKind::Overloaded,
         BACKEND,
         "append",
-        format!("{MAX_WAITING} appends wait"),
+        format!("too many appends are queued: the limit is {MAX_WAITING}"),
     )
 }
