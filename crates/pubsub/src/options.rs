@@ -162,7 +162,7 @@ impl Options {
         if let Some(option) = self.unsupported_option(capability) {
             return error(
                 ErrorKind::Unsupported,
-                &format!("this backend does not have {option}"),
+                &format!("this backend does not support {option}"),
             );
         }
 
@@ -181,11 +181,11 @@ impl Options {
         if !capability.groups && self.group.is_some() {
             Some("groups")
         } else if !capability.replay && self.start != Start::New {
-            Some("replay: it keeps no messages; use Start::New")
+            Some("replay, because it does not store messages: use Start::New")
         } else if !capability.acks && self.acks == Acks::Manual {
-            Some("acknowledging: it keeps no messages")
+            Some("manual acknowledgements, because it does not store messages")
         } else if !capability.back_pressure && self.overflow == Some(Overflow::Block) {
-            Some("blocking: it does not wait")
+            Some("Overflow::Block, because it cannot make publishers wait")
         } else {
             None
         }
@@ -240,7 +240,7 @@ impl FromStr for Overflow {
                     ErrorKind::Invalid,
                     "pubsub",
                     "parse",
-                    format!("unknown overflow {name:?}: the choices are {known}"),
+                    format!("unknown overflow policy {name:?}: the choices are {known}"),
                 )
             })
     }

@@ -48,7 +48,7 @@ impl FromStr for Position {
         let mut offsets = BTreeMap::new();
         for entry in text.split(',').filter(|entry| !entry.is_empty()) {
             let Some((log, offset)) = parse_entry(entry) else {
-                let reason = "a position is a list of log=offset";
+                let reason = "a position must be a comma-separated list of log=offset pairs";
                 return Err(Error::new(ErrorKind::Invalid, "pubsub", "parse", reason));
             };
             offsets.insert(log, offset);

@@ -172,7 +172,7 @@ impl<B: Bus> Requester<B> {
 
         match timeout(max_wait, exchange).await {
             Ok(result) => result,
-            Err(_) => Err(self.error(ErrorKind::Timeout, "no reply in time")),
+            Err(_) => Err(self.error(ErrorKind::Timeout, "no reply arrived before the timeout")),
         }
     }
 

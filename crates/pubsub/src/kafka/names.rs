@@ -92,7 +92,7 @@ impl Names {
 
         if name.len() > MAX_NAME_LEN {
             let text = format!(
-                "the first token is too long for a Kafka topic: {} bytes of {MAX_NAME_LEN}",
+                "the first token is too long for a Kafka topic: {} bytes, but the maximum is {MAX_NAME_LEN}",
                 name.len()
             );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));

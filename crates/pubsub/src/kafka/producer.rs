@@ -295,7 +295,7 @@ impl Producer {
         }
 
         let text = format!(
-            "{} messages are in flight, and none was stored in time",
+            "the limit of {} messages in flight was reached, and the brokers confirmed none of them in time",
             self.max_in_flight
         );
         Error::new(ErrorKind::Overloaded, BACKEND, "publish", text)

@@ -23,7 +23,7 @@ impl KafkaBus {
         self.ensure_open(OP)?;
         let prefix = &*self.shared.topics.names.prefix;
         if prefix.is_empty() {
-            let text = "a bus without a prefix cannot tell its own topics from others";
+            let text = "cannot remove the topics of a bus without a prefix, because that would delete other programs' topics too";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, OP, text));
         }
 
