@@ -29,6 +29,16 @@ const RECIPIENT: &str = "dead-recipient";
 const MAX_REASON_BYTES: usize = 1_000;
 
 /// Where a dead letter came from and why it failed. This is stored in the headers that start with `dead-`.
+///
+/// ```
+/// use streams::{Origin, Record};
+///
+/// fn log_dead_letter(record: &Record) {
+///     if let Some(origin) = Origin::of(record) {
+///         println!("{} gave up after {} attempts: {}", origin.group, origin.attempts, origin.reason);
+///     }
+/// }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The name of the stream that the record came from.

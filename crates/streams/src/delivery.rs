@@ -7,6 +7,23 @@ use crate::{EntryId, Record};
 /// A record that a consumer has received. It dereferences to its [`Record`].
 ///
 /// If you got it from `take`, acknowledge it or report its failure to the same [`Consumer`](crate::Consumer).
+///
+/// ```
+/// use streams::{Consumer, Memory, Options, Record, Stream};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> streams::Result<()> {
+/// let orders = Memory::new("orders");
+/// orders.append_one(Record::new("paid")).await?;
+///
+/// let billing = Consumer::join(&orders, "billing", Options::new()).await?;
+/// for delivery in billing.take(10).await? {
+///     println!("{:?}, attempt {}", delivery.payload(), delivery.attempt());
+///     billing.ack(&delivery);
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use = "an unacknowledged record is redelivered"]
 pub struct Delivery {

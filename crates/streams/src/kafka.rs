@@ -63,6 +63,13 @@ const BACKEND: &str = "kafka";
 pub struct KafkaStream(Arc<Inner>);
 
 /// Settings of a [`KafkaStream`].
+///
+/// ```no_run
+/// # async fn f(kafka: backends::Kafka) -> streams::Result<()> {
+/// let orders = streams::KafkaStream::builder().partitions(32).replication(3).open(kafka, "orders").await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct KafkaBuilder {

@@ -25,6 +25,18 @@ use crate::{
 /// An on-disk store for an [`Inbox`](crate::Inbox), which records the ids of handled messages in a local directory.
 ///
 /// The ids are stored in the order in which the messages were handled, and survive `kill -9` and a power cut.
+///
+/// ```no_run
+/// # async fn f() -> streams::Result<()> {
+/// use std::time::Duration;
+/// use streams::{DiskLedger, Inbox};
+///
+/// let disk = backends::Disk::open("/var/lib/shop").await?;
+/// let store = DiskLedger::open(disk, "billing").await?.retention(Duration::from_secs(86_400))?;
+/// let inbox = Inbox::new(store);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct DiskLedger {
     disk: Disk,
