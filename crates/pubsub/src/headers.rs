@@ -11,6 +11,16 @@ const LENGTHS_SIZE: usize = 2 + 4;
 ///
 /// Headers are stored in their wire format. Each one consists of the name's length (2 bytes), the value's length (4
 /// bytes), the name and the value. Numbers are big-endian.
+///
+/// ```
+/// use pubsub::Message;
+///
+/// # fn main() -> pubsub::Result<()> {
+/// let message = Message::new(&"orders.created".parse()?, "7").with_header("region", "eu");
+/// assert_eq!(message.headers().get("region"), Some("eu".as_bytes()));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers(Bytes);
 

@@ -13,6 +13,14 @@ use crate::{DynBus, Memory};
 /// A bus whose backend is chosen at run time, as returned by [`open`]. Clones refer to the same bus.
 ///
 /// Import [`Bus`](crate::Bus) for its methods. With [`DynBus`] in scope as well, calls are ambiguous.
+///
+/// ```
+/// use pubsub::{Bus, Message, SharedBus};
+///
+/// async fn announce(bus: &SharedBus) -> pubsub::Result<()> {
+///     bus.publish(Message::new(&"orders.created".parse()?, "7")).await
+/// }
+/// ```
 pub type SharedBus = Arc<dyn DynBus>;
 
 /// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. A directory cannot carry messages, so a

@@ -27,6 +27,12 @@ pub struct Options {
 }
 
 /// What happens to a new message when the subscription is full.
+///
+/// ```
+/// use pubsub::{Options, Overflow};
+///
+/// let options = Options::new().capacity(100).overflow(Overflow::DropNewest);
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overflow {
@@ -46,6 +52,13 @@ pub enum Overflow {
 }
 
 /// Where a subscription starts.
+///
+/// ```
+/// use pubsub::{Options, Start};
+///
+/// // Replaying needs a backend that stores messages, such as Kafka.
+/// let options = Options::new().start(Start::Beginning);
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Start {
@@ -63,6 +76,13 @@ pub enum Start {
 }
 
 /// How messages are acknowledged. An acknowledged message is not redelivered after a crash.
+///
+/// ```
+/// use pubsub::{Acks, Options};
+///
+/// // Manual acknowledgements need a backend that stores messages, such as Kafka.
+/// let options = Options::new().group("billing").acks(Acks::Manual);
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Acks {
     /// Asking for the next event acknowledges the previous message.

@@ -8,6 +8,16 @@ use backends::{Error, ErrorKind, Result};
 ///
 /// A position holds one offset per log. On Kafka, a log is a partition, such as `orders/0`. To store a position,
 /// convert it to and from a string with `Display` and `FromStr`.
+///
+/// ```
+/// use pubsub::{Options, Position, Start};
+///
+/// # fn main() -> pubsub::Result<()> {
+/// let saved: Position = "orders/0=7,orders/1=12".parse()?;
+/// let options = Options::new().start(Start::After(saved));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position(BTreeMap<Arc<str>, u64>);
 
