@@ -16,8 +16,8 @@ impl Record {
     /// letter without another attempt. This limits the backlog of a key that keeps failing.
     ///
     /// The age is checked before each attempt and while the record waits for a retry. A consumer without a
-    /// dead-letter stream ignores the maximum age, and redriving a dead letter removes it. The deadline is stored
-    /// in the `streams-expires-at` header, in milliseconds since the Unix epoch.
+    /// dead-letter stream ignores the maximum age, and a record that is redriven from the dead letters no longer
+    /// has one. The deadline is stored in the `streams-expires-at` header, in milliseconds since the Unix epoch.
     ///
     /// ```
     /// use std::time::Duration;

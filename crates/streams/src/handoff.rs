@@ -268,7 +268,7 @@ impl HandoffBuilder {
         // - No other member competes for these entries, so a short lease is safe. It shortens a start after a
         //   crash.
         // - Acknowledgements wait for up to `LINGER` before they are stored. A crash in that time makes their
-        //   hints be redelivered, as a lost response does.
+        //   hints arrive twice, as a lost response does.
         let mut options = Options::new()
             .ack_timeout(Duration::from_secs(3_600))
             .drain(Duration::ZERO)

@@ -177,10 +177,10 @@ impl Options {
     }
 
     /// Sets the longest time between two polls of an idle consumer. The default is 64 ms on Redis and 50 ms on
-    /// PostgreSQL.
+    /// PostgreSQL. Other backends ignore this setting.
     ///
     /// Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands a
-    /// second instead of about 300. Other backends ignore it.
+    /// second instead of about 300.
     ///
     /// The interval doubles with each empty poll up to this limit, and drops again with the next record. After a
     /// quiet period, a new record may be delayed by up to this interval. On Redis, this applies to records that
