@@ -84,7 +84,7 @@ impl Memory {
             .hub
             .try_deliver(message, &mut DeliveryBatch::default());
         if delivered.is_err() {
-            let text = "a subscription that blocks publishers is full";
+            let text = "a subscription with Overflow::Block is full";
             return Err(error(ErrorKind::Overloaded, "publish", text));
         }
 
