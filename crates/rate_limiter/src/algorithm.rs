@@ -22,7 +22,7 @@ pub enum Algorithm {
     Gcra,
     /// Requests fill a bucket that drains at a steady rate. See [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucket,
-    /// A leaky bucket as a queue, which delays requests instead of denying them. See
+    /// A leaky bucket that queues requests, and delays each one so that they go ahead at a steady rate. See
     /// [`leaky_bucket`](crate::leaky_bucket).
     LeakyBucketQueue,
     /// The quota resets at the start of each period. See [`fixed_window`](crate::fixed_window).
@@ -36,7 +36,7 @@ pub enum Algorithm {
 }
 
 impl Algorithm {
-    /// Every algorithm.
+    /// All algorithms.
     pub const ALL: [Self; 7] = [
         Self::TokenBucket,
         Self::Gcra,
@@ -61,7 +61,8 @@ impl Algorithm {
         }
     }
 
-    /// Returns whether the algorithm counts in windows. If so, the burst always equals the tokens per period.
+    /// Returns whether this is a fixed or sliding window algorithm. For these, the burst always equals the
+    /// tokens per period.
     #[must_use]
     pub const fn is_windowed(self) -> bool {
         matches!(

@@ -1,8 +1,9 @@
 //! The traits and rules that you need to write your own backend.
 //!
 //! Implement [`Store`], and also [`BatchStore`] if many requests can share a round trip. If your backend only
-//! stores bytes, apply the [`Limit`](crate::Limit), which is a [`Rule`], to a [`LimitState`]. Test it with
-//! the `conformance` module (feature `conformance`).
+//! stores data and cannot run the algorithm itself, load the key's [`LimitState`], call the [`Rule`] methods of
+//! the [`Limit`](crate::Limit) on it, and write it back atomically. Test your backend with the `conformance`
+//! module (feature `conformance`).
 
 #[doc(inline)]
 pub use crate::{

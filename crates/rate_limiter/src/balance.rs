@@ -18,8 +18,9 @@ use crate::{Decision, Limit, store::Remaining};
 pub struct Balance {
     /// The largest cost that would be allowed now.
     pub tokens: u64,
-    /// The tokens left in each of the limit's [parts](Limit::parts), in their order. It is empty if the limit
-    /// has several parts and a custom store does not [report them](crate::Store::ask_by_part).
+    /// The tokens left in each of the limit's [quotas](Limit::parts), in the same order. This is empty if the
+    /// limit has several quotas and a custom store does not
+    /// [report them separately](crate::Store::ask_by_part).
     pub by_part: Vec<u64>,
 }
 

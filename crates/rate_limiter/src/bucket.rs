@@ -6,10 +6,10 @@
 //!
 //! The state is the instant at which the bucket is full again, as in virtual scheduling (ITU-T I.371).
 //!
-//! Time is counted in *ticks* of one microsecond, or more if the numbers would be too large. A token is
-//! divided into *units*, so that a whole number of them flows in every tick, and nothing is rounded. For
-//! example, `3/s` has 1,000,000 units per token, and 3 flow in per tick. All values stay below 2^53, the
-//! range in which the Lua script on Redis counts exactly.
+//! Time is counted in *ticks* of one microsecond, or longer if the numbers would otherwise be too large. A
+//! token is divided into *units*, so that each tick refills a whole number of units and nothing is rounded. For
+//! example, `3/s` has 1,000,000 units per token, and refills 3 units per tick. All values stay below 2^53, so
+//! that the Lua script on Redis can compute with them exactly.
 //!
 //! A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 //!
@@ -24,7 +24,7 @@ mod word;
 
 pub(crate) use word::{WordBucket, WordRequest};
 
-/// Whole numbers up to here are exact in a Lua number (IEEE 754 double precision).
+/// The largest integer up to which Lua numbers (IEEE 754 double precision) are exact.
 const MAX_EXACT: u64 = 1 << 53;
 
 /// The longest time to fill a bucket, in microseconds: 146,000 years, so that no instant overflows.
@@ -43,21 +43,24 @@ pub(crate) struct Bucket {
     /// Microseconds until an empty bucket is full.
     fill_micros: u64,
     tick_micros: NonZeroU64,
-    /// Whether exactly one unit flows in per microsecond. That holds for most rates, and allows the fast
-    /// paths.
+    /// Whether the bucket refills by exactly one unit per microsecond. This is true for most rates, and enables
+    /// the fast paths.
     is_one_unit_per_micro: bool,
     /// Ticks in the quota's period. If the clock jumps back by more than this, it was set back. Smaller jumps
     /// come from concurrent threads.
     period_ticks: u64,
 }
 
-/// When the bucket of a key is full again. The default is a full bucket.
+/// The state of one key's token bucket, stored as the time at which it will be full again. The default is a
+/// full bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketState {
-    /// The first tick at which the bucket is full, in microseconds on the clock of the store.
+    /// The time at which the bucket is full again, in microseconds on the store's clock, rounded up to a whole
+    /// tick (the bucket's time step).
     pub whole_at: u64,
-    /// The units that overflow in the last tick before `whole_at`, because that tick adds more than the
-    /// bucket has room for. This is always less than one tick's refill.
+    /// Corrects for the rounding of `whole_at`: the amount by which the refill up to that time exceeds the
+    /// bucket's capacity. It is measured in the bucket's internal fractions of a token, and is always less than
+    /// one tick's refill.
     pub spare: u64,
 }
 
@@ -82,14 +85,14 @@ impl State for BucketState {
     }
 }
 
-/// A packed state has `spare` in this many low bits, and `whole_at` above them. They suffice for all rates
-/// that reduce to at most 2,048 tokens per tick, and leave enough bits for microseconds from the Unix epoch
-/// to the year 2077.
+/// A packed state has `spare` in this many low bits, and `whole_at` above them. This is enough for all rates
+/// that reduce to at most 2,048 tokens per tick, and leaves enough bits for microseconds from the Unix epoch to
+/// the year 2077.
 const SPARE_BITS: u32 = 11;
-/// The times of packed states are below this, in microseconds. It keeps the top four bits of a word below
-/// `0b0110`, from where on `LimitState` uses them to mark other kinds of state.
+/// The exclusive upper bound on the time in a packed state, in microseconds. It keeps the top four bits of a
+/// word below `0b0110`, because `LimitState` uses that value and higher ones to tag other kinds of state.
 const PACKED_TIME_END: u64 = 3 << 50;
-/// Packed states are below this.
+/// The exclusive upper bound on a packed state.
 pub(crate) const PACKED_END: u64 = PACKED_TIME_END << SPARE_BITS;
 
 /// The bucket as seen by one request.
@@ -99,8 +102,8 @@ pub(crate) struct BucketView<'a> {
     now: u64,
     /// The time of the request, in ticks.
     tick: u64,
-    /// Ticks until tokens flow in again. Greater than 0 if a concurrent call with a later reading of the
-    /// clock emptied the bucket first.
+    /// Ticks until the refill resumes. This is greater than 0 if a concurrent call read the clock later but
+    /// emptied the bucket first.
     ticks_ahead: u64,
     /// Units missing from a full bucket.
     missing: u64,
@@ -119,9 +122,8 @@ impl Bucket {
         let divisor = gcd(quota.tokens(), period_micros);
         let units_per_tick = NonZeroU64::new(quota.tokens() / divisor)?;
 
-        // `exact_units` is the number of units in a token if a tick is one microsecond. `max_units` is the
-        // most that a token may have, so that a full bucket plus the inflow of one tick stays within
-        // `MAX_EXACT`.
+        // `exact_units` is the number of units in a token if a tick is one microsecond. `max_units` is the most
+        // that a token may have, so that a full bucket plus one tick's refill stays within `MAX_EXACT`.
         let exact_units = period_micros / divisor;
         let max_units = MAX_EXACT.saturating_sub(units_per_tick.get()) / quota.burst();
 
@@ -158,12 +160,12 @@ impl Bucket {
         })
     }
 
-    /// Takes `cost` tokens, which must not exceed the burst. This is the fast path for the usual rates, at
-    /// which exactly one unit flows in per microsecond. Returns `None` for other rates, and for a state that
-    /// is ahead; these need `view`.
+    /// Takes `cost` tokens, which must not exceed the burst. This is the fast path for the usual rates, which
+    /// refill exactly one unit per microsecond. Returns `None` for other rates, and for a state that is ahead.
+    /// Use `view` in those cases.
     #[inline(always)]
     pub(crate) fn take_fast(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
-        // Microseconds equal units, because one unit flows in per microsecond.
+        // Microseconds equal units, because the bucket refills by one unit per microsecond.
         let capacity = self.fill_micros;
         let missing = state.whole_at.saturating_sub(now);
         if !self.is_one_unit_per_micro || missing > capacity {
@@ -258,8 +260,8 @@ impl Bucket {
         }
     }
 
-    /// Returns the missing units of a bucket that is not full at the current `tick`, and the ticks
-    /// until tokens flow in again.
+    /// Returns the missing units of a bucket that is not full at the current `tick`, and the ticks until the
+    /// refill resumes.
     #[inline]
     fn missing(&self, state: &mut BucketState, tick: u64, ticks_until_full: u64) -> (u64, u64) {
         // A state that was written under another quota may have a `spare` of a whole tick or more. Ignore it.
@@ -280,9 +282,9 @@ impl Bucket {
     /// Implements `missing` for a state that is ahead. It corrects `state` if the clock was set back.
     #[cold]
     fn missing_when_ahead(&self, state: &mut BucketState, tick: u64, ticks_until_full: u64) -> (u64, u64) {
-        // The bucket was emptied in the future. If it is only slightly ahead, a concurrent thread read the
-        // clock later but came first: nothing flows in until then. If it is further ahead, the clock was set
-        // back or the quota has changed: the bucket is empty now.
+        // The bucket appears to have been emptied in the future. If it is only slightly ahead, a concurrent
+        // thread read the clock later but wrote first, so the refill pauses until that time. If it is further
+        // ahead, the clock was set back or the quota has changed, so treat the bucket as empty now.
         let ticks_ahead = ticks_until_full - self.fill_ticks;
         if ticks_ahead <= self.period_ticks {
             return (self.capacity, ticks_ahead);
@@ -292,7 +294,7 @@ impl Bucket {
         (self.capacity, 0)
     }
 
-    /// The state of a bucket that misses `missing` units at `tick`.
+    /// The state of a bucket that is `missing` units short of full at `tick`.
     #[inline]
     fn state_at(&self, tick: u64, missing: u64) -> BucketState {
         let fill = self.ticks_to_fill(missing);
@@ -302,7 +304,7 @@ impl Bucket {
         }
     }
 
-    /// The ticks in which `units` flow in.
+    /// The number of ticks that it takes to refill `units`.
     #[inline]
     fn ticks_to_fill(&self, units: u64) -> u64 {
         if self.units_per_tick.get() == 1 {
@@ -321,7 +323,7 @@ impl Bucket {
         }
     }
 
-    /// The units of `tokens`, at most those of a full bucket.
+    /// Converts `tokens` to units, capped at the bucket's capacity.
     #[inline]
     fn tokens_to_units(&self, tokens: u64) -> u64 {
         tokens.min(self.burst) * self.units_per_token.get()
@@ -329,7 +331,7 @@ impl Bucket {
 }
 
 impl BucketView<'_> {
-    /// Whether `cost` tokens, at most the burst, are available.
+    /// Whether `cost` tokens are available. `cost` must not exceed the burst.
     #[inline]
     pub(crate) fn fits(&self, cost: u64) -> bool {
         self.ticks_ahead == 0 && self.missing + self.bucket.tokens_to_units(cost) <= self.bucket.capacity
@@ -341,7 +343,7 @@ impl BucketView<'_> {
         self.bucket.capacity.saturating_sub(self.missing) / self.bucket.units_per_token
     }
 
-    /// The time until `cost` tokens, at most the burst, are available.
+    /// The time until `cost` tokens are available. `cost` must not exceed the burst.
     #[inline]
     pub(crate) fn until_fits(&self, cost: u64) -> Duration {
         let max_missing = self.bucket.capacity - self.bucket.tokens_to_units(cost);
@@ -361,12 +363,12 @@ impl BucketView<'_> {
         self.bucket.state_at(self.tick, self.missing)
     }
 
-    /// Gives back `cost` tokens that were taken at `taken_at`, except those that have flowed in since, and
-    /// returns the new state.
+    /// Refunds `cost` tokens that were taken at `taken_at`, minus those that have refilled since, and returns
+    /// the new state.
     pub(crate) fn refund(&mut self, cost: u64, taken_at: u64) -> BucketState {
         let bucket = self.bucket;
         let elapsed_ticks = self.tick.saturating_sub(bucket.micros_to_ticks(taken_at));
-        // After `fill_ticks`, a whole bucket has flowed in. Comparing first keeps the product from
+        // After `fill_ticks`, the whole bucket has refilled. Comparing first keeps the product from
         // overflowing.
         let refilled = if elapsed_ticks < bucket.fill_ticks {
             elapsed_ticks * bucket.units_per_tick.get()

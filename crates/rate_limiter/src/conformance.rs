@@ -1,8 +1,8 @@
-//! The cases that every backend of this crate must pass. Run them if you implement one.
+//! A test suite that every rate limiter backend must pass. Run it if you write your own.
 //!
-//! A case gets a [`Fixture`]: a store, and the means to advance the time that the store sees. It panics if
-//! the store breaks the [contract](crate::Store). Cases that hold for every algorithm run once for each,
-//! under separate names.
+//! Call [`cases`] to get the tests, and run each one with a new [`Fixture`], which holds your store and a way
+//! to advance its clock. A test panics if the store violates the [contract](crate::Store). Tests that apply to
+//! all algorithms are listed once per algorithm, each under its own name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,13 +16,14 @@ mod releases;
 mod single;
 mod unnamed_plans;
 
-/// Advances the time that a store sees.
+/// Lets the tests control the clock of the store under test.
 pub trait Time: Send + Sync {
-    /// Advances the time by `by`. Time does not pass otherwise. The first call may come at any time.
+    /// Advances the store's clock by `by`. The clock must stand still between calls. A test may make its first
+    /// call at any point.
     fn advance(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
 }
 
-/// The environment of a case.
+/// The store that a test case runs on, and a way to advance its clock.
 #[derive(Clone)]
 pub struct Fixture {
     store: Arc<dyn DynStore>,
@@ -36,7 +37,7 @@ pub struct Fixture {
 
 backends::conformance_case!(Fixture, Capability);
 
-/// Every case.
+/// Returns all test cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     every::cases()
@@ -51,7 +52,8 @@ pub fn cases() -> Vec<Case> {
 backends::impl_debug!(Fixture { store, prefix });
 
 impl Fixture {
-    /// A fixture whose keys begin with `prefix`. No other fixture on the same server may have it.
+    /// Creates a fixture that tests `store`, and starts every key with `prefix`. Give each fixture on the same
+    /// server a different prefix.
     pub fn new(store: Arc<dyn DynStore>, time: Arc<dyn Time>, prefix: impl Into<Arc<str>>) -> Self {
         Self {
             store,
@@ -62,8 +64,8 @@ impl Fixture {
         }
     }
 
-    /// For a store that takes milliseconds for a decision: the long cases make hundreds of decisions instead
-    /// of thousands, and 4 callers compete instead of 64.
+    /// Shortens the tests, for a store that takes milliseconds per decision. The long tests then make hundreds
+    /// of decisions instead of thousands, and use 4 concurrent callers instead of 64.
     #[must_use]
     pub fn brief(self) -> Self {
         Self {

@@ -18,9 +18,9 @@ use crate::{
 
 /// An in-memory limiter without keys: all requests share one quota.
 ///
-/// Token bucket, GCRA and leaky bucket are lock-free, because their state fits in one atomic word. The other
-/// algorithms use a lock, and so do rates whose fraction, in lowest terms, has too many tokens per clock
-/// tick.
+/// Token bucket, GCRA and leaky bucket are lock-free, because their state fits in one atomic integer. The other
+/// algorithms use a lock. So does a bucket if its rate in tokens per microsecond reduces to a fraction whose
+/// numerator is above 2,048.
 ///
 /// ```
 /// use rate_limiter::{Direct, Limit};

@@ -4,8 +4,8 @@
 //! deadline, it is decided locally. Later requests are decided locally without waiting, except for an
 //! occasional one that probes the store.
 //!
-//! During an outage, each process enforces a fraction of the limit by itself, called its *local share*. A
-//! *part* of a limit is one of its quotas.
+//! You choose whether local decisions allow everything, deny everything, or enforce a fraction of the limit in
+//! each process. That fraction is called the process's *local share*.
 
 use std::{
     fmt,
@@ -63,12 +63,13 @@ impl OnStoreError {
 
 /// A store that wraps another one, and decides requests locally while that store is down.
 ///
-/// With [`OnStoreError::Local`], tokens that this process grants during an outage still count in this process
-/// after the store recovers, even if the store has lost its state. Each part of the limit withholds exactly
-/// those tokens, until they no longer count against the local share. Other keys keep their whole quota.
+/// With [`OnStoreError::Local`], this process remembers the tokens that it granted to each key during an
+/// outage. After the store recovers, it withholds that many tokens from the key, even if the store has lost its
+/// state. It does so for each quota of the limit, until the tokens have refilled in the local share. Other keys
+/// keep their whole quota.
 ///
-/// If the store does not [report each part](Store::ask_by_part), only the part with the smallest burst
-/// withholds them.
+/// If the store does not [report each quota separately](Store::ask_by_part), the tokens are withheld only from
+/// the quota with the smallest burst.
 ///
 /// **Accuracy.** While the store responds and no tokens are withheld, you get exactly the store's decisions.
 /// An outage can give a key up to one extra local share per process, because neither the store nor other
@@ -153,13 +154,13 @@ pub struct FallbackBuilder<C = PreciseClock> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FallbackStats {
-    /// Requests that the store did not decide in time, or that failed with an error.
+    /// The number of requests to the store that timed out or failed.
     pub failures: u64,
-    /// Requests that were decided locally.
+    /// The number of requests that were decided locally, without the store.
     pub decided_here: u64,
     /// Whether the store is currently considered down.
     pub is_down: bool,
-    /// How long a request currently waits for the store.
+    /// The current timeout for a request to the store.
     pub deadline: Duration,
 }
 
@@ -181,9 +182,10 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// Sets how long to wait for the store before deciding locally. If the store always takes longer, its
     /// decisions are never used.
     ///
-    /// The default is four times the store's mean latency, but at least 40 ms and at most 500 ms. With the
-    /// default, one request every 5 s waits for up to 500 ms during an outage, in case the store is only far
-    /// away. The first four probes of a store that has never responded also wait that long.
+    /// By default, the deadline is four times the store's mean latency, but at least 40 ms and at most 500 ms.
+    /// During an outage, one request every 5 s is then allowed to wait for the full 500 ms, in case the store
+    /// is working but has a high latency. If the store has never responded, the first four probes also get
+    /// 500 ms.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self {
@@ -216,8 +218,8 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if a fraction is not above 0 and at most 1, or the number of keys
-    /// is invalid.
+    /// [`Config`](crate::ErrorKind::Config) if the local fraction is not above 0 and at most 1, or if
+    /// `max_keys` is invalid.
     pub fn build<S: Store>(self, store: S) -> Result<Fallback<S, C>> {
         if let OnStoreError::Local { fraction } = self.on_error
             && !(fraction > 0.0 && fraction <= 1.0)

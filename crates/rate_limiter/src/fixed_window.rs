@@ -26,12 +26,12 @@ pub struct FixedWindow {
     period: Period,
 }
 
-/// The tokens taken in the latest window.
+/// The state of one key under a fixed window: how many tokens it took in its most recent window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WindowState {
-    /// The end of that window, in microseconds on the clock of the store.
+    /// The time at which the window ends, in microseconds on the store's clock.
     pub end: u64,
-    /// Tokens taken in it.
+    /// The number of tokens taken in the window.
     pub taken: u64,
 }
 
@@ -49,7 +49,7 @@ impl FixedWindow {
         })
     }
 
-    /// `tokens` in each calendar month.
+    /// Creates the rule that allows `tokens` in each calendar month.
     pub(crate) const fn monthly(tokens: u64) -> Self {
         Self {
             tokens,
@@ -99,7 +99,7 @@ impl Rule for FixedWindow {
         let until_end = Duration::from_micros(current.end - now);
 
         if current.taken + cost > self.tokens {
-            // If the clock was set back, store the corrected window, although nothing is taken.
+            // If the clock was set back, store the corrected window even though no tokens are taken.
             if current.end < state.end {
                 *state = current;
             }
@@ -156,7 +156,7 @@ impl Rule for FixedWindow {
         }
     }
 
-    /// Whether the stored window has not begun at `now`.
+    /// Whether the stored window starts after `now`.
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         WindowState::unpack(word).end.saturating_sub(now) > self.period.micros()

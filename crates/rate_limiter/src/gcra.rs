@@ -1,5 +1,5 @@
-//! The generic cell rate algorithm: a request conforms if it does not come too long before its theoretical
-//! arrival time.
+//! The generic cell rate algorithm (GCRA): each request has a theoretical arrival time, and is allowed unless
+//! it arrives too early.
 //!
 //! This is the virtual scheduling form of ITU-T I.371 (03/2004), annex A. The emission interval is
 //! `period / tokens`, and the tolerance is `burst - 1` emission intervals. It admits exactly the same

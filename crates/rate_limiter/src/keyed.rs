@@ -36,9 +36,9 @@ pub type KeyedLimiter<K = String, C = PreciseClock> = RateLimiter<Memory<K, Limi
 pub type SharedLimiter = RateLimiter<Arc<dyn DynStore>>;
 
 impl<K> KeyedLimiter<K> {
-    /// Creates a limiter that enforces `limit` on each key within this process.
-    /// [Write the limit](Limit#impl-FromStr-for-Limit) like `100/s`, `5/min burst 20`, `10/s and 1000/month`
-    /// or `1000/day fixed-window`.
+    /// Creates a limiter that enforces `limit` on each key within this process. Examples of the
+    /// [limit syntax](Limit#impl-FromStr-for-Limit) are `100/s`, `5/min burst 20`, `10/s and 1000/month` and
+    /// `1000/day fixed-window`.
     ///
     /// ```
     /// let limiter = rate_limiter::RateLimiter::keyed("1/h")?;
@@ -93,7 +93,7 @@ impl SharedLimiter {
     ///
     /// # Cancel safety
     ///
-    /// If you drop the future, it may have created the table.
+    /// If you drop the future, the store's database table may already have been created.
     pub async fn open(backend: &Backend, name: &str, limit: &str) -> Result<Self> {
         let limit = parse(limit)?.named(name);
         let limiter = Self::new(crate::open(backend, name).await?, limit);

@@ -18,11 +18,11 @@ use crate::{
     token_bucket::{TokenBucket, forward_rule_to_token_bucket},
 };
 
-/// A [`Quota`] enforced by a leaky bucket as a meter.
+/// A [`Quota`] enforced by a leaky bucket that denies requests when it is full, and never delays them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeakyBucketMeter(TokenBucket);
 
-/// A [`Quota`] enforced by a leaky bucket as a queue.
+/// A [`Quota`] enforced by a leaky bucket that queues requests, and delays them to a constant rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeakyBucketQueue(TokenBucket);
 
@@ -64,7 +64,7 @@ impl Rule for LeakyBucketQueue {
 
     #[inline]
     fn take(&self, state: &mut BucketState, now: u64, cost: u32) -> Decision {
-        // Everything in the queue leaves first.
+        // The request must wait for everything that is already queued.
         let delay = self.0.until_full(state, now);
         match self.0.take(state, now, cost) {
             Decision::Allowed {

@@ -3,9 +3,10 @@
 //! A *permit* is one token of a quota. A process takes a whole batch from the key's quota before it grants
 //! any of it, so all processes together never exceed the quota. The size of a batch adapts to demand.
 //!
-//! Other processes cannot use the permits that one process holds, which is at most one batch per key. Once a
-//! lease has expired, its unused permits are returned with the next batch request for that key, or when you
-//! close the store. A full store may evict the lease before that.
+//! A process holds each batch for a limited time, called a *lease*. It holds at most one batch per key, and
+//! other processes cannot use those permits. Once a lease has expired, its unused permits are returned with the
+//! next batch request for that key, or when you close the store. If the key table is full, the lease may be
+//! evicted before that.
 //!
 //! Raghavan et al., "Cloud control with distributed rate limiting" (SIGCOMM 2007), also divide a limit by
 //! demand, but approximately and by gossip. Here the store always decides.
@@ -31,7 +32,8 @@ const BACKEND: &str = "lease";
 /// The length of the id of a limit, with which the key of a lease ends.
 const LIMIT_ID_LEN: usize = size_of::<u64>();
 
-/// A source of permits. Every [`Store`] is one.
+/// A backend from which a [`Leased`] store takes batches of permits (tokens). Every [`Store`] implements this
+/// trait.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
     /// Takes as many permits from the quota of `key` as are available, up to `max`.
     ///
@@ -57,7 +59,8 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
         self.lease(key, limit, max)
     }
 
-    /// Returns `permits` to the source. Pass the [`Response::at`] of their lease as `taken_at`.
+    /// Returns `permits` unused permits to the source. For `taken_at`, pass the [`Response::at`] that you got
+    /// when you leased them.
     ///
     /// # Errors
     ///
@@ -101,8 +104,8 @@ impl<S: Store> PermitSource for S {
 /// It needs a Tokio runtime. Calls to the source run in background tasks, so that no permits are lost when
 /// you drop a request.
 ///
-/// A request that costs more than a batch goes to the source directly. [`Decision::Allowed`] reports what
-/// remains of the lease, not of the quota, and `acquire_up_to` gets at most that.
+/// A request that costs more than a batch goes directly to the source. [`Decision::Allowed`] reports the
+/// permits left in the local batch, not in the whole quota, and `acquire_up_to` takes no more than those.
 ///
 /// **Staleness.** A process can be out of date for up to one [lease](LeaseBuilder::lease_duration). During
 /// that time, it may keep denying a key, granting permits from its batch, and sending that batch's
@@ -158,16 +161,17 @@ pub struct LeaseBuilder<C = PreciseClock> {
 pub struct LeaseStats {
     /// The number of batches that were requested from the source.
     pub trips: u64,
-    /// Permits that the source granted.
+    /// The number of permits that the source granted in batches.
     pub leased: u64,
-    /// Permits that requests took from the source directly, because they cost more than a batch or other
-    /// requests had used up the batch.
+    /// The number of permits that requests took directly from the source. This happens if a request costs more
+    /// than a batch, or if other requests have used up the batch.
     pub direct: u64,
-    /// Permits that were given back to the source.
+    /// The number of unused permits that were returned to the source.
     pub given_back: u64,
-    /// Permits that could not be returned when their lease expired. The quota recovers them as it refills.
+    /// The number of unused permits that could not be returned when their lease expired. The quota recovers
+    /// them as it refills.
     pub lost: u64,
-    /// Requests to the source that failed.
+    /// The number of requests to the source that failed.
     pub failed: u64,
 }
 
@@ -187,8 +191,8 @@ impl Leased<()> {
 }
 
 impl<C: Clock> LeaseBuilder<C> {
-    /// Sets the maximum number of permits in a batch. Whatever you set, a batch is at most 1 % of what the
-    /// quota grants per second, and at least one permit.
+    /// Sets the maximum number of permits in a batch. Regardless of this setting, a batch is capped at 1 % of
+    /// what the quota grants per second, and always has at least one permit.
     #[must_use]
     pub fn max_batch(self, permits: u32) -> Self {
         Self {
@@ -197,8 +201,8 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets how long a lease lasts. Once it expires, the rest of its batch is no longer granted, and is
-    /// returned with the next request for the key.
+    /// Sets how long this process may use a batch of permits. After that, the unused permits are returned to
+    /// the source with the next request for the key.
     #[must_use]
     pub fn lease_duration(self, time: Duration) -> Self {
         Self {

@@ -1,5 +1,5 @@
-//! [`Limit`]: one or more parts, each a quota with its algorithm, and a name that keeps its state apart from
-//! other limits. As a [`Rule`], it dispatches to the algorithm of each part.
+//! [`Limit`]: one or more quotas, each with its algorithm, and a name that separates its state from other
+//! limits. Each quota is called a *part*. As a [`Rule`], a limit dispatches to the algorithm of each part.
 //!
 //! Methods that take a `word` work on a state that is packed into 64 bits. `WINDOW_TAG` and `COUNTER_TAG` in
 //! the highest bits identify the kind of state, and a word without a tag is a bucket. `change_untagged`
@@ -37,7 +37,7 @@ use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
 /// A quota and the algorithm that enforces it. A limit can also combine several quotas, in which case all of
 /// them must allow a request.
 ///
-/// A limit is itself a [`Rule`], chosen at run time.
+/// A limit implements [`Rule`] by dispatching to its algorithms at run time.
 ///
 /// ```
 /// use rate_limiter::{Algorithm, Limit};
@@ -51,8 +51,9 @@ use state::{COUNTER_TAG, PackedKind, WINDOW_TAG};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Different limits that share a store count separately, because a [`RateLimiter`](crate::RateLimiter)
-/// derives a name from each quota. You can also [choose the name](Limit::named) yourself.
+/// Different limits that share a store count separately, because a [`RateLimiter`](crate::RateLimiter) stores
+/// each limit's state under a name that it derives from the quotas. You can also
+/// [choose the name](Limit::named) yourself.
 #[derive(Clone, Debug, Eq)]
 pub struct Limit {
     parts: Parts,
@@ -64,13 +65,13 @@ pub struct Limit {
     plan: Option<Arc<plan::PlanLimits>>,
 }
 
-/// Separates the state of a limit from that of other limits on the same key.
+/// A limit's name, which separates its state from other limits on the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
     /// 0 for the empty name, which keeps the state under the key alone.
     hash: u64,
-    /// Whether it is derived from the parts of the limit, so that all limits of this name are equal. A server
-    /// then need not store which part each state belongs to.
+    /// Whether the name is derived from the parts of the limit. If so, all limits with this name are equal, and
+    /// a server does not need to store which part each state belongs to.
     is_derived: bool,
 }
 
@@ -104,7 +105,7 @@ impl Name {
     }
 }
 
-/// Compares what the limits enforce. Their names do not matter.
+/// Compares the quotas and algorithms of two limits, and ignores their names.
 impl PartialEq for Limit {
     fn eq(&self, other: &Self) -> bool {
         self.parts == other.parts
@@ -115,7 +116,7 @@ impl PartialEq for Limit {
 enum Parts {
     One(Part),
     All(Box<[Part]>),
-    /// A named limit whose rule keeps the slots that are otherwise kept by a server.
+    /// A named limit that keeps one state slot per part by itself, as a server otherwise would.
     Slotted(Box<Limit>),
 }
 
@@ -239,10 +240,12 @@ impl Limit {
     /// each key's state, across all processes that use the store, and limits with different names do not. The
     /// name also appears in metrics, as the label `name`.
     ///
-    /// On a server, two versions of your service can use different limits under one name, and no key gets
-    /// more than the two limits allow together. Each quota keeps its state when you change its number of
-    /// tokens, or add, remove or reorder other quotas. If you change its algorithm, it starts full. If you
-    /// change its period, it keeps the usage that still counts.
+    /// With a store on a server, two versions of your service can use different limits under the same name, and
+    /// no key gets more than the two limits allow together. When you change the limit:
+    ///
+    /// - A quota keeps its state if you change its number of tokens, or add, remove or reorder other quotas.
+    /// - A quota starts full if you change its algorithm.
+    /// - A quota keeps the usage that has not yet expired if you change its period.
     ///
     /// In memory, a key keeps its state when a quota changes, but is reset when an algorithm or the number of
     /// quotas changes. Limits that use one name at the same time must have the same algorithms and periods.
@@ -270,7 +273,7 @@ impl Limit {
         }
     }
 
-    /// Sets a name if there is none: that of `other`, or one derived from the quotas. The result is never
+    /// Names an unnamed limit, using the name of `other` or one derived from the quotas. The result is never
     /// the limit of a plan, even if it was cloned from one.
     pub(crate) fn or_named_as(self, other: Option<&Self>) -> Self {
         if self.name.is_some() {
@@ -292,7 +295,7 @@ impl Limit {
         }
     }
 
-    /// Prepares this limit to replace `former`, whose name it takes if it has none.
+    /// Prepares this limit to replace `former`. An unnamed limit inherits the name of `former`.
     pub(crate) fn replacing(self, former: &Self) -> Self {
         let mut limit = self.or_named_as(Some(former));
         let derived = limit.derived_name();
@@ -329,8 +332,8 @@ impl Limit {
         }
     }
 
-    /// Returns the most tokens that a key can be granted within `elapsed`, starting from a full quota. Each
-    /// algorithm's module documents this bound.
+    /// Returns the maximum number of tokens that a key can be granted within `elapsed`, starting from a full
+    /// quota. Each algorithm's module documents this bound.
     #[must_use]
     pub fn max_within(&self, elapsed: Duration) -> u128 {
         self.parts()
@@ -376,7 +379,8 @@ impl Limit {
         self.parts().filter(|part| part.role != Role::Marker).count()
     }
 
-    /// What remains of each part in `state`. Empty if there is only one, which the decision describes.
+    /// Returns what remains of each part in `state`. The result is empty for a single part, because the
+    /// decision already says what remains.
     pub(crate) fn remaining(&self, state: &LimitState, now: u64) -> Vec<Remaining> {
         if self.quota_count() == 1 {
             return Vec::new();
@@ -454,7 +458,7 @@ impl Part {
             | Algorithm::Gcra
             | Algorithm::LeakyBucket
             | Algorithm::LeakyBucketQueue => self.quota.max_within(elapsed),
-            // Whole windows, and parts of one before and one after them.
+            // The span overlaps `windows` whole windows, plus a partial one at each end.
             Algorithm::FixedWindow | Algorithm::SlidingWindowCounter => tokens * (windows + 2),
             // No span of one period has more than the quota, and `windows + 1` such spans cover the time.
             Algorithm::SlidingWindowLog => tokens * (windows + 1),
@@ -510,7 +514,7 @@ impl Part {
 
     fn peek(&self, state: &AnyState, now: u64, cost: u32) -> Decision {
         match (&self.rule, state) {
-            // The only state that is expensive to copy.
+            // Avoid cloning the log, which is the only state that is expensive to copy.
             (AnyRule::SlidingWindowLog(rule), AnyState::Log(log)) => rule.peek(log, now, cost),
             // Taking from a copy gives the decision, and leaves the state unchanged.
             _ => self.take(&mut state.clone(), now, cost),
@@ -696,8 +700,8 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
             Decision::Allowed { .. } => {
                 part.take(state, now, cost);
             }
-            // Nothing is taken, but the state is corrected. Otherwise a clock that was set back would deny
-            // until it has caught up.
+            // Take nothing, but correct the state. Otherwise, after the clock is set back, requests would be
+            // denied until it has caught up.
             Decision::Denied { .. } => part.mend(state, now),
             Decision::NeverFits { .. } => {}
         }
@@ -706,7 +710,7 @@ fn take_all(parts: &[Part], states: &mut [AnyState], now: u64, cost: u32) -> Dec
     decision
 }
 
-/// The decision that satisfies both parts.
+/// Combines the decisions of two parts into one that satisfies both.
 pub(crate) fn strictest(a: Decision, b: Decision) -> Decision {
     use Decision::{Allowed, Denied, NeverFits};
 

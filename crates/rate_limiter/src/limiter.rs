@@ -1,8 +1,8 @@
 //! [`RateLimiter`], which combines a limit with the store that holds each key's state.
 
-// Not `async fn`, because of stores that are chosen at run time: the signature has to state that the future
-// is `Send`. The compiler cannot infer this where the future is spawned, as it no longer knows the lifetimes
-// behind an `Arc<dyn DynStore>`.
+// These methods are not `async fn`, because their signatures must state that the future is `Send`. For a store
+// that is chosen at run time, the compiler cannot infer this where the future is spawned, because the lifetimes
+// behind an `Arc<dyn DynStore>` are erased.
 #![expect(clippy::manual_async_fn, reason = "see above")]
 
 use std::{
@@ -59,7 +59,7 @@ pub struct RateLimiter<S = Memory> {
     shadow: Option<Arc<Shadow>>,
     /// Counts the decisions in the metrics.
     decisions: Decisions,
-    /// Set while the store refuses decisions, for example for lack of a permission.
+    /// Set while the store rejects requests, for example because of a missing permission.
     refusal: Arc<Refusal>,
     /// The callers that wait for tokens.
     #[cfg(feature = "wait")]
@@ -80,7 +80,7 @@ impl<S> RateLimiter<S> {
     pub fn new(store: S, limit: Limit) -> Self {
         Self {
             store,
-            // A limit without a name gets one from its quotas, which separates its state from that of others.
+            // An unnamed limit gets a name from its quotas, which separates its state from other limits.
             limit: limit.or_named_as(None),
             shadow: None,
             decisions: Decisions::default(),
@@ -107,7 +107,7 @@ impl<S> RateLimiter<S> {
             .map_or(0, |shadow| shadow.denied.load(Ordering::Relaxed))
     }
 
-    /// Replaces the limit. Keys keep their state, under the same rules as for a [named](Limit::named) limit.
+    /// Replaces the limit. Keys keep their usage as described for [`Limit::named`].
     ///
     /// If several threads share the limiter, keep it behind a lock or swap an `Arc`.
     pub fn set_limit(&mut self, limit: Limit) {
@@ -125,7 +125,7 @@ impl<S> RateLimiter<S> {
         }
     }
 
-    /// Lets a call that is written for plans run under the limiter's own limit.
+    /// Returns a handle for the limiter's own limit, so that code written for plans can be reused.
     pub(crate) const fn under_own_limit(&self) -> Under<'_, S> {
         Under {
             limiter: self,
@@ -138,7 +138,7 @@ impl<S> RateLimiter<S> {
         &self.queues
     }
 
-    /// Counts a response of a store in memory in the metrics.
+    /// Records a response from an in-memory store in the metrics.
     #[cfg(feature = "wait")]
     pub(crate) fn count_in_memory(&self, response: &Response) {
         self.decisions.count(BACKEND, &self.limit, response.decision);
@@ -156,8 +156,8 @@ impl<S> RateLimiter<S> {
         }
     }
 
-    /// The result of `allow` for a request that a leaky bucket as a queue has admitted for later. The caller of
-    /// `allow` does not wait, so its token is refunded and the request is denied, except in shadow mode.
+    /// Returns the result of `allow` for a request that `leaky-bucket-queue` admitted with a delay. The caller
+    /// of `allow` does not wait, so its token is refunded and the request is denied, except in shadow mode.
     fn deny_delayed(&self, admitted: Decision) -> bool {
         let retry_after = admitted.delay();
         self.apply_shadow(Decision::Denied { retry_after }).is_allowed()
@@ -330,7 +330,8 @@ impl<S: Store> RateLimiter<S> {
     }
 
     fn record_health(&self, key: &[u8], cost: u32, result: &Result<Response>) {
-        // The store's own check finds an outage. A request that is invalid by itself says nothing about others.
+        // Outages are detected by the store's own health check. An invalid request says nothing about the
+        // store's health.
         let is_well_formed = cost > 0 && !key.is_empty();
         match result {
             Ok(_) => self.refusal.accepted(),
@@ -344,7 +345,7 @@ impl<S: Store> RateLimiter<S> {
     }
 
     /// Converts this limiter to a [`SharedLimiter`], which has the same type for every store and clock, and can
-    /// be cloned. In a test, you can use it to give your program a limiter that follows paused time:
+    /// be cloned. In a test, this lets you pass your program a limiter with a clock that you control:
     ///
     /// ```
     /// use rate_limiter::{ManualClock, RateLimiter, SharedLimiter};

@@ -42,13 +42,13 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 
 /// An in-memory store for up to [`max_keys`](MemoryBuilder::max_keys) keys.
 ///
-/// If a key's state fits in 64 bits, a decision on a known key is a single lock-free compare-and-swap. This
+/// If a key's state fits in 64 bits, a decision on an existing key is a single lock-free compare-and-swap. This
 /// applies to:
 ///
-/// - token bucket, GCRA and leaky bucket at all rates that reduce to at most 2,048 tokens in a microsecond or
-///   a multiple of it;
-/// - the fixed window, if its period is a multiple of a millisecond, for the first 262,143 tokens;
-/// - the sliding window counter, if its period is a multiple of a second, for the first 2,047 tokens.
+/// - token bucket, GCRA and leaky bucket, if the rate in tokens per microsecond reduces to a fraction whose
+///   numerator is at most 2,048
+/// - the fixed window, if its period is a whole number of milliseconds, for the first 262,143 tokens
+/// - the sliding window counter, if its period is a whole number of seconds, for the first 2,047 tokens
 ///
 /// New keys, larger states and limits with several quotas lock one of many shards.
 ///
@@ -138,7 +138,7 @@ pub struct Stats {
     pub crowded_out: u64,
     /// The number of keys that were evicted after their quota had refilled.
     pub evicted: u64,
-    /// Current number of keys.
+    /// The current number of keys.
     pub keys: usize,
 }
 
@@ -258,8 +258,8 @@ impl<K, R: Rule, C: Clock> Memory<K, R, C> {
         Ok(self.decide_locked(location, &take)?.is_allowed())
     }
 
-    /// Takes `cost` tokens from `key` under `rule` if they are all available, and otherwise takes none. It
-    /// only ever waits for a shard's lock.
+    /// Takes `cost` tokens from `key` under `rule` if they are all available, and otherwise takes none. This
+    /// call is synchronous, and blocks at most on a shard's lock.
     ///
     /// # Errors
     ///

@@ -20,8 +20,8 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
 /// character that is not allowed there replaced by `_` and two hexadecimal digits. For example, `shop-api`
-/// becomes `shop_2dapi`. A store that is itself named `shop_2dapi` would use the same table, so do not use
-/// both names in one keyspace. If the server does not accept a name, its [substitute](Name::or_substitute) is
+/// becomes `shop_2dapi`. A store that is itself named `shop_2dapi` would use the same table, so do not use both
+/// names in one keyspace. If the server does not accept a name, a [substitute name](Name::or_substitute) is
 /// used instead.
 ///
 /// ```
@@ -47,7 +47,7 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// # Cancel safety
 ///
-/// If you drop the future, it may have created the table.
+/// If you drop the future, the store's database table may already have been created.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 

@@ -14,9 +14,9 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 
 /// A limit that you choose for each request, such as the quota of a free or a paid tier.
 ///
-/// Usage belongs to the customer and to what is counted, and the plan only sets how much is allowed. So you
-/// can move a customer to another plan, edit a plan, or roll an edit back, even while two versions of your
-/// service are running.
+/// Usage is tracked per customer and per resource, such as API calls. The plan only sets how much is allowed.
+/// So you can move a customer to another plan, edit a plan, or roll an edit back, even while two versions of
+/// your service are running.
 ///
 /// Pass a plan to [`RateLimiter::under`](crate::RateLimiter::under), or return it from `plan_by` of the tower
 /// layer. Cloning is cheap, so create a plan when you load it, and keep it with the customer's record.
@@ -36,12 +36,12 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 ///
 /// # When a customer's quota changes
 ///
-/// | the new quota | usage |
+/// | if the new quota | then the usage |
 /// |---|---|
-/// | is a window with the same period, such as `20k/month` | is the same number of tokens |
-/// | is a larger bucket with the same period | is the same number of tokens, to within 0.2 % above 1,024 tokens |
-/// | is a smaller bucket with the same period | is the same fraction of the bucket |
-/// | is a larger bucket that is still refilling from the customer's earlier use | is the same fraction of the bucket |
+/// | is a window with the same period, such as `20k/month` | stays the same number of tokens |
+/// | is a larger bucket with the same period | stays the same number of tokens, to within 0.2 % above 1,024 tokens |
+/// | is a smaller bucket with the same period | stays the same fraction of the bucket |
+/// | is a larger bucket that is still refilling from the customer's earlier use | stays the same fraction of the bucket |
 /// | has another period or algorithm | is counted separately. A longer window starts with the count of the shorter one, and a sliding window log keeps its entries |
 #[derive(Clone, Debug)]
 pub struct Plan(Arc<Inner>);
@@ -61,9 +61,10 @@ struct Inner {
 impl Plan {
     /// Creates a plan called `name` that gives each customer the quota `limit`.
     ///
-    /// `counted` identifies the usage, for example `"calls"` or `"exports"`. All plans that count the same
-    /// thing share it, and different things never mix. It replaces any [name](Limit::named) that `limit` has.
-    /// `name` only labels the plan in the `RateLimit` headers.
+    /// `counted` names the resource whose usage is counted, for example `"calls"` or `"exports"`. Plans with
+    /// the same `counted` share a customer's usage, and plans with different ones count separately. `counted`
+    /// replaces any [name](Limit::named) that `limit` has. `name` is only used to label the plan in the
+    /// `RateLimit` headers.
     ///
     /// # Errors
     ///
@@ -91,13 +92,13 @@ impl Plan {
         })))
     }
 
-    /// The name of the plan.
+    /// Returns the name of the plan.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// The limit on each key.
+    /// Returns the limit that the plan enforces on each key.
     #[must_use]
     pub fn limit(&self) -> &Limit {
         &self.0.limit
@@ -113,7 +114,7 @@ impl Plan {
     }
 }
 
-/// Refuses a name that cannot stand in a header field.
+/// Rejects a name that is not valid in an HTTP header.
 pub(crate) fn check_name(name: &str) -> Result<()> {
     let is_printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     if is_printable && (1..=MAX_NAME_LEN).contains(&name.len()) {

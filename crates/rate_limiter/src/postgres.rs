@@ -70,8 +70,8 @@ const MIGRATIONS: &[&str] = &[
     include_str!("postgres/limits3.sql"),
 ];
 
-/// A store in PostgreSQL, with a row for each key. After a crash or a failover of the server, all keys have
-/// their full quota.
+/// A store that keeps its state in PostgreSQL, with one row per key. If the server crashes or fails over, every
+/// key is reset to its full quota.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
@@ -149,7 +149,7 @@ struct KeyState {
 }
 
 impl PostgresStore {
-    /// Opens the store `name`, and creates its table if it does not exist. Stores of different names do not
+    /// Opens the store `name`, and creates its table if it does not exist. Stores with different names do not
     /// share quotas.
     ///
     /// # Errors

@@ -39,8 +39,8 @@ impl Quota {
     ///
     /// # Errors
     ///
-    /// If `tokens` is zero, `period` is not a whole number of microseconds from one microsecond to 365 days,
-    /// or the rate exceeds 1,000,000,000 tokens per second.
+    /// Fails if `tokens` is zero, if `period` is not a whole number of microseconds from one microsecond to 365
+    /// days, or if the rate exceeds 1,000,000,000 tokens per second.
     pub fn new(tokens: u64, period: Duration) -> Result<Self, QuotaError> {
         const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -69,7 +69,7 @@ impl Quota {
     ///
     /// # Errors
     ///
-    /// If `tokens` is zero or above 1,000,000,000.
+    /// Fails if `tokens` is zero or above 1,000,000,000.
     pub fn per_second(tokens: u64) -> Result<Self, QuotaError> {
         Self::new(tokens, Duration::from_secs(1))
     }
@@ -78,16 +78,16 @@ impl Quota {
     ///
     /// # Errors
     ///
-    /// If `tokens` is zero or above 60,000,000,000.
+    /// Fails if `tokens` is zero or above 60,000,000,000.
     pub fn per_minute(tokens: u64) -> Result<Self, QuotaError> {
         Self::new(tokens, Duration::from_secs(60))
     }
 
-    /// Sets the burst, which is the most tokens that an idle key can take without waiting.
+    /// Sets the burst: the maximum number of tokens that an idle key can take without waiting.
     ///
     /// # Errors
     ///
-    /// If `burst` is zero.
+    /// Fails if `burst` is zero.
     pub fn with_burst(self, burst: u64) -> Result<Self, QuotaError> {
         let burst = NonZeroU64::new(burst).ok_or(QuotaError::ZeroBurst)?;
         Ok(Self { burst, ..self })
@@ -105,7 +105,7 @@ impl Quota {
         Duration::from_micros(self.period_micros.get())
     }
 
-    /// Returns the most tokens that an idle key can take without waiting.
+    /// Returns the burst: the maximum number of tokens that an idle key can take without waiting.
     #[must_use]
     pub const fn burst(&self) -> u64 {
         self.burst.get()
@@ -120,8 +120,8 @@ impl Quota {
         }
     }
 
-    /// Returns the most tokens that an exact limiter admits within `elapsed`, starting from a full quota.
-    /// This is the burst plus the tokens that refill in that time, rounded down.
+    /// Returns the maximum number of tokens that this quota allows within `elapsed`, starting from a full
+    /// quota. This is the burst plus the tokens that refill in that time, rounded down.
     #[must_use]
     pub fn max_within(&self, elapsed: Duration) -> u128 {
         let micros = elapsed.as_nanos().div_ceil(1_000);
@@ -248,13 +248,13 @@ fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuotaError {
-    /// Zero tokens per period would deny everything.
+    /// The number of tokens per period is zero, which would deny every request.
     ZeroTokens,
-    /// A burst of zero would deny everything.
+    /// The burst is zero, which would deny every request.
     ZeroBurst,
     /// The period is not a whole number of microseconds, is zero, or exceeds 365 days.
     Period,
-    /// More than 1,000,000,000 tokens a second.
+    /// The rate exceeds 1,000,000,000 tokens per second.
     TooFast,
     /// A combined limit was built from an empty list of quotas.
     Empty,
@@ -295,8 +295,8 @@ impl From<QuotaError> for Error {
 pub enum ParseQuotaError {
     /// The string does not have the form `100/s` or `100/s burst 20`.
     Malformed(Box<str>),
-    /// The string has a number like `1.000`, which can mean a thousand or one. The message shows both
-    /// readings.
+    /// The string contains a number like `1.000`, which could mean one thousand or one. The error message shows
+    /// both interpretations.
     Ambiguous(Box<str>),
     /// The syntax is correct, but the quota is invalid.
     Quota(QuotaError),

@@ -1,19 +1,19 @@
-//! Limits on Redis and Valkey, single servers and clusters. Feature `redis`.
+//! Stores rate limits in Redis or Valkey, on a single server or a cluster. Requires the `redis` feature.
 //!
 //! Each decision runs one script on one key, takes one round trip, and uses the server's clock. The scripts
 //! are in `src/redis/lua`, one per algorithm, and make exactly the same decisions as the Rust code.
 //!
-//! | | |
+//! | topic | behaviour |
 //! |---|---|
-//! | stored | one value for each key and limit, with a format version; it expires when the quota is full again |
-//! | several limits on one server | have separate states; see [`Limit::named`] |
-//! | state written by version 0.1.0 or older | is migrated by the first request. Keys that hold other values are neither copied nor changed |
-//! | a denied request | writes nothing, so nothing is replicated or logged |
-//! | cluster | one key per decision, so one slot, even if the key contains braces |
-//! | many decisions in one call | on a single server, up to 64 share one script call, which more than halves the server's CPU time. Once a minute, the store writes 32 temporary keys to detect a proxy over several servers, such as twemproxy |
-//! | concurrent calls | share script calls in the same way once 8 are in flight. No call waits for a timer or for another call's reply. Calls are not shared on a cluster, behind a proxy over several servers, with [`Builder::wait`], or if the HTTP layer reports several parts of a limit |
-//! | a script that the server does not know | is sent again with the request, transparently for callers |
-//! | failover | loses what the new master had not received; [`Builder::wait`] reports what replicas have received |
+//! | storage | One value per key and limit, with a format version. It expires when the quota is full again. |
+//! | several limits on one server | Each limit has its own state. See [`Limit::named`]. |
+//! | state written by version 0.1.0 or older | The first request migrates it. Keys that hold other values are neither copied nor changed. |
+//! | denied requests | They write nothing, so nothing is replicated or logged. |
+//! | clusters | A decision touches one key, and so one hash slot, even if the key contains braces. |
+//! | many decisions in one call | On a single server, up to 64 decisions share one script call, which more than halves the server's CPU time. Once a minute, the store writes 32 temporary keys to detect a sharding proxy, such as twemproxy. |
+//! | concurrent calls | Once 8 calls are in flight, further ones are batched in the same way. No call waits for a timer or for another call's reply. Calls are not batched on a cluster, behind a sharding proxy, with [`Builder::wait`], or if the HTTP layer reports several quotas of a limit. |
+//! | script not cached on the server | The store resends the request with the script, so callers see no error. |
+//! | failover | Writes that had not reached the new master are lost. [`Builder::wait`] checks that replicas have received them. |
 //!
 //! Replication is asynchronous, so a failover may lose the latest grants, and the key can then spend those
 //! tokens again. If a limit must hold even across a failover, use `wait`, and deny requests that too few
@@ -88,15 +88,16 @@ pub enum OnUnderReplicated {
     Allow,
     /// The request is denied. Its tokens stay taken.
     Deny,
-    /// The request fails with an ambiguous [`Unavailable`](crate::ErrorKind::Unavailable) error.
+    /// The request fails with an [`Unavailable`](crate::ErrorKind::Unavailable) error that is marked as
+    /// ambiguous, because its tokens may stay taken.
     Fail,
 }
 
-/// A response, and how many replicas have acknowledged the taken tokens.
+/// The response to a request, together with the number of replicas that have acknowledged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Acknowledged {
-    /// The response.
+    /// The store's response to the request.
     #[doc(alias = "response")]
     pub answer: Response,
     /// The number of replicas that have received the decision.

@@ -90,8 +90,8 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     ///
     /// # Errors
     ///
-    /// A [`Refusal`] if the request is denied, if it never fits, or if [`Memory::try_acquire`] would return
-    /// an error.
+    /// Returns a [`Refusal`] if the request is denied, if its cost exceeds the burst, or if
+    /// [`Memory::try_acquire`] would return an error.
     pub fn try_reserve<Q>(&self, key: &Q, cost: u32) -> Result<Reservation<'_, K, C>, Refusal>
     where
         K: Borrow<Q>,
@@ -107,7 +107,7 @@ impl<K: Hash, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     ///
     /// # Errors
     ///
-    /// The first [`Refusal`].
+    /// Returns the [`Refusal`] for the first key that cannot be reserved.
     pub fn try_reserve_each<'a, Q>(
         &self,
         requests: impl IntoIterator<Item = (&'a Q, u32)>,
@@ -146,7 +146,7 @@ impl<'a, K: Hash, C: Clock> Under<'a, Memory<K, Limit, C>> {
         })
     }
 
-    /// Reserves tokens on several keys, all or none.
+    /// Reserves tokens on several keys. If any key is denied, the tokens already reserved are refunded.
     ///
     /// # Errors
     ///

@@ -4,8 +4,9 @@ use backends::http::{IntoResponse, Response, StatusCode, with_retry_after};
 
 use crate::Refusal;
 
-/// A denial is 429 with `Retry-After`, and a cost that never fits 429 without it; the tower layer sends 413
-/// for such a cost. A failure is the response of its [`Error`](crate::Error).
+/// Responds with 429 and `Retry-After` if the request was denied. If the cost exceeds the burst, it responds
+/// with 429 without `Retry-After`, whereas the tower layer sends 413. If the store failed, it sends the
+/// response for that [`Error`](crate::Error).
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         match self {

@@ -16,10 +16,10 @@ pub(crate) fn capped_micros(micros: u128) -> u64 {
 
 /// A rate-limiting algorithm, as a pure function of a key's state, the time and the cost.
 ///
-/// Times are whole microseconds on the clock of the store, up to 2^55. Costs are tokens, and at least 1.
-/// Rules neither read a clock nor wait.
+/// Times are in whole microseconds on the store's clock, up to 2^55. Costs are in tokens, and are at least 1. A
+/// rule never reads a clock or waits.
 pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
-    /// The state of a key. The default is that of a key without requests.
+    /// The state of a key. The default value represents a key that has made no requests.
     type State: State;
 
     /// Rules with different names have separate states for one key.
@@ -32,25 +32,27 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// Takes `cost` tokens if they are all available, and otherwise takes none.
     fn take(&self, state: &mut Self::State, now: u64, cost: u32) -> Decision;
 
-    /// [`take`](Rule::take) on a [packed](State::pack) state. Returns the new state and the decision. `None`
-    /// if the new state cannot be packed, or the old one [is ahead](Rule::is_ahead).
+    /// Like [`take`](Rule::take), but works on a [packed](State::pack) state. Returns the new state and the
+    /// decision. Returns `None` if the new state cannot be packed, or if the old one
+    /// [lies in the future](Rule::is_ahead).
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         take_unpacked(self, word, now, cost)
     }
 
-    /// [`take_packed`](Rule::take_packed) for one token, returning only whether it is allowed.
+    /// Like [`take_packed`](Rule::take_packed) with a cost of 1, but returns a `bool` instead of a full
+    /// decision.
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
         into_allowed(self.take_packed(word, now, 1))
     }
 
-    /// The decision that [`take`](Rule::take) would make.
+    /// Returns the decision that [`take`](Rule::take) would make, without changing the state.
     fn peek(&self, state: &Self::State, now: u64, cost: u32) -> Decision {
         self.take(&mut state.clone(), now, cost)
     }
 
-    /// How many tokens are available.
+    /// Returns the number of tokens that are available at `now`.
     fn available(&self, state: &Self::State, now: u64) -> u64;
 
     /// Refunds `cost` tokens that were taken at `taken_at`, except for those that have already refilled.
@@ -108,25 +110,26 @@ pub(crate) fn take_up_to<R: Rule>(rule: &R, state: &mut R::State, now: u64, max:
 
 /// The state of a key under a rule.
 pub trait State: fmt::Debug + Default + Clone + PartialEq + Send + 'static {
-    /// The time in microseconds from which the state equals the default, so that the key may be evicted.
+    /// Returns the time, in microseconds, at which the key has its full quota again and can be evicted.
     #[doc(alias = "expires_at")]
     fn fresh_at(&self) -> u64;
 
-    /// The state as one word below 2^63 - 1, if it fits. A store can then decide by compare-and-swap.
+    /// Packs the state into an integer below 2^63 - 1, or returns `None` if it does not fit. A store can update
+    /// a packed state with a compare-and-swap.
     ///
-    /// [`unpack`](State::unpack) reverses this. Equal states have equal words.
+    /// [`unpack`](State::unpack) reverses this. Equal states pack to the same integer.
     fn pack(&self) -> Option<u64> {
         None
     }
 
-    /// The state that was [packed](State::pack) into `word`.
+    /// Restores the state that was [packed](State::pack) into `word`.
     #[must_use]
     fn unpack(word: u64) -> Self {
         let _ = word;
         Self::default()
     }
 
-    /// [`fresh_at`](State::fresh_at) of a [packed](State::pack) state.
+    /// Like [`fresh_at`](State::fresh_at), but works on a [packed](State::pack) state.
     #[must_use]
     fn packed_fresh_at(word: u64) -> u64 {
         Self::unpack(word).fresh_at()

@@ -1,4 +1,4 @@
-//! Limits in ScyllaDB or Cassandra, by lightweight transactions. Feature `scylla`.
+//! Stores rate limits in ScyllaDB or Cassandra, using lightweight transactions. Requires the `scylla` feature.
 //!
 //! A decision reads the state of a key, and writes the new one if the old one is unchanged. That takes two or
 //! more rounds of Paxos, so hundreds to a few thousand decisions per second are possible. With
@@ -47,7 +47,7 @@ const LOCKS: usize = 4096;
 /// How long a decision waits for earlier ones of this process.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A store in a CQL table, with a row for each key.
+/// A store that keeps its state in a ScyllaDB or Cassandra table, with one row per key.
 ///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {

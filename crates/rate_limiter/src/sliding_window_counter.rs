@@ -4,8 +4,9 @@
 //! A request is allowed if `previous * covered + current + cost <= tokens`, where `covered` falls from 1 to 0
 //! during a window. `examples/textbook_sliding_window.rs` has the plain form.
 //!
-//! Two numbers approximate the [log](crate::sliding_window_log). The weighting is Cloudflare's ("How we built
-//! rate limiting capable of scaling to millions of domains", 2017), here without rounding.
+//! This approximates the [sliding window log](crate::sliding_window_log) with only two counters per key. The
+//! weighting comes from Cloudflare ("How we built rate limiting capable of scaling to millions of domains",
+//! 2017), but is computed here without rounding.
 //!
 //! **Bound.** A key gets at most `tokens` in each fixed window. It can get up to `2 * tokens` within one
 //! period if all of the previous window's requests came at its very end. A new key that sends constantly gets
@@ -27,40 +28,40 @@ pub struct SlidingWindowCounter {
     tokens: u64,
     /// The length of a window in ticks.
     period_ticks: u64,
-    /// The microseconds in a *tick*, the step in which time is counted. It is 1, or more so that
-    /// `tokens * period_ticks` is below 2^53.
+    /// The length of a *tick*, the step in which time is counted, in microseconds. It is 1, unless it must be
+    /// larger to keep `tokens * period_ticks` below 2^53.
     tick_micros: u64,
     /// The length of a window in microseconds, for finding the window of a time.
     window: Period,
 }
 
-/// The tokens taken in the last two windows.
+/// The state of one key under a sliding window counter: how many tokens it took in the last two windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterState {
-    /// The end of the later window, in microseconds on the clock of the store.
+    /// The time at which the later window ends, in microseconds on the store's clock.
     pub end: u64,
-    /// Tokens taken in the earlier window.
+    /// The number of tokens taken in the earlier window.
     pub before: u32,
-    /// Tokens taken in the later window.
+    /// The number of tokens taken in the later window.
     pub taken: u32,
-    /// The binary logarithm of the period in microseconds, rounded up. The state counts for one more period
-    /// after `end`, and this bounds that time in few bits.
+    /// The base-2 logarithm of the period in microseconds, rounded up. The state must be kept for one more
+    /// period after `end`, and this field stores an upper bound on that period in a few bits.
     pub period_log2: u8,
 }
 
-/// Whole numbers up to here are exact in a Lua number.
+/// The largest integer up to which Lua numbers are exact.
 const MAX_EXACT: u64 = 1 << 53;
 
 impl SlidingWindowCounter {
     /// Creates the rule that enforces `quota`.
     ///
-    /// If `tokens * period` does not fit below 2^53, the tick is made coarser, which changes the period by at
-    /// most 1 ppm.
+    /// If `tokens * period` (in microseconds) is too large to stay below 2^53, time is counted in coarser
+    /// steps. This changes the period by at most 1 ppm.
     ///
     /// # Errors
     ///
-    /// [`QuotaError::BurstInWindow`] if the burst differs from the number of tokens per period, and
-    /// [`QuotaError::Uncountable`] if no tick counts the quota within 1 ppm.
+    /// [`QuotaError::BurstInWindow`] if the burst differs from the number of tokens per period, or
+    /// [`QuotaError::Uncountable`] if the quota cannot be represented to within 1 ppm.
     pub fn new(quota: &Quota) -> Result<Self, QuotaError> {
         let (tokens, period_micros) = quota.window()?;
         if u32::try_from(tokens).is_err() {
@@ -138,8 +139,8 @@ impl SlidingWindowCounter {
         ticks_left.min(self.period_ticks)
     }
 
-    /// The tokens in the trailing window, times `period_ticks` to avoid a division. The current window counts
-    /// in full, and the previous one by the ticks of it that are still covered.
+    /// The tokens in the trailing window, multiplied by `period_ticks` to avoid a division. The current window
+    /// counts in full, and the previous one in proportion to its overlap with the trailing window.
     #[inline]
     fn weighted(&self, current: CounterState, now: u64) -> u64 {
         // The products saturate, because a state from a larger quota may have many more tokens.
@@ -153,8 +154,8 @@ impl SlidingWindowCounter {
             .saturating_add(before)
     }
 
-    /// The time until `cost` fits. The earlier window leaves the trailing one tick by tick, then the later
-    /// one does.
+    /// The time until `cost` tokens are available. As time passes, the earlier window slides out of the
+    /// trailing window, followed by the later one.
     fn until_fits(&self, current: CounterState, now: u64, cost: u64) -> Duration {
         // `max_counted` is how many of the earlier window's tokens may still count, in addition to this
         // window's tokens and the cost. If those two alone exceed the quota, the request must wait until the
@@ -197,7 +198,7 @@ impl Rule for SlidingWindowCounter {
         let current = self.current(*state, now);
         let weighted = self.weighted(current, now);
         if weighted.saturating_add(requested * self.period_ticks) > self.tokens * self.period_ticks {
-            // If the clock was set back, store the corrected window, although nothing is taken.
+            // If the clock was set back, store the corrected window even though no tokens are taken.
             if current.end < state.end {
                 *state = current;
             }
@@ -282,12 +283,12 @@ const PERIOD_BITS: u32 = 5;
 const END_BITS: u32 = 33;
 const MAX_PACKED_COUNT: u32 = (1 << COUNT_BITS) - 1;
 const MAX_PACKED_PERIOD: u8 = (1 << PERIOD_BITS) - 1;
-/// A second, as [`CounterState::period_log2`].
+/// The value of [`CounterState::period_log2`] for a period of one second.
 const SECOND_LOG2: u8 = 20;
 
 impl State for CounterState {
-    /// When the tokens no longer count: a period after `end`, rounded up by `period_log2`. An unused state
-    /// has the end 0.
+    /// Returns when the tokens expire: one period after `end`, with the period rounded up by `period_log2`. In
+    /// an unused state, `end` is 0.
     #[inline]
     fn fresh_at(&self) -> u64 {
         if self.end == 0 {
@@ -297,13 +298,13 @@ impl State for CounterState {
         }
     }
 
-    /// From the highest bits: the end in seconds, `period_log2` above that of a second, `before` and `taken`.
-    /// These are 60 bits. The highest end is excluded, so that they are never all ones: with the tag of
-    /// `LimitState`, that word would be 2^63 - 1, which `State::pack` must not return.
+    /// The layout, from the highest bits: the end in seconds, `period_log2` minus `SECOND_LOG2`, `before` and
+    /// `taken`. That makes 60 bits. The highest end is excluded, so that the bits are never all ones. With the
+    /// tag of `LimitState`, that word would be 2^63 - 1, which `State::pack` must not return.
     #[inline]
     fn pack(&self) -> Option<u64> {
         let seconds = self.end / 1_000_000;
-        // A period well below a second wraps around, and is refused below.
+        // A period well below a second wraps around, and is rejected below.
         let period = self.period_log2.wrapping_sub(SECOND_LOG2);
 
         let end_fits = self.end.is_multiple_of(1_000_000) && seconds < (1 << END_BITS) - 1;

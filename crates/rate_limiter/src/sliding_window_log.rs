@@ -3,8 +3,9 @@
 //! Each request drops the entries that are older than one period, and is allowed if the rest leave room for
 //! it. See `examples/textbook_sliding_window.rs` for the textbook form.
 //!
-//! This is the only rule that is exact for trailing windows, and the only one whose state grows with the
-//! quota: 8 bytes for each microsecond in which tokens were taken, for at most `tokens` of them per key.
+//! This is the only algorithm that is exact for trailing windows, and the only one whose state grows with the
+//! quota. It stores 8 bytes for each distinct microsecond in which tokens were taken, and at most `tokens` such
+//! entries per key.
 //!
 //! **Bound.** A key gets at most `tokens` in any window of one period, wherever it starts. A new key that
 //! sends constantly gets all of them.
@@ -17,11 +18,11 @@ use crate::{Decision, Quota, QuotaError, Rule, State, rule::MAX_TIME};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlidingWindowLog {
     tokens: u64,
-    /// Microseconds.
+    /// The length of the window, in microseconds.
     period: u64,
 }
 
-/// The tokens taken within the last period.
+/// The state of one key under a sliding window log: when it took tokens within the last period, and how many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// Oldest first.
@@ -39,8 +40,8 @@ impl LogState {
     }
 }
 
-/// The time and number of some taken tokens, as `at << 9 | (cost - 1)`. One word halves the memory and the
-/// cache misses.
+/// A timestamp and the number of tokens taken then, packed as `at << 9 | (cost - 1)`. Using one word instead of
+/// two halves the memory use and the cache misses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry(u64);
 
@@ -172,14 +173,14 @@ impl LogState {
 }
 
 impl LogState {
-    /// The times at which tokens were taken, in microseconds on the clock of the store, and their number.
-    /// Oldest first.
+    /// Returns the log entries, oldest first. Each entry is a time, in microseconds on the store's clock, and
+    /// the number of tokens taken at that time.
     pub fn entries(&self) -> impl Iterator<Item = (u64, u32)> {
         self.entries.iter().map(|entry| (entry.at(), entry.cost()))
     }
 
-    /// The time of an entry that is added at `now`. A concurrent thread that read the clock earlier but came
-    /// later is counted with the last entry, so that the log stays in order.
+    /// The timestamp for an entry that is added at `now`. If a concurrent thread read the clock later but wrote
+    /// first, this reuses its timestamp, so that the log stays in order.
     #[inline]
     fn next_entry_time(&self, now: u64) -> u64 {
         self.entries.back().map_or(now, |last| now.max(last.at()))
@@ -260,7 +261,7 @@ impl Rule for SlidingWindowLog {
     }
 
     fn refund(&self, state: &mut LogState, now: u64, taken_at: u64, cost: u32) {
-        // Tokens outside of the window have flowed back already.
+        // Tokens outside the window have already expired.
         if !self.covers(taken_at.min(MAX_TIME), now.min(MAX_TIME)) {
             return;
         }

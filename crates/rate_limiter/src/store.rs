@@ -9,7 +9,7 @@ use backends::{Error, ErrorKind, Result};
 
 use crate::{Decision, Limit};
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of the object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A backend that holds the state of each key, and decides each request atomically.
@@ -45,8 +45,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Response>> + Send;
 
-    /// Like [`ask`](Store::ask), but can also report what remains of each part of `limit`. The HTTP layer and
-    /// `remaining` use this. The cancel safety is the same.
+    /// Like [`ask`](Store::ask), but can also report the tokens left in each quota (part) of `limit`. The HTTP
+    /// layer and `remaining` use this. It has the same cancel safety as `ask`.
     ///
     /// A store may fill `parts` with one entry per part, in order, or with a single entry for all parts
     /// together. A peek does not subtract its cost from the entries. A part that denied the request may
@@ -106,7 +106,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// If it cannot serve requests now.
+    /// Fails if the backend cannot serve requests now.
     fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
     /// Closes the store: later calls return [`Closed`](crate::ErrorKind::Closed). Closing twice is not an
@@ -114,7 +114,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// If requests in progress could not be completed within the drain deadline.
+    /// Fails if the requests in progress did not complete within the drain deadline.
     fn close(&self) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -251,7 +251,7 @@ impl Store for Arc<dyn DynStore> {
     }
 }
 
-/// A store that decides on many requests in one round trip.
+/// A store that can decide many requests in one round trip.
 pub trait BatchStore: Store {
     /// Applies each of `requests` to its key under `limit`, in order. Each one is a separate atomic decision.
     ///
@@ -270,14 +270,14 @@ pub trait BatchStore: Store {
     ) -> impl Future<Output = Vec<Result<Response>>> + Send;
 }
 
-/// A request on a key.
+/// A request to take or check tokens on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Take this many tokens if they are all available, and otherwise none.
     Take(u32),
     /// Take as many tokens as are available, at most this many.
     TakeUpTo(u32),
-    /// Return the decision of `Take`, without taking anything.
+    /// Return the decision that `Take` would get, without taking any tokens.
     Peek(u32),
 }
 
@@ -324,23 +324,24 @@ impl Decided {
     }
 }
 
-/// What remains of one part of a limit; see [`Store::ask_by_part`].
+/// The tokens left in one quota (part) of a limit. See [`Store::ask_by_part`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remaining {
     /// How many further requests of cost 1 this part would allow now.
     pub tokens: u64,
-    /// For a window, the time until the taken tokens no longer count.
+    /// For a window algorithm, the time until the tokens that were taken no longer count against the quota.
     pub reset_after: Duration,
 }
 
-/// The response to a request.
+/// A store's response to a request: the decision, and how many tokens were taken and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The decision.
+    /// Whether the request is allowed.
     pub decision: Decision,
     /// The number of tokens that were taken.
     pub taken: u32,
-    /// When they were taken, in microseconds on the clock of the store. A [`refund`](Store::refund) needs it.
+    /// The time at which the tokens were taken, in microseconds on the store's clock. Pass it to
+    /// [`refund`](Store::refund).
     pub at: u64,
 }
 
@@ -369,19 +370,19 @@ backends::capability! {
     pub struct Capability {
         /// The name of the backend, as used in errors and metrics.
         pub backend: &'static str,
-        /// Decisions on one key are linearizable, even during a failover.
+        /// Whether decisions on one key are linearizable, even during a failover.
         pub linearizable: bool = false,
-        /// The server's clock is used, so the clocks of callers do not matter.
+        /// Whether the store uses the server's clock, so that the callers' clocks do not matter.
         pub server_clock: bool = false,
-        /// Taken tokens stay taken after a restart of the process.
+        /// Whether usage survives a restart of your process.
         pub durable: bool = false,
-        /// Two versions of a service can use different limits with the same [name](Limit::named) side by
-        /// side.
+        /// Whether two versions of a service can use different limits with the same [name](Limit::named) at the
+        /// same time.
         pub rolling_updates: bool = false,
-        /// The most keys that one atomic decision can cover. Larger requests reserve their keys one by one,
-        /// and are refunded if any key is denied.
+        /// The maximum number of keys that one atomic decision can cover. A request on more keys reserves them
+        /// one by one, and is refunded if any key is denied.
         pub keys_per_decision: usize = const 1,
-        /// The maximum number of keys; `None` if it is limited only by memory.
+        /// The maximum number of keys, or `None` if it is limited only by memory.
         pub max_keys: Option<usize> = None,
     }
 }

@@ -12,9 +12,9 @@
 //!
 //! J. Turner, "New directions in communications", IEEE Communications Magazine 24(10), 1986.
 //!
-//! **Bound.** While the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
-//! window of length t, so up to `2 * burst` in a trailing window of `burst / rate`. Starting with a full
-//! bucket, greedy demand gets at least `burst + rate * t - 1`.
+//! **Bound.** As long as the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
+//! window of length t. For example, it can get `2 * burst` within `burst / rate`. A client that starts with a
+//! full bucket and sends constantly gets at least `burst + rate * t - 1`.
 //!
 //! The arithmetic is in `bucket.rs`. Times are microseconds. A `word` is a state that is packed into 64 bits.
 

@@ -73,9 +73,9 @@
 //!   or the rest of the window if that is longer. A client that spreads `r` requests over `t` seconds is
 //!   therefore never denied, in line with the draft's advice to cap the ratio. If a store does not
 //!   [report its parts](Store::ask_by_part), every line has the `r` of the strictest part.
-//! - **A denial** has one `RateLimit` line, for the part that denied the request. If that part is unknown, as
-//!   with [`SendFields::WhenRefused`] over a store, the denial has a line for each part, and names the whole
-//!   limit.
+//! - **A denial** has one `RateLimit` line, for the part that denied the request. Sometimes that part is
+//!   unknown, for example with [`SendFields::WhenRefused`] and a layer built with `over_store`. In that case,
+//!   the denial has a line for each part, and names the whole limit.
 //! - **413 instead of 429** is sent if the cost exceeds the burst, because clients retry after a 429, with or
 //!   without `Retry-After`. If a handler returns a [`Refusal`](crate::Refusal) for such a cost, the status is
 //!   still 429.
@@ -98,9 +98,9 @@
 //! done its work, and clients could otherwise avoid the limit by disconnecting. The request also keeps its
 //! place in a queue. With an asynchronous store, the tokens may not have been taken yet.
 //!
-//! **Upgrades.** A WebSocket counts as one request: messages after the 101 response are not counted. The same
-//! applies to streams, and to bodies of any length. To limit these, let [`cost`](RateLimitBuilder::cost)
-//! return a number based on `Content-Length`.
+//! **Protocol upgrades.** A WebSocket counts as one request, so messages after the 101 response are not
+//! counted. A stream or a body of any length also counts as one request. To charge for body size, let
+//! [`cost`](RateLimitBuilder::cost) return a number based on `Content-Length`.
 
 use std::{fmt, hash::Hash, sync::Arc};
 
@@ -171,7 +171,7 @@ impl OnStoreError {
 /// Which responses get the `RateLimit-Policy` and `RateLimit` headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SendFields {
-    /// All of them.
+    /// The responses to both allowed and rejected requests.
     #[default]
     Always,
     /// Only the responses to requests that the layer rejects. This is faster, because writing the two headers

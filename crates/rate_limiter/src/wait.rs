@@ -38,9 +38,9 @@ impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
     ///
     /// Callers that wait for the same key on this limiter are served first come, first served, but calls that
-    /// do not wait can overtake them. If it is already clear that the wait would exceed `max_wait`, the
-    /// request is denied immediately. If the queue turns out to be too long, it is denied after `max_wait`.
-    /// With `leaky-bucket-queue`, the call also waits out the request's delay.
+    /// do not wait can overtake them. If it is already clear that the wait would exceed `max_wait`, the request
+    /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
+    /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
     /// While tokens are plentiful, requests go to the store concurrently, and those in flight may be served
     /// in any order.
@@ -138,7 +138,8 @@ impl<K, C: Clock> KeyedWait<K, C> {
     }
 }
 
-/// Provides `wait` under a plan for a [`KeyedLimiter`] with any type of key, in the same way as [`KeyedWait`].
+/// Provides `wait` for the handle that `under` returns on a [`KeyedLimiter`], whatever its key type. As with
+/// [`KeyedWait`], you call `limiter.under(&plan).wait(..)` and never name this type.
 #[derive(Debug, TransparentWrapper)]
 #[repr(transparent)]
 pub struct KeyedWaitUnder<U>(U);

@@ -7,7 +7,7 @@ use crate::{Algorithm, Limit, ParseQuotaError, Quota};
 /// The names of the period of [`Limit::per_calendar_month`].
 const MONTH_NAMES: [&str; 2] = ["calendar month", "month"];
 
-/// Parses [quotas](Quota) that are joined by `and`, such as `10/s burst 20 and 1000/h`.
+/// Parses one or more [quotas](Quota) joined by `and`, such as `10/s burst 20 and 1000/h`.
 ///
 /// | text | enforced by |
 /// |---|---|

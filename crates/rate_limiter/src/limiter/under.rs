@@ -10,7 +10,8 @@ use crate::{
     store::Remaining, telemetry,
 };
 
-/// A limiter whose limit is replaced by a [`Plan`](crate::Plan), as returned by [`RateLimiter::under`].
+/// A handle that enforces a [`Plan`](crate::Plan) instead of the limiter's own limit. Create one with
+/// [`RateLimiter::under`].
 ///
 /// Each method works like the [`RateLimiter`] method of the same name, and has the same cancel safety. The
 /// handle only borrows the limiter and the plan, so you can create one for each request.
@@ -30,7 +31,7 @@ impl<S> Clone for Under<'_, S> {
 impl<S> Copy for Under<'_, S> {}
 
 impl<S: Store> Under<'_, S> {
-    /// Returns whether a request of cost 1 may go ahead now.
+    /// Takes one token from `key`, and returns whether the request may go ahead now.
     ///
     /// # Errors
     ///
@@ -117,7 +118,7 @@ impl<S: Store> Under<'_, S> {
         async move { plans::refund(&self.limiter.store, key.as_ref(), self.limit, cost, taken_at).await }
     }
 
-    /// Clears the usage of `key`, for all plans that count the same thing.
+    /// Clears the usage of `key` under this plan, and under all other plans with the same `counted` name.
     ///
     /// # Errors
     ///
@@ -191,7 +192,7 @@ impl<S: BatchStore> Under<'_, S> {
 }
 
 impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
-    /// Returns whether a request of cost 1 may go ahead, without `await`.
+    /// Takes one token from `key`, and returns whether the request is allowed. This call is synchronous.
     ///
     /// # Errors
     ///
@@ -218,7 +219,7 @@ impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
         self.limiter.try_take_under(key, self.limit.in_memory(), cost)
     }
 
-    /// Returns the tokens that `key` has left, without `await`.
+    /// Returns the tokens that `key` has left. This call is synchronous.
     ///
     /// # Errors
     ///
@@ -233,7 +234,8 @@ impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
         Ok(Balance::new(self.limit, peek, &store.remaining(key, stored)))
     }
 
-    /// Clears the usage of `key`, for all plans that count the same thing, without `await`.
+    /// Clears the usage of `key` under this plan, and under all other plans with the same `counted` name. This
+    /// call is synchronous.
     ///
     /// # Errors
     ///

@@ -1,15 +1,16 @@
-//! The Lua scripts that decide on a Redis server: the choice of the script, its arguments, and its reply.
+//! The Lua scripts that make decisions on a Redis server, with functions to choose a script, build its
+//! arguments and parse its reply.
 //!
 //! A limit consists of one or more *parts*, each a quota with its algorithm. A script receives one key,
-//! `KEYS[1]`, and whole numbers as decimal text:
+//! `KEYS[1]`, and these arguments as decimal integers:
 //!
-//! | `ARGV` | |
+//! | `ARGV` | meaning |
 //! |---|---|
-//! | 1 | the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, the digits before the last are the length of the key's prefix plus 1. With that, the script finds the key that the limit had without a name |
-//! | 2 | the cost, in tokens |
-//! | 3 | the time in microseconds, for tests; 0 for the server's |
-//! | 4 | when the tokens were taken, for a refund; otherwise 0, or 1 to append `remaining` and `reset_after` of each part to the grant of a limit with several, or 2 to append them to a denial as well |
-//! | 5, .. | for each part of the limit: 1 and the five numbers of a bucket; 2 and the same for a queue; 3 and the two numbers of a fixed window; 4 and the three of a sliding counter; 5 and the two of a log |
+//! | 1 | The operation: 1 take, 2 take up to, 3 peek, 4 refund. For a named limit, the operation is the last digit, and the digits before it are the length of the key's prefix plus 1. The script uses this to find the key that the limit had before it was named. |
+//! | 2 | The cost, in tokens. |
+//! | 3 | The current time in microseconds, for tests, or 0 to use the server's clock. |
+//! | 4 | For a refund, the time at which the tokens were taken. Otherwise usually 0. For a limit with several parts, 1 appends each part's `remaining` and `reset_after` to a grant, and 2 appends them to a denial as well. |
+//! | 5, .. | For each part of the limit, an algorithm code followed by its parameters: 1 for a bucket (five parameters), 2 for a queue (five), 3 for a fixed window (two), 4 for a sliding window counter (three), 5 for a sliding window log (two). |
 //!
 //! It replies with integers: `{0, 0, at, retry_after}` for a denial,
 //! `{1, taken, at, remaining, reset_after, delay}` for a grant, `{2, 0, at, burst}` for a cost that exceeds
@@ -19,10 +20,10 @@
 //! The [scripts for many keys](Script::text_for_many) receive one or more keys, and the same arguments. They
 //! reply with one list of integers, which [`parse_responses`] parses.
 //!
-//! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs other scripts, which keep a
-//! state for each part. They are not public.
+//! For a [named](Limit::named) limit, [`RedisStore`](super::RedisStore) runs different, private scripts, which
+//! keep a state for each part.
 //!
-//! The scripts are assembled from the files in `lua`. `lua/complete/token_bucket.lua` shows one as it runs.
+//! The scripts are assembled from the files in `lua`. See `lua/complete/token_bucket.lua` for an assembled one.
 //!
 //! Waiting times of more than 2^53 microseconds (285 years) are reported as 2^53.
 
@@ -36,9 +37,9 @@ use crate::{
     limit::PartId, store::no_cost,
 };
 
-/// The error code of a script if the value of the key was written by a newer release.
+/// The error code that a script returns if the key's value was written by a newer version of this crate.
 pub const NEWER: &str = "RLFORMAT";
-/// The error code of a script if the value of the key is not valid in any release.
+/// The error code that a script returns if the key's value is corrupt.
 pub const DAMAGED: &str = "RLCORRUPT";
 
 /// Numbers from here on are not exact in Lua.
@@ -72,18 +73,18 @@ const ALLOWED: i64 = 1;
 const NEVER_FITS: i64 = 2;
 const REFUNDED: i64 = 3;
 
-/// A script, as it is sent to a server.
+/// One of the Lua scripts that decide requests on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Script {
-    /// For a token bucket, under any of its names, or a leaky bucket as a queue.
+    /// The script for token bucket, GCRA and both kinds of leaky bucket.
     Bucket,
-    /// For a fixed window.
+    /// The script for a fixed window.
     Window,
-    /// For a sliding window counter.
+    /// The script for a sliding window counter.
     Counter,
-    /// For a sliding window log.
+    /// The script for a sliding window log.
     Log,
-    /// For a limit of several parts.
+    /// The script for a limit that combines several quotas.
     All,
 }
 
@@ -250,10 +251,10 @@ impl Source {
 }
 
 impl Script {
-    /// All of them.
+    /// All scripts.
     pub const ALL: [Self; 5] = [Self::Bucket, Self::Window, Self::Counter, Self::Log, Self::All];
 
-    /// The script for `limit`.
+    /// Returns the script that enforces `limit`.
     #[must_use]
     pub fn of(limit: &Limit) -> Self {
         let mut parts = limit.parts();
@@ -270,7 +271,7 @@ impl Script {
         }
     }
 
-    /// The text of the script for one key.
+    /// Returns the Lua source of the script, in the variant that handles one key.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -291,9 +292,11 @@ impl Script {
         }
     }
 
-    /// The text of the script that makes the same decision on each of many keys. Its state is the same.
+    /// Returns the Lua source of the variant that applies the same request to many keys. Both variants store
+    /// the same state.
     ///
-    /// After an error, the script replies for the preceding keys, and leaves the remaining ones unchanged.
+    /// If one key causes an error, the script replies for the keys before it, and leaves the remaining keys
+    /// unchanged.
     #[must_use]
     pub const fn text_for_many(self) -> &'static str {
         match self {
@@ -327,21 +330,22 @@ impl Script {
     }
 }
 
-/// What a script is to do.
+/// The operation that a script should perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Requests a decision.
+    /// Decides a request for tokens.
     Ask(TokenRequest),
-    /// Gives back `cost` tokens that were taken at `taken_at`.
+    /// Refunds `cost` tokens that were taken at `taken_at`.
     Refund {
-        /// Tokens.
+        /// The number of tokens to refund.
         cost: u32,
-        /// The time at which they were taken, from [`Response::at`].
+        /// The time at which the tokens were taken, from [`Response::at`].
         taken_at: u64,
     },
 }
 
-/// The numbers in `ARGV` for `operation` under `limit`. `now` replaces the time of the server in tests.
+/// Returns the script arguments (`ARGV`) for `operation` under `limit`. In tests, pass `now` to override the
+/// server's clock.
 ///
 /// # Errors
 ///
@@ -443,11 +447,11 @@ fn is_bucket_exact(numbers: [u64; 5]) -> bool {
     ticks_to_fill + ticks_per_period < LUA_EXACT_LIMIT
 }
 
-/// Parses a reply to a [`Request`](crate::Request).
+/// Parses a script's reply to a [`Request`](crate::Request).
 ///
 /// # Errors
 ///
-/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if the reply does not have the expected format.
 pub fn parse_response(reply: &[i64]) -> Result<Response> {
     let unsigned = |number| u64::try_from(number).map_err(|_| unexpected_reply(reply));
     let micros = |number| unsigned(number).map(Duration::from_micros);
@@ -485,12 +489,12 @@ pub(super) fn split_off_parts(reply: &[i64]) -> (&[i64], &[i64]) {
     reply.split_at(reply.len().min(response_len))
 }
 
-/// Parses the reply of a [script for many keys](Script::text_for_many): the responses for the first keys, up
-/// to the first error.
+/// Parses the reply of a [script for many keys](Script::text_for_many). Returns one response per key, up to the
+/// first key that caused an error.
 ///
 /// # Errors
 ///
-/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if the reply does not have the expected format.
 pub fn parse_responses(reply: &[i64]) -> Result<Vec<Response>> {
     // The reply begins with the time, which all keys share. Each key then has 5 numbers for a grant, or else 2.
     let Some((&at, mut unread)) = reply.split_first() else {
@@ -516,11 +520,11 @@ pub fn parse_responses(reply: &[i64]) -> Result<Vec<Response>> {
     Ok(responses)
 }
 
-/// Parses a reply to an [`Operation::Refund`].
+/// Parses a script's reply to an [`Operation::Refund`].
 ///
 /// # Errors
 ///
-/// [`Corrupt`](crate::ErrorKind::Corrupt) if no script of this release replies like this.
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if the reply does not have the expected format.
 pub fn parse_refund(reply: &[i64]) -> Result<()> {
     match reply {
         [REFUNDED, 0, _] => Ok(()),

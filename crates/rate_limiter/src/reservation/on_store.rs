@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 
 use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
 
-/// Tokens that were taken from a store for work whose cost is known only afterwards.
+/// A guard for tokens that you have reserved in any store. Use it for work whose cost is known only afterwards.
 ///
 /// Reserve the most that the work can cost, do the work, and commit what it used:
 ///
@@ -60,7 +60,8 @@ impl<S: Store + Clone> AsyncReservation<S> {
     ///
     /// # Cancel safety
     ///
-    /// The used tokens always stay taken. A dropped call has refunded either all the others or none.
+    /// The used tokens always stay taken. If you drop the future, it has refunded either all of the unused
+    /// tokens or none.
     pub fn commit_part(mut self, used: u32) -> impl Future<Output = Result<(), Error>> + Send {
         // This is outside the future, so that dropping it before the first poll keeps the used tokens.
         self.cost = self.cost.saturating_sub(used);
@@ -74,7 +75,8 @@ impl<S: Store + Clone> AsyncReservation<S> {
         }
     }
 
-    /// The number of tokens that were taken. It is zero if only shadow mode has allowed the request.
+    /// Returns the number of tokens that were taken. This is zero if the request was allowed only because of
+    /// shadow mode.
     #[must_use]
     pub const fn cost(&self) -> u32 {
         self.cost
@@ -110,8 +112,8 @@ impl<S: Store + Clone> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// A [`Refusal`] if the request is denied, if it never fits, or if [`acquire`](RateLimiter::acquire) would
-    /// return an error.
+    /// Returns a [`Refusal`] if the request is denied, if its cost exceeds the burst, or if
+    /// [`acquire`](RateLimiter::acquire) would return an error.
     ///
     /// # Cancel safety
     ///

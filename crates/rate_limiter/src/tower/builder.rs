@@ -99,7 +99,7 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|inner| WithCost { inner, cost })
     }
 
-    /// Sets what the quota counts, as sent in `RateLimit-Policy`.
+    /// Sets the unit of the quota, such as requests or bytes, which is sent in the `RateLimit-Policy` header.
     pub fn unit(self, unit: QuotaUnit) -> Self {
         Self { unit, ..self }
     }

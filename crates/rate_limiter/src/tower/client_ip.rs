@@ -15,7 +15,8 @@ use super::{
 const NO_ADDRESS: &str = "the server does not provide the peer address: with axum, serve \
     into_make_service_with_connect_info::<SocketAddr>(), and tell ClientIp::peer to read ConnectInfo";
 
-/// Uses the client's IP address as the key. It believes forwarding headers only from proxies that you trust.
+/// Uses the client's IP address as the key. Forwarding headers are used only if they come from a proxy that you
+/// trust.
 ///
 /// It starts from the connection's peer address, which a client cannot forge. If that is a trusted proxy, it
 /// reads `X-Forwarded-For` from right to left, and takes the first address that is not a trusted proxy as the
@@ -51,7 +52,8 @@ pub struct ClientIp {
 }
 
 impl ClientIp {
-    /// Trusts these proxies, given as blocks like `10.0.0.0/8` or as addresses.
+    /// Creates a key function that trusts the forwarding headers of these proxies. Give each one as a CIDR
+    /// block like `10.0.0.0/8`, or as a single address.
     ///
     /// List only proxies that append the address they see to the header. If a proxy passes the client's
     /// header on unchanged, the client can choose its own address.
@@ -110,7 +112,8 @@ impl ClientIp {
         }
     }
 
-    /// Converts the address to text, like `203.0.113.9`, for a layer over a store, whose keys are bytes:
+    /// Makes the key a string, like `203.0.113.9`. You need this for a layer built with `over_store`, because
+    /// its keys are bytes:
     ///
     /// ```
     /// use rate_limiter::{Limit, Memory, RateLimiter, tower::{ClientIp, OverStore, RateLimitLayer}};
@@ -209,7 +212,7 @@ impl<B> KeyFn<B> for ClientIp {
     }
 }
 
-/// The address of a client as text: see [`ClientIp::into_text`].
+/// Uses the client's IP address, formatted as a string, as the key. See [`ClientIp::into_text`].
 #[derive(Clone, Debug)]
 pub struct ClientIpText(ClientIp);
 

@@ -11,7 +11,7 @@ use crate::telemetry;
 /// The minimum time between two warnings about the store, in microseconds.
 const WARNING_INTERVAL: u64 = 10_000_000;
 
-/// Counters of requests that were not simply allowed.
+/// Counts the requests that the layer rejected or could not check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {

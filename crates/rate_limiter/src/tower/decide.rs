@@ -71,9 +71,9 @@ pub trait Decide<K>: Limited {
     }
 }
 
-/// A limiter whose [`Limit`] can be read.
+/// A limiter that exposes its [`Limit`].
 pub trait Limited: Send + Sync + 'static {
-    /// The limit on each key.
+    /// Returns the limit that applies to each key.
     fn limit(&self) -> &Limit;
 
     /// The label `backend` in the metrics of a store that can fail.
@@ -83,14 +83,15 @@ pub trait Limited: Send + Sync + 'static {
     }
 }
 
-/// A limiter over any [`Store`], which is called asynchronously with a boxed future for each request.
+/// Adapts a limiter on any [`Store`] for use in the layer. The store is called asynchronously, with one boxed
+/// future per request.
 ///
 /// Its keys are bytes: the key type of the [`KeyFn`](super::KeyFn) must implement `AsRef<[u8]>`.
 #[derive(Debug)]
 pub struct OverStore<S>(pub(super) RateLimiter<S>);
 
 impl<S> OverStore<S> {
-    /// The limiter.
+    /// Returns the wrapped limiter.
     pub const fn limiter(&self) -> &RateLimiter<S> {
         &self.0
     }

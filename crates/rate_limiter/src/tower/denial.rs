@@ -13,8 +13,8 @@ use super::fields::{escape, whole_seconds};
 pub enum Denial<'a> {
     /// The quota is used up.
     Denied {
-        /// The name of the policy that was exceeded, or of the whole limit if the store does not report which
-        /// part.
+        /// The name of the policy that was exceeded. If the store does not report which quota denied the
+        /// request, this is the name of the whole limit.
         policy: &'a str,
         /// The time until the request would be allowed. `Retry-After` contains it in whole seconds, rounded
         /// up.
@@ -22,7 +22,7 @@ pub enum Denial<'a> {
     },
     /// The request costs more than the burst, so retrying does not help.
     NeverFits {
-        /// The policy that it exceeds.
+        /// The name of the policy whose burst the request exceeds.
         policy: &'a str,
         /// The cost of the request.
         cost: u32,
@@ -36,7 +36,7 @@ pub enum Denial<'a> {
 }
 
 impl Denial<'_> {
-    /// The status of the response.
+    /// Returns the HTTP status code for this rejection.
     #[must_use]
     pub const fn status(&self) -> StatusCode {
         match self {
@@ -57,8 +57,8 @@ pub trait OnDenied<B> {
     /// Returns the response for `denial`.
     fn respond(&self, denial: &Denial<'_>) -> Response<B>;
 
-    /// The response to a request without a key, if the [`KeyFn`](super::KeyFn) knows a reason. By default it
-    /// is the response to [`Denial::NoKey`].
+    /// Returns the response to a request without a key, if the [`KeyFn`](super::KeyFn) gives a `reason` why the
+    /// key is missing. By default, this is the response to [`Denial::NoKey`].
     fn respond_without_key(&self, reason: &str) -> Response<B> {
         let _ = reason;
         self.respond(&Denial::NoKey)

@@ -17,14 +17,14 @@ const MAX_INTEGER: u64 = 999_999_999_999_999;
 /// and punctuation. An integer has at most 20 digits.
 const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
 
-/// What the quota counts, sent as the parameter `qu`.
+/// The unit of a quota, which is sent as the `qu` parameter of the `RateLimit-Policy` header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuotaUnit {
-    /// Requests, regardless of their cost. This is the default and not sent.
+    /// The quota counts requests, whatever their cost. This is the default, so the parameter is omitted.
     #[default]
     Requests,
-    /// Bytes of content.
+    /// The quota counts bytes of content.
     ContentBytes,
 }
 

@@ -74,7 +74,8 @@ pin_project! {
 }
 
 pin_project! {
-    /// The future of [`RateLimit`]. It is not boxed if the decision needs no waiting.
+    /// The response future of [`RateLimit`]. It is boxed only if the request has to wait for a store or a
+    /// delay.
     #[must_use = "futures do nothing unless polled"]
     pub struct ResponseFuture<F, B, E> {
         #[pin]

@@ -8,10 +8,10 @@ use super::Plan;
 
 /// Determines the key, the cost and the tier of a request.
 ///
-/// Implemented for closures `Fn(&Request<B>) -> Option<K>`.
-/// [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and
-/// [`tier_by`](super::RateLimitBuilder::tier_by) add the cost and the tier. Do not use a value that clients
-/// can choose freely: they would get a new quota with each request.
+/// This is implemented for closures `Fn(&Request<B>) -> Option<K>`. To add a cost or a tier to a closure, use
+/// [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and [`tier_by`](super::RateLimitBuilder::tier_by).
+///
+/// Do not use a key that clients can choose freely, because they could get a new quota with each request.
 pub trait KeyFn<B> {
     /// The type of the keys.
     type Key;
@@ -20,9 +20,9 @@ pub trait KeyFn<B> {
     /// applies.
     fn key(&self, request: &Request<B>) -> Option<Self::Key>;
 
-    /// Returns a hint for the operator about which misconfiguration can leave requests without a key. The
-    /// first such rejection logs the hint as a warning (feature `tracing`), and
-    /// [`ProblemJson`](super::ProblemJson) includes it in each response.
+    /// Returns a hint that tells the operator which misconfiguration can cause a missing key. The layer logs it
+    /// as a warning the first time that it rejects a request without a key (feature `tracing`), and
+    /// [`ProblemJson`](super::ProblemJson) includes it in each such response.
     fn missing(&self) -> Option<&'static str> {
         None
     }
@@ -58,7 +58,8 @@ where
     }
 }
 
-/// A [`KeyFn`] with a different cost.
+/// Wraps a [`KeyFn`], and computes the cost of each request with a function. The builder's `cost` method
+/// creates it.
 #[derive(Clone)]
 pub struct WithCost<F, G> {
     pub(super) inner: F,
@@ -89,7 +90,8 @@ impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> u32> KeyFn<B> for WithCost<F, G> {
     }
 }
 
-/// A [`KeyFn`] with a different choice of the tier.
+/// Wraps a [`KeyFn`], and chooses the tier of each request with a function. The builder's `tier_by` method
+/// creates it.
 #[derive(Clone)]
 pub struct WithTier<F, G> {
     pub(super) inner: F,
@@ -120,7 +122,8 @@ impl<B, F: KeyFn<B>, G: Fn(&Request<B>) -> Option<&'static str>> KeyFn<B> for Wi
     }
 }
 
-/// A [`KeyFn`] with a different choice of the plan.
+/// Wraps a [`KeyFn`], and chooses the plan for each request with a function. The builder's `plan_by` method
+/// creates it.
 #[derive(Clone)]
 pub struct WithPlan<F, G> {
     pub(super) inner: F,
