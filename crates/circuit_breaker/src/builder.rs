@@ -69,9 +69,9 @@ struct SlowCallRule {
 
 /// Number of failures in a row that open a circuit if no rule is set.
 const DEFAULT_CONSECUTIVE: u32 = 5;
-/// By default, rates do not apply to fewer calls.
+/// The default number of calls that the window must hold before a rate can open the circuit.
 const DEFAULT_MIN_CALLS: u64 = 10;
-/// The largest window of calls, which takes 16 bytes per call.
+/// The maximum size of a count-based window, which takes 16 bytes per call.
 const MAX_WINDOW_CALLS: u64 = 1_000_000;
 const MAX_PROBES: u32 = 1_000_000;
 
@@ -305,7 +305,7 @@ impl Builder {
         Ok(CircuitBreaker::with_settings(self.validated_settings()?, clock))
     }
 
-    /// The settings, if they are valid.
+    /// Validates the settings, and returns them.
     pub(crate) fn validated_settings(&self) -> Result<Settings> {
         let invalid = |text: &str| Err(Error::new(ErrorKind::Config, "memory", "build", text));
         let is_percent = |percent: u32| (1..=100).contains(&percent);
@@ -358,7 +358,7 @@ impl Builder {
         Ok(self.settings())
     }
 
-    /// The number of calls in the window; `u64::MAX` for a window of time.
+    /// The number of calls in the window, or `u64::MAX` for a time-based window.
     const fn window_calls(&self) -> u64 {
         match self.window_size {
             WindowSize::Calls(calls) => calls,

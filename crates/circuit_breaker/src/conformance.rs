@@ -1,14 +1,15 @@
-//! The cases that every backend of [`Store`](crate::Store) must pass. Run them if you implement one.
+//! A test suite that every [`Store`](crate::Store) implementation must pass. Run it if you write your own.
 //!
-//! A case gets a [`Fixture`]: a store with unused circuits, and a way to let time pass. It panics if the
-//! backend breaks the contract.
+//! Call [`cases`] to get the tests, and run each one with a new [`Fixture`], which holds an empty store and a
+//! way to advance its clock. A test panics if the store violates the contract.
 //!
-//! A fleet is a group of processes that share circuits. A process votes to open a circuit, and includes the last
-//! epoch that it saw. The epoch changes with every state change. A probe is a trial call through a half-open
-//! circuit.
+//! The tests simulate a fleet: a group of processes that share circuits. A process votes to open a circuit, and
+//! includes the last epoch that it saw, which is a number that changes with every state change. A probe is a
+//! trial call through a half-open circuit.
 //!
-//! In `FleetRules`, `open` is the first open interval, `memory` how long a vote is valid, and `lease` how
-//! long a probe may take. These and `SharedState::rest`, the remaining time of a state, are microseconds.
+//! In `FleetRules`, `open` is the initial open interval, `memory` is how long a vote is valid, and `lease` is
+//! how long a probe may take. `SharedState::rest` is the time left in the current state. All four are in
+//! microseconds.
 
 use std::{sync::Arc, time::Duration};
 

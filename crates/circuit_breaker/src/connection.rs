@@ -1,4 +1,4 @@
-//! Connections to servers, and their settings. Each connection needs the feature of its backend.
+//! Server connections and their settings. Each connection type requires the Cargo feature for its backend.
 //!
 //! You need these types only to build a backend yourself, for example to change a timeout. Otherwise, pass
 //! a [`Backend`](crate::Backend) to [`open`](crate::open()).

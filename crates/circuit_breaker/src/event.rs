@@ -55,7 +55,8 @@ pub enum Cause {
     RampedUp,
     /// You called [`reset`](crate::CircuitBreaker::reset) or [`set_mode`](crate::CircuitBreaker::set_mode).
     ByHand,
-    /// The circuit followed the state that it shares with other processes. See `FleetMember`.
+    /// The state that this circuit shares with other processes changed, and the circuit followed it. See
+    /// `FleetMember`.
     Fleet,
 }
 
@@ -149,10 +150,10 @@ pub struct Stats {
     pub late: u64,
     /// Calls that were rejected.
     pub rejected: u64,
-    /// Slow calls among the successes and failures.
+    /// Calls that were slow. Each of them is also counted in `successes` or `failures`.
     pub slow: u64,
-    /// How often the circuit opened.
+    /// The number of times that the circuit opened.
     pub opened: u64,
-    /// How often it would have opened while its mode was [`Mode::MetricsOnly`].
+    /// The number of times that the circuit would have opened while its mode was [`Mode::MetricsOnly`].
     pub would_have_opened: u64,
 }

@@ -115,14 +115,14 @@ pub enum SyncRequest {
     Look,
     /// Votes to open the circuit, because this process's own calls are failing.
     Open {
-        /// The latest [`SharedState::epoch`] that the process knows. A vote for an earlier epoch is ignored.
+        /// The latest [`SharedState::epoch`] that the process has seen. A vote for an earlier epoch is ignored.
         epoch: u64,
     },
     /// Requests permission to make a call as a probe.
     Probe,
     /// Reports the outcome of this process's probe.
     Ended {
-        /// The [`SharedState::epoch`] in which the probe began.
+        /// The [`SharedState::epoch`] in which the probe started.
         epoch: u64,
         /// The outcome of the probe.
         outcome: Outcome,
@@ -148,7 +148,8 @@ pub struct SharedState {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FleetCircuit {
     circuit: Circuit,
-    /// The votes for opening. There are always fewer than the required number.
+    /// The votes to open the circuit. There are always fewer than the required number, because the last vote
+    /// opens it.
     votes: Vec<Vote>,
 }
 
@@ -211,7 +212,7 @@ impl FleetCircuit {
 
     /// Records the vote of `process`, and opens the circuit if there are enough votes.
     fn add_vote(&mut self, now: u64, rules: &FleetRules, process: u64) {
-        // Remove expired votes, and an earlier one of this process.
+        // Remove expired votes, and any earlier vote from this process.
         self.votes
             .retain(|vote| vote.process != process && vote.is_valid(now, rules));
         self.votes.push(Vote {

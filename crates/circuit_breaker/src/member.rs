@@ -34,7 +34,7 @@ use state::{Instruction, MemberState};
 /// Calls never wait for the store. A background task reports local state changes, and polls the shared state five
 /// times per second while there is traffic. If the store is down, each circuit works on its own.
 ///
-/// Keep this value alive, because dropping it leaves the fleet.
+/// Keep this value alive. If you drop it, the breaker leaves the fleet and works on its own again.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, Memory};
@@ -96,7 +96,8 @@ impl FleetMember {
         }
     }
 
-    /// Returns whether the store responded to the last request. While it does not, the circuit works on its own.
+    /// Returns whether the store responded to the last request. While the store is unreachable, the circuit
+    /// works on its own.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)

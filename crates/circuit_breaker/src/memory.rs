@@ -62,7 +62,8 @@ impl<C: Clock> Memory<C> {
         }
     }
 
-    /// A synchronous version of [`Store::ask`].
+    /// Applies a request to a shared circuit, and returns its state. This is the synchronous version of
+    /// [`Store::ask`].
     ///
     /// # Errors
     ///

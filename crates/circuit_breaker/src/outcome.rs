@@ -63,9 +63,9 @@ pub enum Dropped {
 
 /// The error returned when the circuit rejects a call. It tells you when to retry.
 ///
-/// Its [source](Error::source) is a [`RetryAfter`]. If a stream, saga or reactor handler returns this error, the
-/// work therefore waits for the circuit without using up an attempt. A saga also learns that the call was
-/// [not sent](backends::HandlerError::not_sent), and so needs no compensation.
+/// Its [source](Error::source) is a [`RetryAfter`]. If a stream, saga or reactor handler returns this error, it
+/// is therefore retried after that delay, without using up an attempt. A saga also treats the call as
+/// [not sent](backends::HandlerError::not_sent), so it does not compensate for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {

@@ -62,10 +62,10 @@ pub(crate) struct Circuit {
     /// Grows with each change of state. The result of a call that was admitted in an earlier epoch is *late*,
     /// and is ignored.
     pub(crate) epoch: u64,
-    /// Open: when a probe may start. Half-open: when probes without a result are replaced. Closed: when the
-    /// ramp-up ends; 0 without one.
+    /// Depends on the state. If open, this is when a probe may start. If half-open, it is when unfinished
+    /// probes are replaced. If closed, it is when the ramp-up finishes, or 0 if there is no ramp-up.
     pub(crate) deadline: u64,
-    /// When it closed.
+    /// When the circuit last closed.
     closed_at: u64,
 
     /// Half-open: the probes that have no result yet.
@@ -73,7 +73,7 @@ pub(crate) struct Circuit {
 
     /// Half-open: the probes that have succeeded.
     probes_passed: u32,
-    /// How many times the circuit has opened since it last recovered for good.
+    /// How many times the circuit has opened since its last lasting recovery.
     openings: u32,
     /// During the ramp-up: the accumulated fraction of a call, in thousandths.
     ramp_credit: u64,
@@ -86,7 +86,7 @@ pub(crate) enum Admission {
     Pass,
     /// It goes through as a probe, whose outcome determines the next state.
     Probe,
-    /// It is rejected; the number is the remaining time in microseconds.
+    /// The call is rejected. The number is the time until a retry, in microseconds.
     Reject(u64),
 }
 
@@ -223,7 +223,7 @@ impl Circuit {
         self.ramp_credit = ONE_CALL - INITIAL_SHARE;
     }
 
-    /// Closes the circuit without a ramp-up, and forgets its earlier openings.
+    /// Closes the circuit without a ramp-up, and resets the backoff.
     pub(crate) fn reset(&mut self, now: u64) {
         self.close(now, 0);
         self.openings = 0;

@@ -29,8 +29,8 @@
 //! | layer | failures | while the circuit is open |
 //! |---|---|---|
 //! | [`CircuitBreakerLayer::new`] | `Err` | [`CallError::Open`](crate::CallError::Open) |
-//! | `.classify_with(`[`ByStatus`]`)` | `Err`, and responses with a status of 500 or above: for HTTP clients | [`CallError::Open`](crate::CallError::Open) |
-//! | [`CircuitBreakerLayer::http`] | `Err`, and a status of 500 or above | a 503 response with `Retry-After`: for HTTP servers and proxies, such as axum's |
+//! | `.classify_with(`[`ByStatus`]`)`, for HTTP clients | `Err`, or a status of 500 or above | [`CallError::Open`](crate::CallError::Open) |
+//! | [`CircuitBreakerLayer::http`], for HTTP servers and proxies, such as axum's | `Err`, or a status of 500 or above | a 503 response with `Retry-After` |
 //!
 //! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller waits for
 //! it. Callers that are already waiting are woken when the circuit opens.
@@ -43,8 +43,8 @@
 //!
 //! | layer | the future is dropped by | counts as |
 //! |---|---|---|
-//! | [`CircuitBreakerLayer::new`], in a client | a timeout around it: the dependency hangs | a failure |
-//! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing |
+//! | [`CircuitBreakerLayer::new`], in a client | a timeout around it, because the dependency hangs | a failure |
+//! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing (ignored) |
 //!
 //! Because a server ignores dropped calls, it needs its own timeout to detect a handler that hangs. Put the timeout
 //! inside the circuit breaker, and have it respond with a 5xx status. In axum, this means adding the timeout layer

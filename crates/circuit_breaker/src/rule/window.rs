@@ -10,26 +10,26 @@ use std::collections::VecDeque;
 
 use crate::Cause;
 
-/// Calls in the window of a circuit.
+/// The numbers of calls in a circuit's sliding window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// All calls except ignored ones.
+    /// The total number of calls, not counting ignored ones.
     pub calls: u64,
-    /// Calls that failed.
+    /// The number of calls that failed.
     pub failures: u64,
-    /// Calls that were slow, whether they failed or not.
+    /// The number of calls that were slow, whether they failed or not.
     pub slow: u64,
 }
 
 impl Counts {
-    /// The percentage of calls that failed.
+    /// Returns the percentage of calls that failed, rounded down, or 0 if there were no calls.
     #[must_use]
     pub fn failure_percent(&self) -> u64 {
         self.failures * 100 / self.calls.max(1)
     }
 
-    /// The percentage of calls that were slow.
+    /// Returns the percentage of calls that were slow, rounded down, or 0 if there were no calls.
     #[must_use]
     pub fn slow_percent(&self) -> u64 {
         self.slow * 100 / self.calls.max(1)

@@ -23,7 +23,7 @@ pub trait OnOpen<R, E> {
     fn failed(&self, error: E) -> Self::Error;
 }
 
-/// Returns the error [`CallError::Open`].
+/// Makes the service return [`CallError::Open`] while the circuit is open.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AsError;
 
@@ -39,7 +39,8 @@ impl<R, E> OnOpen<R, E> for AsError {
     }
 }
 
-/// Returns a 503 response with an empty body, and `Retry-After` in whole seconds, rounded up.
+/// Makes the service respond with 503 while the circuit is open. The body is empty, and `Retry-After` is in
+/// whole seconds, rounded up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unavailable;
 

@@ -172,7 +172,7 @@ pin_project! {
 }
 
 pin_project! {
-    /// The future of [`Retry`]. It is not boxed.
+    /// The response future of [`Retry`]. It is not boxed.
     #[must_use = "futures do nothing unless polled"]
     pub struct RetryFuture<S, Classifier, Request>
     where

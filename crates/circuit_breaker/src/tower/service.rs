@@ -163,7 +163,7 @@ where
     }
 }
 
-/// A clone starts without readiness, which belongs to the instance that was polled.
+/// A clone does not inherit readiness, so call `poll_ready` on it before you use it.
 impl<S: Clone, Classifier: Clone, OpenPolicy: Clone, C: Clock> Clone
     for CircuitBreakerService<S, Classifier, OpenPolicy, C>
 {
