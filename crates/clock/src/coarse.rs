@@ -15,8 +15,8 @@ use crate::{Clock, PreciseClock, Time};
 
 /// A clock that a background thread updates at a fixed interval, so that a read is one atomic load.
 ///
-/// A reading is at most one interval old, plus the delay of the scheduler. Clones share the thread, which
-/// ends with the last of them. Readings are comparable with those of [`PreciseClock`].
+/// A reading is at most one interval old, plus any scheduling delay. Clones share the thread, which exits when
+/// the last clone is dropped. You can compare its readings with [`PreciseClock`] readings.
 ///
 /// ```
 /// use clock::{Clock, CoarseClock, PreciseClock};
@@ -33,11 +33,11 @@ pub struct CoarseClock {
 }
 
 impl CoarseClock {
-    /// Starts the background thread.
+    /// Creates a clock, and starts a background thread that updates it every `interval`.
     ///
     /// # Errors
     ///
-    /// If `interval` is zero, or the operating system cannot start a thread.
+    /// Fails if `interval` is zero, or if the operating system cannot start a thread.
     pub fn start(interval: Duration) -> io::Result<Self> {
         Self::follow(PreciseClock::new(), interval)
     }

@@ -1,15 +1,15 @@
-//! Clocks for code that takes the time as a parameter.
+//! Interchangeable clocks, for code that needs to read the time.
 //!
-//! Every rule in this workspace takes the time from a [`Clock`], so that a test can control it and a service
-//! can choose the cost of reading the clock:
+//! The patterns in this workspace read the time from a [`Clock`]. This lets you control time in tests, and
+//! trade precision for speed in production:
 //!
-//! | clock | resolution | cost of a read | use |
+//! | clock | resolution | cost of a read | use it for |
 //! |---|---|---|---|
-//! | [`PreciseClock`] | nanoseconds | 12 ns (time-stamp counter) | the default |
-//! | [`CoarseClock`] | the interval it was started with | 1 ns | the hottest paths |
-//! | [`WallClock`] | nanoseconds | 25 ns | stored times that other processes compare |
-//! | [`ManualClock`] | exact | 1 ns | tests, virtual time |
-//! | `TokioClock` (feature `tokio`) | nanoseconds | as `tokio::time::Instant` | tests that pause Tokio's time |
+//! | [`PreciseClock`] | nanoseconds | 12 ns (time-stamp counter) | most code (the default) |
+//! | [`CoarseClock`] | its update interval | 1 ns | the hottest paths |
+//! | [`WallClock`] | nanoseconds | 25 ns | timestamps that you store or share with other processes |
+//! | [`ManualClock`] | exact | 1 ns | tests and simulations |
+//! | `TokioClock` (feature `tokio`) | nanoseconds | same as `tokio::time::Instant` | tests that pause Tokio's time |
 //!
 //! ```
 //! use clock::{Clock, ManualClock};
@@ -43,11 +43,13 @@ use std::{fmt, sync::Arc};
 
 /// A source of time.
 ///
-/// Readings of one clock are comparable. Readings of different clocks are not, because each has its own
-/// origin; only the [`PreciseClock`]s and [`CoarseClock`]s of a process share one. Those two never go
-/// backwards. [`ManualClock`] does when a test sets it back, and rules must tolerate that.
+/// You can compare readings from the same clock, but not from different clocks, because each has its own
+/// origin. The exception is that all [`PreciseClock`]s and [`CoarseClock`]s in a process share one origin.
+///
+/// These two clocks never go backwards. A [`ManualClock`] does if a test sets it back, so code that accepts any
+/// clock must tolerate that.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// The time now.
+    /// Returns the current time.
     fn now(&self) -> Time;
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{Clock, Time, time::saturating_nanos};
 
-/// A clock that changes only when it is advanced or set. Clones share the time.
+/// A clock that moves only when you advance or set it. Clones share the same time.
 ///
 /// ```
 /// use clock::{Clock, ManualClock};
@@ -26,13 +26,13 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// A clock at [`Time::ZERO`].
+    /// Creates a clock that starts at [`Time::ZERO`].
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A clock at `time`.
+    /// Creates a clock that starts at `time`.
     #[must_use]
     pub fn at(time: Time) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl ManualClock {
         let _ = self.nanos.fetch_update(Ordering::SeqCst, Ordering::SeqCst, step);
     }
 
-    /// Sets the clock. The time may be earlier than the current one, as with a real wall clock.
+    /// Sets the clock to `time`. You can set it backwards, to simulate an adjustment of the system time.
     pub fn set(&self, time: Time) {
         self.nanos.store(time.as_nanos(), Ordering::SeqCst);
     }

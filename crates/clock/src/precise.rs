@@ -14,17 +14,17 @@ use std::{
 
 use crate::{Clock, Time, WallClock};
 
-/// The monotonic clock of the machine, read from the time-stamp counter if that is reliable.
+/// A fast monotonic clock. It reads the CPU's time-stamp counter on machines where that counter is reliable.
 ///
-/// It starts at the current time of day, counted from the Unix epoch, so that days and hours begin at the
-/// usual times. Later adjustments of the system time do not affect it. All `PreciseClock`s of a process have
-/// the same time. The first use in a process calibrates the counter, which takes up to 200 ms.
+/// It starts at the current system time, counted from the Unix epoch, so that hour and day boundaries match
+/// UTC. Later adjustments of the system time do not affect it. All `PreciseClock`s in a process show the same
+/// time. The first use in a process calibrates the counter, which takes up to 200 ms.
 ///
-/// The CPU may read the counter before earlier instructions have finished. So a reading can be about a
-/// microsecond below one that another thread has just passed to this one.
+/// The CPU may read the counter before earlier instructions have finished. As a result, a reading can be about
+/// a microsecond earlier than one that you have just received from another thread.
 ///
-/// After a suspend or a migration to another host, the counter may restart. The clock then continues from the
-/// time of day.
+/// The counter may restart after a suspend or a migration to another host. In that case, the clock continues
+/// from the system time.
 ///
 /// ```
 /// use clock::{Clock, PreciseClock};
@@ -74,7 +74,7 @@ const CHECK_INTERVAL_TICKS: u64 = 1 << 32;
 const TOLERANCE_NANOS: u64 = 1_000_000_000;
 
 impl PreciseClock {
-    /// The shared clock of the process.
+    /// Returns a handle to the process-wide clock.
     #[must_use]
     pub fn new() -> Self {
         static SHARED: OnceLock<(quanta::Clock, Calibration)> = OnceLock::new();

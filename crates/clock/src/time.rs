@@ -4,7 +4,7 @@ use std::{ops::Add, time::Duration};
 
 /// A point in time, in whole nanoseconds since the origin of its clock.
 ///
-/// The range of 64 bits is 584 years. Arithmetic saturates instead of wrapping.
+/// It is stored in 64 bits, which cover 584 years. Arithmetic saturates instead of wrapping.
 ///
 /// ```
 /// use clock::Time;
@@ -18,28 +18,28 @@ use std::{ops::Add, time::Duration};
 pub struct Time(u64);
 
 impl Time {
-    /// The origin of the clock.
+    /// The clock's origin, from which all times are counted.
     pub const ZERO: Self = Self(0);
 
-    /// The time `nanos` nanoseconds after the origin.
+    /// Creates the time that is `nanos` nanoseconds after the clock's origin.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the number of nanoseconds since the clock's origin.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Whole microseconds since the origin, rounded down.
+    /// Returns the number of whole microseconds since the clock's origin, rounded down.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
         self.0 / 1_000
     }
 
-    /// The time since `earlier`; zero if `earlier` is later than this.
+    /// Returns the time elapsed from `earlier` to `self`, or zero if `earlier` is actually later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use crate::{Clock, Time, WallClock};
 
-/// A clock that follows Tokio's, for tests that call `tokio::time::pause` or use `start_paused = true`.
+/// A clock that follows Tokio's time, for tests that call `tokio::time::pause` or use `start_paused = true`.
 ///
 /// It counts from the Unix epoch, so it can also replace a [`WallClock`]. Create and read it inside the
 /// test's runtime, because other threads see the real time. Copies show the same time.
@@ -28,13 +28,13 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
-    /// Returns a clock that starts at the current time of day.
+    /// Creates a clock that starts at the current system time.
     #[must_use]
     pub fn new() -> Self {
         Self::starting_at(WallClock.now())
     }
 
-    /// Returns a clock that starts at `start`. Use it if the date matters to your test, for example with a
+    /// Creates a clock that starts at `start`. Use it if the date matters to your test, for example with a
     /// limit per calendar month.
     #[must_use]
     pub fn starting_at(start: Time) -> Self {

@@ -4,11 +4,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::{Clock, Time, time::saturating_nanos};
 
-/// The time of day, counted from the Unix epoch, so that readings of different processes and machines are
-/// comparable.
+/// The system time, counted from the Unix epoch. You can compare its readings across processes and machines.
 ///
-/// Use it for stored times, such as the end of a lease or the creation of a record. Administrators and time
-/// servers adjust it, so it may go backwards, and it differs between machines.
+/// Use it for timestamps that you store, such as when a lease expires or when a record was created.
+/// Administrators and time servers adjust the system time, so it may go backwards, and it differs between
+/// machines.
 ///
 /// ```
 /// use clock::{Clock, WallClock};
