@@ -121,6 +121,6 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
         return Ok(());
     }
     let message =
-        format!("{name:?} cannot name a policy: use 1 to {MAX_NAME_LEN} printable ASCII characters");
+        format!("{name:?} is not a valid policy name: use 1 to {MAX_NAME_LEN} printable ASCII characters");
     Err(Error::new(ErrorKind::Config, "any", "build", message))
 }

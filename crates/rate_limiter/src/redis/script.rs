@@ -539,7 +539,7 @@ fn unexpected_reply(reply: &[i64]) -> Error {
         ErrorKind::Corrupt,
         BACKEND,
         "acquire",
-        format!("the script replied {shown:?}"),
+        format!("unexpected script reply: {shown:?}"),
     )
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Cidr {
 impl Cidr {
     /// Parses a block. The error is a message for the author of the list.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let malformed = || format!("{text:?} is not a block of addresses; write it like 10.0.0.0/8");
+        let malformed = || format!("{text:?} is not a valid CIDR block; write it like 10.0.0.0/8");
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),

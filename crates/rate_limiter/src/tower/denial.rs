@@ -78,7 +78,7 @@ pub struct ProblemJson;
 
 impl<B: From<String>> OnDenied<B> for ProblemJson {
     fn respond(&self, denial: &Denial<'_>) -> Response<B> {
-        respond(denial, "the request does not say whose quota it uses")
+        respond(denial, "the request has no key to identify its client")
     }
 
     fn respond_without_key(&self, reason: &str) -> Response<B> {
@@ -105,7 +105,7 @@ fn problem(denial: &Denial<'_>, no_key_detail: &str) -> String {
         ),
         Denial::NeverFits { policy, cost, burst } => (
             Some(policy),
-            format!("the request costs {cost}; at most {burst} are allowed at once"),
+            format!("the request costs {cost}; at most {burst} tokens are allowed per request"),
         ),
         Denial::NoKey => (None, escape(no_key_detail)),
         Denial::StoreFailed(_) => (None, "the rate limit cannot be checked now".to_owned()),
