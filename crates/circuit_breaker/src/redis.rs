@@ -59,7 +59,7 @@ impl RedisStore {
         let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         if !(1..=200).contains(&name.len()) || !name.chars().all(is_legal) {
             let text = format!(
-                "{name:?} is not a valid name of circuits: 1 to 200 letters, digits, dots, dashes or _"
+                "{name:?} is not a valid name for a store: use 1 to 200 letters, digits, dots, dashes or _"
             );
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "open", text));
         }

@@ -96,7 +96,7 @@ impl Telemetry {
         if event.to == crate::State::Open {
             log!(Level::WARN, "a circuit is open: calls are rejected");
         } else {
-            log!(Level::INFO, "a circuit changed");
+            log!(Level::INFO, "a circuit changed state");
         }
     }
 
