@@ -46,7 +46,7 @@ impl CoarseClock {
         if interval.is_zero() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "the interval of a coarse clock is zero",
+                "the interval of a coarse clock must not be zero",
             ));
         }
 
