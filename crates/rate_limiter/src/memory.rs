@@ -113,6 +113,15 @@ struct ShardCell<S> {
 }
 
 /// A builder for a [`Memory`] store.
+///
+/// ```
+/// use rate_limiter::{Memory, RateLimiter};
+///
+/// let store: Memory<u64> = Memory::builder().max_keys(10_000).build()?;
+/// let limiter = RateLimiter::new(store, "100/s".parse()?);
+/// assert!(limiter.try_allow(&7)?);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct MemoryBuilder<C = PreciseClock> {
     max_keys: usize,
@@ -121,6 +130,14 @@ pub struct MemoryBuilder<C = PreciseClock> {
 }
 
 /// What happens to a new key when the store is full of active keys.
+///
+/// ```
+/// use rate_limiter::{Memory, OnFull};
+///
+/// // Under a flood of new keys, let them share one quota instead of denying them all.
+/// let store: Memory<u64> = Memory::builder().on_full(OnFull::SharedBucket).build()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnFull {
     /// The new key is denied until a slot is free.

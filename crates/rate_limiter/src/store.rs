@@ -23,6 +23,15 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// - A limit's quota may change between calls. The key keeps its state, and no burst exceeds the new quota.
 ///
 /// If you implement this trait, test it with `rate_limiter::conformance` (feature `conformance`).
+///
+/// ```
+/// use rate_limiter::{RateLimiter, Result, Store};
+///
+/// // This works with a limiter on any backend.
+/// async fn may_log_in<S: Store>(limiter: &RateLimiter<S>, user: &str) -> Result<bool> {
+///     limiter.allow(user).await
+/// }
+/// ```
 pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Describes what the backend supports and guarantees.
     fn capability(&self) -> Capability;

@@ -105,6 +105,19 @@ impl<S> RateLimiter<S> {
 
 /// Provides `wait` for a [`KeyedLimiter`] with any type of key. The limiter dereferences to it, so you call
 /// `limiter.wait(..)` and never name this type.
+///
+/// ```
+/// use rate_limiter::{KeyedLimiter, RateLimiter};
+/// use std::time::Duration;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let limiter: KeyedLimiter<u64> = RateLimiter::keyed("10/s")?;
+/// let decision = limiter.wait(&7_u64, 1, Duration::from_secs(1)).await?;
+/// assert!(decision.is_allowed());
+/// # Ok(())
+/// # }
+/// ```
 // A second `wait` on `RateLimiter` itself would be ambiguous in programs that leave the type of the key to
 // inference. Methods behind `Deref` are tried only if the first one does not apply.
 #[derive(Debug, TransparentWrapper)]
@@ -140,6 +153,20 @@ impl<K, C: Clock> KeyedWait<K, C> {
 
 /// Provides `wait` for the handle that `under` returns on a [`KeyedLimiter`], whatever its key type. As with
 /// [`KeyedWait`], you call `limiter.under(&plan).wait(..)` and never name this type.
+///
+/// ```
+/// use rate_limiter::{KeyedLimiter, Plan, RateLimiter};
+/// use std::time::Duration;
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let limiter: KeyedLimiter<u64> = RateLimiter::keyed("10/s")?;
+/// let pro = Plan::counting("calls", "pro", "100/s".parse()?)?;
+/// let decision = limiter.under(&pro).wait(&7_u64, 1, Duration::from_secs(1)).await?;
+/// assert!(decision.is_allowed());
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, TransparentWrapper)]
 #[repr(transparent)]
 pub struct KeyedWaitUnder<U>(U);

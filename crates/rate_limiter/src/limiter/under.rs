@@ -15,6 +15,15 @@ use crate::{
 ///
 /// Each method works like the [`RateLimiter`] method of the same name, and has the same cancel safety. The
 /// handle only borrows the limiter and the plan, so you can create one for each request.
+///
+/// ```
+/// use rate_limiter::{Plan, RateLimiter};
+///
+/// let limiter = RateLimiter::keyed("5/min")?;
+/// let pro = Plan::counting("calls", "pro", "20k/month".parse()?)?;
+/// assert!(limiter.under(&pro).try_acquire("ann", 100)?.is_allowed());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 #[must_use]
 pub struct Under<'a, S> {
