@@ -7,6 +7,14 @@ use clock::Time;
 use crate::{State, rule::window::Counts};
 
 /// Whether a circuit operates automatically or is manually overridden.
+///
+/// ```
+/// use circuit_breaker::{CircuitBreaker, Mode};
+///
+/// let breaker = CircuitBreaker::new(5, std::time::Duration::from_secs(30));
+/// breaker.set_mode(Mode::ForcedOpen); // for example, during maintenance
+/// assert!(breaker.try_acquire().is_err());
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Mode {

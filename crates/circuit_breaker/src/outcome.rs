@@ -47,6 +47,15 @@ impl Outcome {
 ///
 /// This happens when a timeout around the call fires, a client disconnects, or a concurrent call wins a race. See
 /// [`Builder::on_drop`](crate::Builder::on_drop) for how to choose.
+///
+/// ```
+/// use circuit_breaker::{CircuitBreaker, Dropped};
+///
+/// let breaker = CircuitBreaker::builder().on_drop(Dropped::Ignored).build()?;
+/// drop(breaker.try_acquire()?);
+/// assert_eq!(breaker.stats().ignored, 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {

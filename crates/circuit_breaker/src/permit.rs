@@ -91,6 +91,17 @@ impl<C: Clock> fmt::Debug for Permit<'_, C> {
 }
 
 /// An owned version of [`Permit`], which you can move to another task.
+///
+/// ```
+/// use circuit_breaker::{CircuitBreaker, Outcome};
+/// use std::{thread, time::Duration};
+///
+/// let breaker = CircuitBreaker::new(5, Duration::from_secs(30));
+/// let permit = breaker.try_acquire_owned()?;
+/// thread::spawn(move || permit.record(Outcome::Success)).join().unwrap();
+/// assert_eq!(breaker.stats().successes, 1);
+/// # Ok::<(), circuit_breaker::Rejection>(())
+/// ```
 #[must_use = "a dropped permit counts as a dropped call"]
 pub struct OwnedPermit<C: Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,

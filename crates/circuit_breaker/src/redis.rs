@@ -21,6 +21,24 @@ use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequ
 /// Stores shared circuits on Redis. Clones share the same circuits.
 ///
 /// Each request runs one script in one round trip, and uses the server's clock.
+///
+/// ```no_run
+/// use circuit_breaker::connection::{Config, Redis};
+/// use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, RedisStore};
+/// use std::time::Duration;
+///
+/// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
+/// let redis = Redis::connect(&Config::parse("redis://127.0.0.1:6379")?).await?;
+/// let store = RedisStore::new(redis, "shop")?;
+///
+/// let breaker = CircuitBreaker::new(5, Duration::from_secs(30));
+/// let rules = FleetRules::new(2, Duration::from_secs(30));
+/// // Keep `member` alive for as long as you use the breaker.
+/// let member = FleetMember::join(&breaker, store, "payments", rules);
+/// # drop(member);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct RedisStore {
     inner: Arc<Inner>,
