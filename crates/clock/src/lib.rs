@@ -48,6 +48,16 @@ use std::{fmt, sync::Arc};
 ///
 /// These two clocks never go backwards. A [`ManualClock`] does if a test sets it back, so code that accepts any
 /// clock must tolerate that.
+///
+/// ```
+/// use clock::{Clock, ManualClock, Time};
+///
+/// fn has_expired(clock: &impl Clock, deadline: Time) -> bool {
+///     clock.now() >= deadline
+/// }
+///
+/// assert!(!has_expired(&ManualClock::new(), Time::from_nanos(1)));
+/// ```
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Time;
