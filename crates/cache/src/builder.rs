@@ -106,7 +106,7 @@ impl<S, T> Builder<S, T> {
         }
     }
 
-    /// Names the table that the source reads. Caches in this process that declare the same `table` are allowed to
+    /// Declares which table the source reads. Caches in this process that declare the same `table` are allowed to
     /// share entries, even if their sources differ. See [`build`](Self::build).
     pub fn table(self, table: &str) -> Self {
         Self {
@@ -115,7 +115,7 @@ impl<S, T> Builder<S, T> {
         }
     }
 
-    /// Sets how reads and writes are coordinated. The default is [`Protocol::Lease`].
+    /// Sets the protocol that coordinates loads with writes. The default is [`Protocol::Lease`].
     pub const fn protocol(mut self, protocol: Protocol) -> Self {
         self.settings.protocol = protocol;
         self
@@ -152,8 +152,8 @@ impl<S, T> Builder<S, T> {
     }
 
     /// Sets how early an entry may be refreshed before it becomes stale (the `beta` parameter of the `XFetch`
-    /// algorithm). With the default of 1, the refresh starts roughly as far ahead as a load takes. Set it to 0 to
-    /// disable early refreshes.
+    /// algorithm). With the default of 1, the refresh starts roughly one load duration before the entry becomes
+    /// stale. Set it to 0 to disable early refreshes.
     pub const fn early_refresh(mut self, beta: f64) -> Self {
         self.settings.early_refresh = beta;
         self
@@ -179,7 +179,7 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long after a write the cache rejects the row versions that the write made stale. The default is
+    /// Sets how long the cache keeps rejecting outdated versions of a row after the row is written. The default is
     /// three seconds. Choose a duration that is longer than your database's replication lag.
     ///
     /// If two writes can have the same version ([`Floor::at`](crate::Floor::at)), the row is not cached at all for
@@ -225,7 +225,7 @@ impl<S, T> Builder<S, T> {
     ///
     /// If the filter rules out a key, the read returns `None` without querying the store or the database. The
     /// filter must therefore contain the key of every existing row, including rows that other programs write. Add
-    /// those keys by rebuilding the filter or by announcing them.
+    /// those keys with the filter's `announce` method, or by rebuilding it.
     ///
     /// A write first adds its key to the filter, then writes to the database, and then invalidates the entry. If
     /// the key cannot be added, nothing is written. If the filter fails during a read, the read continues as if
@@ -242,10 +242,10 @@ impl<S, T> Builder<S, T> {
     ///
     /// Two caches in this process may share entries only if they cache the same rows, which is checked as follows:
     ///
-    /// | the entries are | the second cache needs |
+    /// | where the entries are stored | what the second cache must have |
     /// |---|---|
     /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
-    /// | on Redis without a prefix | also a table that is not `None`, a clone of the same `Arc`, or a source without fields |
+    /// | on Redis without a prefix | the same, and one of these: a table that is not `None`, a clone of the same `Arc` as its source, or a source type without fields |
     ///
     /// The check also passes if both caches declare the same [`table`](Self::table). On Redis, if a cache with
     /// string keys is named `users`, no other cache's name may start with `users:`.

@@ -69,23 +69,23 @@ pub struct Cache<K: Key, V, S, T> {
 pub(crate) struct Inner<K: Key, V, S, T> {
     /// Identifies the cache in logs; empty if it has no name.
     pub(crate) name: Arc<str>,
-    /// Keeps this cache in the `registry`, which reserves its keys against caches of other rows. The registry
-    /// knows the source and the store by their addresses, so this field is dropped before them.
+    /// Keeps this cache in the `registry`, which prevents caches of other rows from using the same keys. The
+    /// registry identifies the source and the store by their addresses, so this field is dropped before them.
     pub(crate) registration: Arc<()>,
     pub(crate) source: S,
     pub(crate) store: T,
     pub(crate) settings: Settings,
     /// The loads in progress.
     pub(crate) flights: Flights<K, V>,
-    /// The leases of other processes that loads wait for.
+    /// The leases that other processes hold, and that loads in this process are waiting for.
     pub(crate) foreign_leases: ForeignLeases,
     pub(crate) offered_leases: OfferedLeases,
-    /// The keys whose refreshes pause after a failure.
+    /// The keys whose refreshes are backing off after a failure.
     pub(crate) cooldowns: Cooldowns<K>,
     /// Why values were not cached.
     pub(crate) rejections: Rejections,
     pub(crate) filter: OptionalFilter,
-    /// Failed invalidations that wait for a retry. The entries of their keys must not be served.
+    /// Failed invalidations that are queued for a retry. The entries of their keys must not be served.
     pub(crate) retry_queue: InvalidationQueue<K>,
     /// Limits the number of refreshes in the background.
     pub(crate) refresh_permits: Arc<Semaphore>,
@@ -114,9 +114,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// loads, or four if other processes are also loading it. Failed loads are not cached. If the store is down,
     /// every read is a miss.
     ///
-    /// A load starts in your task, and moves to its own task as soon as it or the store has to wait, so it must not
-    /// use task-local values. It must not block either, or a timeout around this call will fire late. Use
-    /// [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
+    /// A load must not use task-local values, because it starts in your task but moves to its own task as soon as
+    /// the load or the store has to wait. It must not block either, or a timeout around this call will fire late.
+    /// Use [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
     ///
     /// # Errors
     ///
@@ -134,7 +134,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     pub fn get(&self, key: &K) -> impl Future<Output = Result<Option<V>>> + Send {
         async move {
             if !self.inner.filter.is_disabled() && self.inner.filter_denies(key).await {
-                // The filter knows that there is no row.
+                // The filter rules out the key, so there is no row.
                 return self.inner.check_open("get").map(|()| None);
             }
 
@@ -144,14 +144,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let key = canonical.as_ref().unwrap_or(key);
 
             if self.inner.retry_queue.contains(key) {
-                // An invalidation of this key still waits for a retry, so its entry may be stale, and the
-                // store is skipped. The store then cannot report that it is closed, so that is checked here.
+                // An invalidation of this key is still queued for a retry, so skip the store, whose entry may be
+                // stale. A skipped store cannot report that it is closed, so check that here.
                 self.inner.check_open("get")?;
             } else {
                 match self.inner.store.get(key).await {
                     Ok(Some(entry)) => return Ok(self.inner.serve(key, entry)),
                     Ok(None) => {}
-                    // A store that fails is a miss, unless it is closed.
+                    // A store error counts as a miss, unless the store is closed.
                     Err(error) => self.inner.record_store_error(error)?,
                 }
             }
@@ -176,7 +176,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 return self.get_many_unfiltered(keys).await;
             }
 
-            // A filter that fails denies nothing.
+            // If the filter fails, no key is ruled out.
             let absent_flags = match self.inner.filter.which_are_absent(keys).await {
                 Ok(flags) => flags,
                 Err(_) => {
@@ -195,7 +195,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             // There is one value for each allowed key, so the fallback below is not expected to be used.
             let mut values = self.get_many_unfiltered(&allowed).await.into_iter();
 
-            // Put the keys that the filter denied back between the others.
+            // Put the keys that the filter ruled out back in their original positions.
             let mut results = Vec::with_capacity(keys.len());
             for is_absent in absent_flags {
                 let result = if is_absent {
@@ -222,9 +222,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 .collect();
         }
 
-        // The entry of a key in the retry queue may be stale. The queue is checked before the query as well
-        // as after it: the invalidation may be delivered in between, and the response may still be older than
-        // that.
+        // The entry of a key in the retry queue may be stale. Check the queue both before and after the query,
+        // because the invalidation may be delivered in between, and the response may predate it.
         let keys = &*self.inner.canonical_keys(keys);
         let was_queued: Vec<bool> = keys
             .iter()
@@ -239,7 +238,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             let entry = if may_be_stale {
                 Ok(None)
             } else {
-                // A store that fails is a miss, unless it is closed.
+                // A store error counts as a miss, unless the store is closed.
                 entry.or_else(|error| self.inner.record_store_error(error).map(|()| None))
             };
 
@@ -248,7 +247,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Ok(None) => {
                     missing.push(index);
 
-                    // The load replaces this, unless the runtime ends first.
+                    // The load replaces this, unless the runtime shuts down first.
                     Err(self.inner.closed_error("get_many", RUNTIME_ENDED))
                 }
                 Err(closed) => Err(closed),
@@ -274,7 +273,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 inner.counters.misses.increment();
 
                 let load = async move { (index, inner.load(&key).await) };
-                // If the caller is itself a load, the detection of cycles must follow into the new task.
+                // If the caller is itself a load, deadlock detection must carry over to the new task.
                 loads.spawn(deadlock::inherit(Box::pin(load)));
             }
 
@@ -283,7 +282,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Some(Ok((index, value))) => values[index] = value,
                 Some(Err(error)) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
-                    // Tasks are cancelled only when the runtime ends.
+                    // Tasks are cancelled only when the runtime shuts down.
                     Err(_) => return,
                 },
             }
@@ -324,7 +323,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         // A caller that is dropped between the write and the invalidation would leave a stale entry.
         let written =
             run_to_completion(Box::pin(async move { inner.write(&key, value.as_ref()).await })).await;
-        // There is no result only if the runtime has ended during the write.
+        // The result is missing only if the runtime shut down during the write.
         written.unwrap_or_else(|| {
             Err(WriteError::Source(
                 self.inner.closed_error("write", RUNTIME_ENDED),
@@ -334,7 +333,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Invalidates the entry for `key`. Call this after another program has written the row.
     ///
-    /// `floor` says which versions of the row are now stale. Pass `Floor::UNKNOWN` if you do not know the version.
+    /// `floor` is the highest version of the row that is now stale. Pass `Floor::UNKNOWN` if you do not know the
+    /// version.
     ///
     /// # Errors
     ///
@@ -466,7 +466,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     #[inline]
     fn serve(self: &Arc<Self>, key: &K, entry: Entry<V>) -> Option<V> {
         self.counters.hits.increment();
-        // The entry says that there is no row.
+        // The entry is a cached "not found" result.
         if entry.value.is_none() {
             self.counters.negative_hits.increment();
         }
@@ -476,8 +476,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.counters.stale_hits.increment();
         }
 
-        // A stale entry is always refreshed. A fresh one is refreshed early by chance, which grows towards
-        // its end.
+        // A stale entry is always refreshed. A fresh one may be refreshed early, with a probability that grows as
+        // it gets closer to becoming stale.
         let random = || fraction(self.rng.next());
         if freshness::should_refresh(entry.fresh_ms, entry.load_ms, self.settings.early_refresh, random) {
             self.refresh(key, entry.fresh_until);

@@ -12,9 +12,9 @@ mod fields;
 
 /// Converts values to bytes and back.
 ///
-/// An entry that was written with a different [`fingerprint`](Self::fingerprint) is a miss. Two versions of your
-/// program with different value types can therefore run side by side, although each reloads the rows that the other
-/// has cached.
+/// An entry that was written by a codec with a different [`fingerprint`](Self::fingerprint) is treated as a miss.
+/// Two versions of your program with different value types can therefore run side by side, although each reloads
+/// the rows that the other has cached.
 pub trait Codec<V>: Send + Sync + 'static {
     /// Returns a number that identifies the format. It must change when older bytes can no longer be read.
     fn fingerprint(&self) -> u64;
@@ -82,9 +82,9 @@ pub struct Json {
 
 #[cfg(feature = "json")]
 impl Json {
-    /// Uses the path of the Rust type as the fingerprint. If the type is renamed or moved, every entry
-    /// becomes a miss; a new compiler may have the same effect. Use [`named`](Self::named) if you deploy
-    /// often, or if programs share the entries.
+    /// Creates a JSON codec that identifies its entries by the Rust path of the value type. If you rename or move
+    /// the type, every existing entry becomes a miss. A compiler upgrade may have the same effect. Use
+    /// [`named`](Self::named) if you deploy often, or if programs share the entries.
     ///
     /// An entry that is missing one of the type's fields is also a miss, even if serde has a default for that
     /// field. To detect this, the codec serializes each value again after reading it. It cannot detect a missing
@@ -94,9 +94,11 @@ impl Json {
         Self { fingerprint: None }
     }
 
-    /// Uses `name` and `version` as the fingerprint. Choose a new version for a change that serde cannot
-    /// detect, such as a field that keeps its name and type but has a new meaning, or a new field that has
-    /// a default.
+    /// Creates a JSON codec that identifies its entries by `name` and `version`. Entries that were written with a
+    /// different name or version are misses.
+    ///
+    /// Increase the version after a change that serde cannot detect, such as a field that keeps its name and type
+    /// but has a new meaning, or a new field that has a default.
     #[must_use]
     pub fn named(name: &str, version: u32) -> Self {
         Self {

@@ -1,11 +1,12 @@
-//! The conformance suite: the cases that every backend of this crate must pass. A *fill* stores a loaded row,
-//! and a *lease* is the right to do so. A *floor* is the version that a fill must exceed after an
-//! invalidation.
+//! Conformance tests for your own implementation of [`Store`](crate::Store). Requires the `conformance` feature.
 //!
-//! Each case gets a [`Fixture`], which holds a store and controls its time. A case panics if the store breaks the
-//! [contract](crate::Store). Although the contract lets a store drop any key at any time, it must not do so during
-//! these tests. All durations are whole seconds. Keys that must survive a case last at least ten seconds, because a
-//! server also expires keys by its own clock, which keeps running during the case.
+//! Run each of the [`cases`] that applies to your store on a new [`Fixture`], which holds the store and controls
+//! its clock. See [`slot`](crate::slot) for the rules on leases, fills and floors that the cases check.
+//!
+//! A case panics if the store breaks the [contract](crate::Store). Although the contract lets a store drop any key
+//! at any time, it must not do so during these tests. All durations are whole seconds. Keys that must survive a
+//! case have a lifetime of at least ten seconds, because a server also expires keys by its own clock, which keeps
+//! running during the case.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
@@ -23,13 +24,14 @@ mod lifecycle;
 mod reads;
 mod writes;
 
-/// Controls the time of a store.
+/// Lets a test case advance the clock of the store under test.
 pub trait Time: Send + Sync {
-    /// Advances the time by `by`. The first call may come at any time. Time does not advance by itself.
+    /// Advances the store's clock by the duration `by`. A case may make its first call at any point, and the clock
+    /// must stand still between calls.
     fn advance(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
 }
 
-/// The store that a case runs on.
+/// The store under test, together with a handle that controls its clock.
 #[derive(Clone)]
 pub struct Fixture {
     store: Arc<dyn DynStore<String, String>>,
@@ -41,7 +43,7 @@ pub struct Fixture {
 // Defines `Case`: a named test that runs on a `Fixture`.
 backends::conformance_case!(Fixture, Capability);
 
-/// Returns all cases.
+/// Returns all test cases of the conformance suite.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let groups = [
@@ -62,7 +64,8 @@ pub fn cases() -> Vec<Case> {
 backends::impl_debug!(Fixture { store, prefix });
 
 impl Fixture {
-    /// Creates a fixture whose keys begin with `prefix`, which must be unique on the server.
+    /// Creates a fixture for `store`, whose clock is controlled by `time`. All keys that the test uses start with
+    /// `prefix`, which must be unique on the server.
     pub fn new(
         store: Arc<dyn DynStore<String, String>>,
         time: Arc<dyn Time>,

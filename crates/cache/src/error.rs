@@ -26,14 +26,14 @@ pub enum WriteError {
     /// [`Cache::invalidate`](crate::Cache::invalidate) to try again.
     #[doc(alias = "UnderReplicated")]
     Under {
-        /// The durability that was reached.
+        /// The acknowledgements that the invalidation received from replicas and disks.
         got: Acks,
         /// The requested durability.
         want: Ack,
     },
     /// The row was written, but the entry could not be invalidated. Other processes may read the old value.
     NotInvalidated {
-        /// The error of the store.
+        /// The error that the store returned.
         error: Error,
         /// Whether the invalidation will be retried in the background. If `true`, this process ignores the old
         /// entry until the retry succeeds. If `false`, the queue was full or the cache was closed, and the old

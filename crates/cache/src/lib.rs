@@ -11,7 +11,8 @@
 //!    store rejects the fill if the lease was revoked in the meantime.
 //! 4. [`Cache::write`] changes the row in the source, and then invalidates the entry, which revokes the lease.
 //!
-//! [`SimpleCache`] takes the same steps, but runs the load that you pass. [`slot`] explains leases and floors.
+//! [`SimpleCache`] follows the same steps, but loads the value with a future that you pass to each read. [`slot`]
+//! explains leases and floors.
 //!
 //! ## Files in the repository
 //!

@@ -257,8 +257,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             step: load_step,
         };
 
-        // The jitter of the lifetime reuses the random token. Drawing another number would cost a write to
-        // memory that all threads share.
+        // Derive the lifetime's jitter from the random token. Generating another random number would cost a write
+        // to memory that all threads share.
         let random = match &lease {
             Some(lease) => lease.token.0.get(),
             None => self.rng.next(),
@@ -269,8 +269,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 let fill_step = leader.begin_step();
                 let was_lease_valid = lease.fill(fill).await;
 
-                // If the lease was still valid, there was no invalidation since the load began. The value is
-                // then also current for followers that joined during the load.
+                // If the lease was still valid, there was no invalidation since the load started. The value is then
+                // also current for followers that joined during the load.
                 if was_lease_valid {
                     loaded.step = fill_step;
                 }
@@ -365,7 +365,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         });
     }
 
-    /// Reloads the row, unless another caller or process loads it, or has replaced the old entry.
+    /// Reloads the row, unless another caller or process is loading it, or has already replaced the old entry.
     async fn refresh_now(self: &Arc<Self>, key: &K, old_fresh_until: u64) {
         let Role::Leader(leader) = self.flights.join(key, &mut Arrival::default()) else {
             return;
@@ -428,8 +428,8 @@ pub(crate) async fn run_to_completion<F>(mut work: Pin<Box<F>>) -> Option<F::Out
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    // Spawning costs more than a load or a write in memory, so try without a task. A load inside of another
-    // load always gets one, because a long chain of them would overflow the stack.
+    // Spawning costs more than a load or a write in memory, so try without a task. A nested load always gets its
+    // own task, because a long chain of nested loads would overflow the stack.
     if !deadlock::is_loading()
         && let Poll::Ready(output) = poll_once(work.as_mut()).await
     {
@@ -476,7 +476,7 @@ where
 
 #[cfg(feature = "redis")]
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
-    /// Returns the request that lets a read take this lease in the same command.
+    /// Returns the request that lets a read acquire this lease without a second command.
     pub(crate) fn for_read(&mut self) -> crate::redis::ReadLease<'_> {
         crate::redis::ReadLease {
             token: self.token,
@@ -594,7 +594,7 @@ fn error_for_caller(error: &Arc<Error>) -> Error {
         .with_source(SharedError(Arc::clone(error)))
 }
 
-/// Lets the errors of all callers of a flight have the same source.
+/// Wraps a shared error, so that all callers of a flight can report it as their error's source.
 #[derive(Debug)]
 struct SharedError(Arc<Error>);
 

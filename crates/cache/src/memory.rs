@@ -57,8 +57,8 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 ///
 /// There is no background cleanup thread. Instead, each fill frees some expired entries, and about once a second a
 /// fill sweeps all shards. If you stop writing to the store, expired values stay in memory, but they are never
-/// served. Times have a resolution of one millisecond. Apart from any lag in the clock, values never expire late,
-/// and leases and floors never expire early.
+/// served. Times have a resolution of one millisecond. Unless the clock itself lags, values never expire late, and
+/// leases and floors never expire early.
 ///
 /// Keys are split across shards, and each operation is atomic because it locks the key's shard. Values are cloned
 /// under that lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and `Drop`
@@ -114,7 +114,7 @@ pub enum Policy {
     ///
     /// New entries start in a small queue that has 10% of the capacity. An entry that is used more than once there
     /// moves to the main queue, where each use keeps it for another round. Recently evicted keys go straight to the
-    /// main queue. Until the first eviction, so do new keys that find the small queue full.
+    /// main queue. Until the first eviction, new keys also go there if the small queue is full.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -125,7 +125,7 @@ impl Policy {
     /// All policies.
     pub const ALL: &'static [Self] = &[Self::Lru, Self::S3Fifo];
 
-    /// Returns the name used in configurations.
+    /// Returns the policy's name, as used in configuration.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -160,15 +160,16 @@ impl FromStr for Policy {
 pub struct Stats {
     /// The current number of entries, including expired ones that were not dropped yet.
     pub entries: usize,
-    /// How many of the entries hold only a lease or a floor, and no value.
+    /// The number of entries that have no value, and only track a running load (a lease) or a recent invalidation
+    /// (a floor).
     pub bare: usize,
-    /// Reads that found content, fresh or stale.
+    /// Reads that found a cached result, whether fresh or stale.
     pub hits: u64,
-    /// Reads that found no content.
+    /// Reads that found no cached result.
     pub misses: u64,
     /// Entries that were evicted because the store was full.
     pub evicted: u64,
-    /// Entries with content that were dropped because they had expired.
+    /// Cached results that were dropped because they had expired.
     pub expired: u64,
     /// The total weight of the values, for a store with a [`max_weight`](MemoryBuilder::max_weight).
     pub weight: u64,
@@ -257,7 +258,7 @@ where
         shared
     }
 
-    /// Stores a loaded row if the lease of `token` is still valid. See [`Store::fill`].
+    /// Stores a loaded row if the lease identified by `token` is still valid. See [`Store::fill`].
     pub fn fill_now(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> FillResponse {
         // A value that can never fit is not stored. The lease is released, so that others need not wait for
         // it.
@@ -290,8 +291,8 @@ where
         drop(evicted);
     }
 
-    /// Drops the content of `key` and revokes its lease. For the duration `keep`, the store rejects fills whose
-    /// version is at or below `floor`. See [`Store::invalidate`].
+    /// Removes the cached value of `key` and revokes its lease. For the duration `keep`, the store rejects loaded
+    /// rows whose version is at or below `floor`. See [`Store::invalidate`].
     pub fn invalidate_now(&self, key: &K, floor: Floor, keep: Duration) {
         let lookup = self.lookup(key);
         let keep_ms = millis_rounded_up(keep);
@@ -299,7 +300,7 @@ where
         drop(evicted);
     }
 
-    /// Stores a row without a lease, regardless of the floor. See [`Store::put`].
+    /// Stores a row unconditionally, without checking for a lease or a recent invalidation. See [`Store::put`].
     pub fn put_now(&self, key: &K, fill: Fill<V>) {
         let weight = self.weigh(key, &fill);
         if self.is_too_heavy(weight) {
@@ -421,14 +422,16 @@ where
         Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
     }
 
-    /// Removes the key, including its floor. See [`Store::remove`].
+    /// Removes everything that is stored for `key`, including the record of a recent invalidation (its floor). See
+    /// [`Store::remove`].
     pub fn remove_now(&self, key: &K) {
         let lookup = self.lookup(key);
         let evicted = self.shard(lookup).lock().remove(lookup, key);
         drop(evicted);
     }
 
-    /// Drops all cached values and revokes all leases, but keeps the floors.
+    /// Removes all cached values and revokes all leases. Floors are kept, so row versions that a recent write made
+    /// stale are still rejected.
     ///
     /// Shards are cleared one at a time. Once this returns, every value cached before the call is gone, and no load
     /// that held a lease before the call can store its result.
@@ -452,7 +455,7 @@ where
         self.len() == 0
     }
 
-    /// Returns the counters. Locks each shard in turn.
+    /// Returns a snapshot of the store's size and counters. This locks each shard in turn.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let weight = self

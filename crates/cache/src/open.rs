@@ -14,7 +14,7 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 /// Give each cache its own name. [`Builder::build`](crate::Builder::build) fails if another cache in this process
 /// uses the same name with a different source.
 ///
-/// Entries are never stored on disk. If `backend` names only a directory, up to 100,000 are kept in the
+/// Entries are never stored on disk. If `backend` has only a directory, up to 100,000 entries are kept in the
 /// memory of this process.
 ///
 /// On Redis, `name` is the key prefix. It must not start with another cache's prefix followed by a colon

@@ -89,7 +89,8 @@ END $$;
 ///
 /// # Keys
 ///
-/// Keys are sent as their `Display` output. A key that is too long or too large for its column has no row.
+/// Keys are sent as their `Display` output. A key that is too long or too large for its column is treated as not
+/// found.
 ///
 /// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other
 /// column types and case-insensitive collations, spell the key exactly as `to_json` does, or the call fails with
@@ -189,13 +190,13 @@ END $changes$;
     ///
     /// # Errors
     ///
-    /// Returns an error if it does not, and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns an error if the server does not respond, and [`Closed`](ErrorKind::Closed) after
+    /// [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         self.postgres.health().await
     }
 
-    /// Closes the source's handle on the connection. Later calls fail with [`Closed`](ErrorKind::Closed).
-    /// Cancel-safe.
+    /// Closes this source's PostgreSQL handle. Later calls fail with [`Closed`](ErrorKind::Closed). Cancel-safe.
     pub async fn close(&self) {
         self.postgres.close().await;
     }

@@ -10,7 +10,8 @@ use backends::text::is_name;
 /// Determines how writes and concurrent loads avoid leaving a stale entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Loads need a lease, and writes leave a floor. No stale entry remains. See [`slot`](crate::slot).
+    /// Prevents stale entries. A load needs a lease to cache its row. A write revokes that lease, and records which
+    /// row versions are now stale. See [`slot`](crate::slot).
     #[default]
     Lease,
     /// Writes the row, then deletes the entry. A load that starts before the write and finishes after the deletion
@@ -26,7 +27,7 @@ impl Protocol {
     /// All protocols.
     pub const ALL: [Self; 3] = [Self::Lease, Self::DeleteAfter, Self::DeleteFirst];
 
-    /// Returns the name used in flags and labels.
+    /// Returns the protocol's name, as used in command-line flags and labels.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -70,9 +71,10 @@ impl FromStr for Protocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum StaleRisk {
-    /// The protocol does not prevent late loads from filling the entry.
+    /// With this protocol, a load that races with a write can cache the old row.
     Protocol(Protocol),
-    /// Loads may read from a lagging replica, and an evicted entry loses its floor.
+    /// Loads may read from a lagging replica. The old row can then be cached if the record of the last write (the
+    /// floor) has been evicted or has expired.
     ReplicaLag,
     /// A failover may restore an invalidated entry, because invalidations do not wait for a replica.
     Failover,

@@ -16,7 +16,7 @@
 //! | stored data | one string per key: a 56-byte header with the lease and the floor, followed by the payload. Redis removes it once its content, lease and floor have all expired |
 //! | lease on a stale entry | writes 16 bytes of the header, and leaves the payload unchanged |
 //! | cluster | each operation uses one key, and so one slot, even if the key contains braces. Keys with the same text in their first braces share a slot |
-//! | data from other programs, newer versions or other codecs | is a miss, counted in [`RedisStats::undecodable`], and replaced by the next load |
+//! | data from other programs, newer versions or other codecs | is treated as a miss, counted in [`RedisStats::undecodable`], and replaced by the next load |
 //! | script missing on a server | is resent automatically, together with the operation |
 //! | invalidation | is published for processes that keep copies; see [`RedisStore::channel`] |
 //! | clearing the cache | [`RedisStore::clear`] |
@@ -153,8 +153,8 @@ pub struct RedisStore<K, V, C = Raw> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisStats {
-    /// Reads that were misses because the entry could not be decoded. Keys of a Redis type other than string are
-    /// not counted when they are read with `MGET`.
+    /// Reads that were treated as misses because the entry could not be decoded. Keys of a Redis type other than
+    /// string are not counted when they are read with `MGET`.
     pub undecodable: u64,
 }
 
@@ -176,7 +176,7 @@ impl<K, V> RedisStore<K, V> {
 }
 
 impl<K, V, C> RedisStore<K, V, C> {
-    /// Returns the counters since the store was built.
+    /// Returns a snapshot of the store's counters, which start at zero when it is built.
     #[must_use]
     pub fn stats(&self) -> RedisStats {
         RedisStats {

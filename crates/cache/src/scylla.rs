@@ -1,8 +1,8 @@
 //! A source of rows in ScyllaDB or Cassandra. Requires the `scylla` feature.
 //!
-//! The version of a row is its `WRITETIME` in microseconds, as read from the database. Each write sets its
-//! own timestamp. Its *floor*, the highest version that it makes stale, is therefore known even if the
-//! response was lost. A statement that arrives twice or late changes nothing.
+//! The version of a row is its `WRITETIME` in microseconds, as read from the database. The client chooses the
+//! timestamp of each write, so the cache can tell which versions are now stale even if the response is lost. A
+//! duplicate or delayed statement cannot overwrite a newer write.
 //!
 //! # Last write wins
 //!
@@ -14,17 +14,17 @@
 //!   clocks, or let a single process write each row.
 //! - A delete by a writer whose clock is ahead hides all writes until the other clocks have caught up.
 //! - If two writes have the same timestamp, a delete wins, and otherwise the greater value does. The cache cannot
-//!   tell such writes apart, so a write leaves the floor [`Floor::at`](crate::Floor::at) with its timestamp, and
-//!   the row is not cached while the floor lasts. To avoid this, see
+//!   tell such writes apart, so it treats the write's own timestamp as possibly stale
+//!   ([`Floor::at`](crate::Floor::at)), and does not cache the row until that floor expires. To avoid this, see
 //!   [`unique_timestamps`](CqlSourceBuilder::unique_timestamps).
 //!
 //! # Consistency of loads
 //!
-//! With quorum reads and writes (R + W > RF), a load sees every write that returned before the load began.
-//! `LOCAL_QUORUM` is a quorum in the datacentre of the coordinating node, and the driver may choose any node.
-//! With several datacentres, two such quorums need not overlap, and [`Source::reads`] returns
-//! [`Reads::MayLag`]. This is determined when the source is created. If you add a datacentre to the keyspace,
-//! create a new source. If you add replicas, repair them first, as for every use of quorums.
+//! With quorum reads and writes (R + W > RF), a load sees every write that returned before the load started.
+//! `LOCAL_QUORUM` is a quorum in the datacentre of the coordinating node, and the driver may choose any node. With
+//! several datacentres, two such quorums need not overlap, and [`Source::reads`] returns [`Reads::MayLag`]. This is
+//! determined when the source is created. If you add a datacentre to the keyspace, create a new source. If you add
+//! replicas, run a repair first, as you would for any quorum read.
 //!
 //! A failed write may have reached some of the replicas. Until the row is repaired or written again, some loads may
 //! see that write while others do not.
@@ -62,7 +62,8 @@ use values::ValueCodec;
 
 const BACKEND: &str = "scylla";
 
-/// A source of rows in a table `(key blob PRIMARY KEY, value blob)`.
+/// A source that reads and writes the rows of a ScyllaDB or Cassandra table with the columns
+/// `(key blob PRIMARY KEY, value blob)`.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -92,8 +93,8 @@ pub struct CqlSource<K, V> {
 }
 
 impl<K: Key> CqlSource<K, Bytes> {
-    /// Uses `table` in the keyspace of `cql`, and creates it if it does not exist. Reads and writes use
-    /// quorums.
+    /// Opens a source for `table` in the keyspace of `cql`, and creates the table if it does not exist. Reads and
+    /// writes use quorums.
     ///
     /// # Errors
     ///
@@ -172,7 +173,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         }
     }
 
-    /// An error is never [`Retry::Safe`] after the statement was sent, because the driver may have tried
+    /// Once the statement has been sent, errors are never marked [`Retry::Safe`], because the driver may have tried
     /// several nodes.
     async fn store(&self, key: &K, value: Option<&V>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;

@@ -294,7 +294,7 @@ where
         self.entries().health().await
     }
 
-    /// Closes this cache and its clones, and frees the values in memory. Call it at shutdown to learn whether an
+    /// Closes this cache and its clones, and frees the values in memory. Call it at shutdown to find out whether an
     /// invalidation was lost.
     ///
     /// Afterwards, every read is a miss that runs its load and caches nothing, and all other async methods return
@@ -303,8 +303,8 @@ where
     ///
     /// # Errors
     ///
-    /// [`Conflict`](crate::ErrorKind::Conflict) if failed invalidations were still waiting for a retry. Other
-    /// processes may read those entries until they expire. The cache is closed even then.
+    /// [`Conflict`](crate::ErrorKind::Conflict) if failed invalidations were still queued for a retry. Other
+    /// processes may read those entries until they expire. The cache is closed regardless.
     ///
     /// # Cancel safety
     ///

@@ -25,7 +25,8 @@ use std::num::NonZeroU64;
 pub use crate::deprecated::{Filled, Leased, Token};
 use crate::{Floor, Version};
 
-/// The state of one key. A key that was never used has the state [`Slot::default`].
+/// The state of one cache key: its cached content, its lease and its floor. A key that was never used has the state
+/// [`Slot::default`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot<V> {
     content: Option<Content<V>>,
@@ -64,7 +65,7 @@ impl Admission {
     }
 }
 
-/// The content of an entry.
+/// A cached row, with its version and expiry times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content<V> {
     /// The value, or `None` if the row is known to be absent.
@@ -75,11 +76,11 @@ pub struct Content<V> {
     pub fresh_until: u64,
     /// The time at which the content expires.
     pub expires_at: u64,
-    /// The duration of the load in milliseconds.
+    /// How long it took to load the row, in milliseconds.
     pub load_ms: u32,
 }
 
-/// Identifies a lease. No other lease of the key has the same number.
+/// Identifies a lease, which is the right to cache a loaded row. Each lease on a key has a different token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseToken(pub NonZeroU64);
 
@@ -88,12 +89,12 @@ pub struct LeaseToken(pub NonZeroU64);
 pub enum LeaseResponse<C> {
     /// The caller holds the lease. Load the row, then fill the entry or release the lease.
     Granted,
-    /// Another caller holds the lease, and loads the row.
+    /// Another caller holds the lease and is loading the row.
     Held {
         /// The maximum time until the lease expires, in milliseconds, unless its holder renews it.
         for_ms: u64,
     },
-    /// Another caller has filled the entry.
+    /// Another caller has already cached the row, so you do not need to load it.
     Filled(C),
 }
 
@@ -109,7 +110,7 @@ impl<C> LeaseResponse<C> {
     }
 }
 
-/// The response to a fill.
+/// The result of an attempt to cache a loaded row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FillResponse {
     /// The content was stored.
@@ -118,15 +119,15 @@ pub enum FillResponse {
     Refused(Refusal),
 }
 
-/// The reason why a fill was rejected.
+/// The reason why a loaded row was not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// The lease was revoked by an invalidation, has expired or was evicted. The loaded row may be stale.
     Revoked,
-    /// The loaded row is older than a write, because a replica lags.
+    /// The loaded row is older than a known write, for example because it came from a lagging replica.
     Older,
-    /// The loaded row has the same version as the floor, or is absent while there is a floor. It may be the
-    /// result of the write, or a stale row with the same version. The caller may use it, but it is not
+    /// The cache cannot tell whether the row was loaded before or after the last write, because its version equals
+    /// the floor, or because no row was found while a floor is set. The caller may use the result, but it is not
     /// cached.
     Tie,
 }
@@ -151,7 +152,7 @@ impl<V> Slot<V> {
     }
 
     /// Requests a lease for `ms` milliseconds. If the slot already has content, this returns the content instead.
-    /// To replace that content, a refresh passes its [`fresh_until`](Content::fresh_until) as `seen`.
+    /// To refresh that content, pass its [`fresh_until`](Content::fresh_until) as `seen`.
     pub fn lease(
         &mut self,
         now: u64,
@@ -259,8 +260,9 @@ impl<V> Slot<V> {
         }
     }
 
-    /// Drops the content, revokes the lease and leaves a floor for `keep_ms`. The new floor is the highest of
-    /// `floor`, the existing floor, and all versions below that of the content.
+    /// Drops the content and revokes the lease. For the next `keep_ms` milliseconds, rows at or below the new floor
+    /// are rejected. The new floor is the highest of `floor`, the existing floor, and the version just below the
+    /// dropped content's version.
     pub fn invalidate(&mut self, now: u64, floor: Floor, keep_ms: u64) {
         let existing = if now < self.floor_until {
             self.floor

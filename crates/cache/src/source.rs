@@ -57,7 +57,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns the database's error, together with the floor to use in case the write took effect anyway.
+        /// Returns the database's error, together with the versions that are stale if the write took effect anyway.
         ///
         /// # Cancel safety
         ///
@@ -177,8 +177,8 @@ pub enum Reads {
     /// A load sees every write that completed before it started. This is true if you read from the primary, or use
     /// quorum reads and writes (R + W > RF).
     Latest,
-    /// A load may return an older row from a lagging replica. That row can be cached if the write's floor has
-    /// already been evicted.
+    /// A load may return an older row from a lagging replica. That row can end up in the cache if the record of the
+    /// last write (the floor) has been evicted or has expired.
     MayLag,
 }
 
@@ -192,7 +192,7 @@ pub struct Row<V> {
 }
 
 impl<V> Row<V> {
-    /// An absent row.
+    /// The result to return if the row does not exist.
     pub const ABSENT: Self = Self {
         value: None,
         version: Version::ABSENT,
@@ -210,9 +210,9 @@ impl<V> Row<V> {
 /// The error from a write that failed, or whose outcome is unknown.
 #[derive(Debug)]
 pub struct SourceError {
-    /// The error of the database.
+    /// The error that the database returned.
     pub error: Error,
-    /// The floor that applies if the write took effect, or [`Floor::UNKNOWN`].
+    /// The highest version of the row that is stale if the write took effect, or [`Floor::UNKNOWN`].
     pub floor: Floor,
 }
 

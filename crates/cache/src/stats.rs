@@ -60,7 +60,8 @@ counters! {
     refreshes,
     /// Refreshes that were skipped because too many were running.
     refreshes_skipped,
-    /// Loaded rows that were not cached because the lease was no longer valid.
+    /// Loaded rows that were not cached because the key was invalidated during the load, or the load's lease
+    /// expired or was evicted.
     refused_revoked,
     /// Loaded rows that were not cached because a newer version is known. This happens when a replica lags.
     refused_older,

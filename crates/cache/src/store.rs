@@ -20,7 +20,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 // macro to repeat the methods: `declared` with boxed futures, `boxed` to implement these, and `forwarded` to
 // call them through an `Arc`.
 backends::contract! {
-    /// Stores the entries of a cache, and grants and revokes the leases to fill them.
+    /// The storage backend of a cache. It holds the entries, and grants the leases that allow a load to cache its
+    /// row.
     ///
     /// # Contract
     ///
@@ -58,7 +59,7 @@ backends::contract! {
         /// Cancel-safe.
         fn get_many(&self, keys: &[K]) -> impl Future<Output = Vec<Result<Option<Entry<V>>>>> + Send;
 
-        /// Requests the lease to fill `key`.
+        /// Requests a lease on `key`, which is the exclusive right to cache its row after loading it.
         ///
         /// # Errors
         ///
@@ -69,7 +70,7 @@ backends::contract! {
         /// If you drop the future, the lease may still be granted. It stays unused until it expires.
         fn lease(&self, key: &K, request: LeaseRequest) -> impl Future<Output = Result<LeaseResponse<Entry<V>>>> + Send;
 
-        /// Stores a loaded row, if the lease of `token` is still valid.
+        /// Stores a loaded row, if the lease identified by `token` is still valid.
         ///
         /// # Errors
         ///
@@ -81,7 +82,7 @@ backends::contract! {
         /// A dropped call has stored either the whole entry or nothing.
         fn fill(&self, key: &K, token: LeaseToken, fill: Fill<V>) -> impl Future<Output = Result<FillResponse>> + Send;
 
-        /// Extends the lease of `token` to at least `ttl` from now. Returns whether the lease was still
+        /// Extends the lease identified by `token` to at least `ttl` from now. Returns whether the lease was still
         /// valid. A revoked or expired lease cannot be extended.
         ///
         /// The default implementation returns `false`, which means that a load that outlasts its lease is not
@@ -141,10 +142,11 @@ backends::contract! {
         /// A dropped call may or may not have released the lease. If not, it expires.
         fn release(&self, key: &K, token: LeaseToken) -> impl Future<Output = Result<()>> + Send;
 
-        /// Drops the content of `key` and revokes its lease. For the duration `keep`, the store rejects fills whose
-        /// version is at or below `floor`.
+        /// Removes the cached value of `key` and revokes its lease. For the duration `keep`, the store rejects
+        /// loaded rows whose version is at or below `floor`.
         ///
-        /// Returns the durability that the invalidation reached. It is up to the caller to compare this with `ack`.
+        /// Returns the acknowledgements that the invalidation received from replicas and disks. It is up to the
+        /// caller to compare this with `ack`.
         ///
         /// # Errors
         ///
@@ -162,8 +164,8 @@ backends::contract! {
             ack: Ack,
         ) -> impl Future<Output = Result<Acks>> + Send;
 
-        /// Stores a row without a lease, regardless of the floor. This is for the
-        /// [protocols](crate::Protocol) without leases.
+        /// Stores a row unconditionally, without checking for a lease or a recent invalidation. This is for the
+        /// [protocols](crate::Protocol) that do not use leases.
         ///
         /// # Errors
         ///
@@ -175,8 +177,9 @@ backends::contract! {
         /// A dropped call has stored either the whole entry or nothing.
         fn put(&self, key: &K, fill: Fill<V>) -> impl Future<Output = Result<()>> + Send;
 
-        /// Removes the key, including its floor. This is for the [protocols](crate::Protocol) without leases,
-        /// and for tests that simulate an eviction.
+        /// Removes everything that is stored for `key`, including the record of a recent invalidation (its floor).
+        /// This is for the [protocols](crate::Protocol) that do not use leases, and for tests that simulate an
+        /// eviction.
         ///
         /// # Errors
         ///
@@ -223,7 +226,7 @@ impl<K: Send + Sync + 'static, V: Send + 'static, S: Store<K, V>> Store<K, V> fo
     Store!(forwarded);
 }
 
-/// An entry of a store.
+/// A cached row as returned by a store, with its version and remaining lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<V> {
     /// The value, or `None` if the row is known to be absent.
@@ -234,10 +237,10 @@ pub struct Entry<V> {
     pub fresh_ms: i64,
     /// The time until the entry expires, in milliseconds.
     pub expires_ms: u64,
-    /// The time at which the entry becomes stale, in milliseconds on the clock of the store. It identifies
-    /// this content in [`LeaseRequest::seen`].
+    /// The time at which the entry becomes stale, in milliseconds on the clock of the store. To refresh this entry,
+    /// pass this value as [`LeaseRequest::seen`].
     pub fresh_until: u64,
-    /// The duration of the load in milliseconds.
+    /// How long it took to load the row, in milliseconds.
     pub load_ms: u32,
 }
 
@@ -261,13 +264,13 @@ pub struct Fill<V> {
     pub version: Version,
     /// How long the entry is fresh.
     pub fresh: Duration,
-    /// How long the entry is kept, which is at least as long as it is fresh.
+    /// How long the entry is kept in total. This is at least as long as `fresh`.
     pub keep: Duration,
-    /// The duration of the load.
+    /// How long it took to load the row.
     pub load_time: Duration,
 }
 
-/// The durability that an invalidation has reached.
+/// The acknowledgements that an invalidation received from replicas and disks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Acks {
@@ -297,15 +300,16 @@ backends::capability! {
     pub struct Capability {
         /// The name of the backend in errors and metrics.
         pub backend: &'static str,
-        /// Several processes share the entries and leases.
+        /// Whether several processes share the entries and leases.
         pub shared: bool = false,
-        /// The maximum number of entries. `None` if only the memory or the server limits it.
+        /// The maximum number of entries, or `None` if the only limit is the available memory or the server's
+        /// configuration.
         pub max_entries: Option<usize> = None,
-        /// [`Ack::Replicas`] is supported.
+        /// Whether [`Ack::Replicas`] is supported.
         pub replicas: bool = false,
-        /// [`Ack::Fsync`] is supported.
+        /// Whether [`Ack::Fsync`] is supported.
         pub fsync: bool = false,
-        /// Leases can be renewed.
+        /// Whether leases can be renewed.
         pub renews: bool = false,
     }
 }
@@ -324,7 +328,7 @@ impl Capability {
 
 /// A store that reports invalidations from all processes, so that each process can keep local copies.
 pub trait InvalidationSource<K>: Send + Sync + 'static {
-    /// Subscribes to the invalidations. The first event tells whether the subscription is active.
+    /// Subscribes to the invalidations. The first event reports whether the subscription is active.
     ///
     /// # Errors
     ///
@@ -340,7 +344,7 @@ pub trait InvalidationStream<K>: Send {
     fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<K>>>;
 }
 
-/// An event of a subscription to invalidations.
+/// An event from an [`InvalidationStream`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidationEvent<K> {
     /// The subscription is active: from now on, every invalidation is reported.
@@ -350,10 +354,10 @@ pub enum InvalidationEvent<K> {
     Invalidated {
         /// The key of the entry.
         key: K,
-        /// The floor of the invalidation.
+        /// The highest version of the row that is now stale.
         floor: Floor,
     },
-    /// Invalidations may have been missed, or may be missed from now on. Do not use any copy until the next
+    /// Invalidations may have been missed, or may be missed from now on. Do not use any local copy until the next
     /// [`Linked`](Self::Linked).
     Lost,
 }

@@ -148,7 +148,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         })
     }
 
-    /// Returns the counters of the copies.
+    /// Returns the size and counters of the in-memory tier that holds the local copies.
     pub fn stats(&self) -> MemoryStats {
         self.copies.memory.stats()
     }

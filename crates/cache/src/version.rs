@@ -11,7 +11,7 @@ use std::fmt;
 pub struct Version(u64);
 
 impl Version {
-    /// The version of an absent row, which is lower than that of every existing row.
+    /// The version of an absent row, which is lower than the version of any existing row.
     pub const ABSENT: Self = Self(0);
     /// The highest version.
     pub const MAX: Self = Self((1 << 53) - 1);
@@ -41,7 +41,7 @@ impl fmt::Display for Version {
 
 /// The highest version of a row that may be stale after a write.
 ///
-/// An invalidation replaces the entry with its floor for a limited time, so that a lagging replica cannot put an
+/// After an invalidation, the cache remembers the floor for a limited time, so that a lagging replica cannot put an
 /// old row back. While the floor lasts, a loaded row is cached only if its version is strictly higher, and a "not
 /// found" result is not cached.
 ///

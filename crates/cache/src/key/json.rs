@@ -67,7 +67,7 @@ impl<T: Serialize + DeserializeOwned + Hash + PartialEq> JsonKey<T> {
 }
 
 impl<T> JsonKey<T> {
-    /// Returns the value that the key was created for.
+    /// Returns the value that this key wraps.
     pub const fn get(&self) -> &T {
         &self.value
     }

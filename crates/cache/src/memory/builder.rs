@@ -128,7 +128,7 @@ impl<C: Clock> MemoryBuilder<C> {
         }
     }
 
-    /// Builds the store. Memory grows with the number of entries, and is not allocated in advance.
+    /// Builds the store. Memory is allocated as entries are added, not in advance.
     ///
     /// # Errors
     ///
@@ -151,8 +151,8 @@ impl<C: Clock> MemoryBuilder<C> {
     /// briefly exceed the limit by that value's weight. A value that is heavier than `max` is rejected with
     /// [`Invalid`](ErrorKind::Invalid).
     ///
-    /// A value is weighed when it is stored, and counts with that weight until it is removed. If you change a
-    /// value in place, store it again to update its weight.
+    /// A value is weighed when it is stored, and keeps that weight until it is removed. If you change a value in
+    /// place, store it again to update its weight.
     ///
     /// ```
     /// use std::sync::Arc;

@@ -378,8 +378,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         }
     }
 
-    /// Returns the index of the node of `key`. A missing one is created without content, and may evict
-    /// another.
+    /// Returns the index of the node of `key`. If there is none, this creates a node without content, which may
+    /// evict another node.
     fn find_or_insert(&mut self, lookup: Lookup<'_>, key: &K) -> (u32, Evicted<K, V>) {
         if let Some(index) = self.find(lookup.hash, key) {
             return (index, None);

@@ -87,8 +87,8 @@ where
     /// cache is closed, so spawn it as a task.
     ///
     /// The table needs the triggers from [`PostgresSource::changes`]. Changes are processed in order, so a bulk
-    /// write delays later changes. The change log is kept for an hour. If no process follows it for longer than
-    /// that, or the server loses writes in a failover, the affected entries stay cached until they expire.
+    /// write delays later changes. The change log is kept for an hour. If no process runs this method for longer
+    /// than that, or the server loses writes in a failover, the affected entries stay cached until they expire.
     ///
     /// ```no_run
     /// # use cache::{Cache, Memory, PostgresSource};

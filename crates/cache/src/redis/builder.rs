@@ -173,9 +173,11 @@ impl<C> RedisBuilder<C> {
         Ok(self.trust_fsync().build(redis))
     }
 
-    /// Builds a store on `redis`. [`Ack::Fsync`](crate::Ack::Fsync) is
-    /// [`Unsupported`](ErrorKind::Unsupported) for this store, unless the servers are
-    /// [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
+    /// Builds a store on `redis`.
+    ///
+    /// To use [`Ack::Fsync`](crate::Ack::Fsync), call [`trust_fsync`](Self::trust_fsync) first, or use
+    /// [`build_with_fsync`](Self::build_with_fsync) instead. Otherwise, it fails with
+    /// [`Unsupported`](ErrorKind::Unsupported).
     #[must_use]
     pub fn build<K, V>(self, redis: Redis) -> RedisStore<K, V, C>
     where

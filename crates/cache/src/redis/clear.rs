@@ -7,21 +7,22 @@ use super::{RedisStore, script::Script};
 use crate::Floor;
 
 impl<K, V, C> RedisStore<K, V, C> {
-    /// Drops all content of this cache, and revokes all leases, so that the results of running loads are not
-    /// stored. Use this after an import, or after a backup was restored. Copies in the memory of processes,
-    /// including this one, disappear a moment later. Floors remain: they are the versions that a later value
-    /// of an invalidated key must exceed. Returns the number of keys.
+    /// Removes all cached values, and prevents loads that are already running from caching their results. Returns
+    /// the number of keys that it cleared. Use this after you import data or restore a backup.
     ///
-    /// This reads all keys of the servers in batches, while they continue to serve requests. On a cluster,
-    /// repeat the call if slots have moved in the meantime.
+    /// Local copies in all processes, including this one, are dropped shortly afterwards. Floors are kept, so row
+    /// versions that a recent write made stale are still rejected.
+    ///
+    /// This scans the keyspace of each server in batches, so the servers keep serving requests. On a cluster, call
+    /// it again if slots were migrated during the call.
     ///
     /// # Errors
     ///
-    /// Returns the errors of the connection. A part of the cache has been cleared then; repeat the call.
+    /// Returns connection errors. The cache may be only partly cleared in that case, so retry the call.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have cleared a part of the cache.
+    /// If you drop the future, the cache may be only partly cleared.
     pub async fn clear(&self) -> Result<u64> {
         let mut scan = self.redis.scan(&self.prefix).await?;
         let mut cleared = 0;

@@ -7,13 +7,14 @@ use crate::{Floor, Key, Version};
 /// The version of the format.
 const FORMAT: u8 = 1;
 
-/// Decodes a message of a store's [channel](super::RedisStore::channel). Returns the invalidated key and its
-/// floor.
+/// Decodes a message from a store's invalidation [channel](super::RedisStore::channel). Returns the invalidated
+/// key, and the highest version of its row that is now stale.
 ///
-/// A message consists of the version of the format (one byte, 1), the floor (8 bytes, big-endian), and the
-/// key without the prefix of the cache. Returns `None` for all other messages, such as those of a newer
-/// release, and the empty message that is published when a whole cache is cleared. It is then unknown what
-/// was invalidated, so discard all copies.
+/// A message consists of the format version (one byte, currently 1), the floor (8 bytes, big-endian), and the key
+/// without the cache's prefix.
+///
+/// Returns `None` for any other message, for example one in a newer format, or the empty message that is published
+/// when the whole cache is cleared. In that case, any key may have been invalidated, so discard all local copies.
 #[must_use]
 pub fn decode_invalidation<K: Key>(message: &[u8]) -> Option<(K, Floor)> {
     let (&FORMAT, body) = message.split_first()? else {

@@ -39,8 +39,8 @@ impl CqlSourceBuilder<Bytes> {
 impl<V> CqlSourceBuilder<V> {
     /// Sets how values are converted to and from bytes. If a value cannot be encoded, the write returns the
     /// error and changes nothing. If bytes cannot be decoded (`None`), the load fails with
-    /// [`Corrupt`](ErrorKind::Corrupt). The bytes are stored without additions, so other programs can read
-    /// them.
+    /// [`Corrupt`](ErrorKind::Corrupt). The bytes are stored as they are, without a header, so other programs can
+    /// read them.
     #[must_use]
     pub fn values<T>(
         self,
@@ -59,9 +59,8 @@ impl<V> CqlSourceBuilder<V> {
         }
     }
 
-    /// Converts values to and from bytes with `codec`; see [`values`](Self::values) for the errors. The
-    /// codec's [`fingerprint`](Codec::fingerprint) is neither stored nor checked, so rows stay readable when
-    /// it changes.
+    /// Converts values to and from bytes with `codec`. See [`values`](Self::values) for the errors. The codec's
+    /// [`fingerprint`](Codec::fingerprint) is neither stored nor checked, so rows stay readable when it changes.
     #[must_use]
     pub fn codec<T: 'static>(self, codec: impl Codec<T>) -> CqlSourceBuilder<T> {
         let encoder = Arc::new(codec);
@@ -75,7 +74,7 @@ impl<V> CqlSourceBuilder<V> {
     /// Sets how many replicas must respond to reads and writes. The default for both is
     /// [`Quorum`](Consistency::Quorum), with which a load sees every completed write, in any number of datacentres.
     ///
-    /// [`LocalQuorum`](Consistency::LocalQuorum) for both avoids requests to other datacentres, and gives the
+    /// Using [`LocalQuorum`](Consistency::LocalQuorum) for both avoids requests to other datacentres, and gives the
     /// same guarantee if the keyspace is in a single one. If it is in several, use
     /// [`EachQuorum`](Consistency::EachQuorum) for writes to keep loads local.
     #[must_use]
@@ -102,7 +101,7 @@ impl<V> CqlSourceBuilder<V> {
         self.timestamps(Timestamps::unique())
     }
 
-    /// Uses `table` in the keyspace of the connection, and creates it if it does not exist.
+    /// Opens a source for `table` in the connection's keyspace, and creates the table if it does not exist.
     ///
     /// # Errors
     ///

@@ -10,15 +10,15 @@ use crate::Reads;
 pub enum Consistency {
     /// One replica.
     One,
-    /// A majority of all replicas, in any datacentres.
+    /// A majority of all replicas, counted across all datacentres.
     #[default]
     Quorum,
     /// A majority of the replicas in the datacentre of the coordinator. If the keyspace has a single
     /// datacentre, this equals [`Quorum`](Self::Quorum). With several datacentres, two such majorities may
     /// have no replica in common.
     LocalQuorum,
-    /// For writes only: a majority in every datacentre. Reads by [`LocalQuorum`](Self::LocalQuorum) in any
-    /// datacentre then see them.
+    /// A majority of the replicas in every datacentre. This is for writes only, and makes them visible to
+    /// [`LocalQuorum`](Self::LocalQuorum) reads in any datacentre.
     EachQuorum,
     /// All replicas. The call fails if one of them is down.
     All,

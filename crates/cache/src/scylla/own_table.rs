@@ -2,8 +2,8 @@ use backends::{Cql, scylla_1::cql_error};
 use cache::{Floor, Reads, Result, Row, Source, SourceError, Version, scylla::Timestamps};
 use scylla::statement::{Consistency, prepared::PreparedStatement};
 
-/// A source for a cache of the names in the table `users (id bigint PRIMARY KEY, name text, mail text)`. The
-/// timestamp of a write is the version of the name.
+/// A source that reads and writes the `name` column of the table
+/// `users (id bigint PRIMARY KEY, name text, mail text)`. The timestamp of a write is the version of the name.
 #[derive(Debug)]
 pub struct Names {
     cql: Cql,
@@ -63,8 +63,8 @@ impl Source<i64, String> for Names {
         Ok(Row::new(name, version))
     }
 
-    /// Writes the name, and returns the floor: the highest version that is now stale or in doubt. `None`
-    /// clears the name, but keeps the user in the table.
+    /// Writes the name, and returns the floor: the highest version that may now be stale. `None` clears the name,
+    /// but keeps the user in the table.
     async fn store(&self, id: &i64, name: Option<&String>) -> Result<Floor, SourceError> {
         let session = self.cql.session()?;
         let timestamp = self.timestamps.next()?;

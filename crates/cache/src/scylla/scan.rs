@@ -12,10 +12,11 @@ use super::{CqlSource, corrupt, read_error};
 /// The number of keys in a page.
 const PAGE_SIZE: i32 = 10_000;
 
-/// Reads the hashes of all keys in a table, page by page, to rebuild a filter. Feature `filters`.
+/// Reads the hashes of all keys in a table, page by page, so that you can rebuild a filter. Requires the `filters`
+/// feature.
 ///
-/// It uses the same consistency as loads. With quorums, it therefore returns every row whose write returned
-/// before the scan began.
+/// The scan uses the same consistency level as loads. With quorums, it returns every row whose write completed
+/// before the scan started.
 pub struct KeyScan<H> {
     session: Arc<Session>,
     select: PreparedStatement,
@@ -25,11 +26,12 @@ pub struct KeyScan<H> {
 }
 
 impl<K, V> CqlSource<K, V> {
-    /// Starts a scan of all keys, which `hasher` hashes.
+    /// Starts a scan of the table that returns the hash of every key, computed with `hasher`. Use it to rebuild a
+    /// filter.
     ///
     /// # Errors
     ///
-    /// Returns the errors of the connection.
+    /// Returns connection errors.
     ///
     /// # Cancel safety
     ///

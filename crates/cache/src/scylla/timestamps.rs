@@ -15,8 +15,8 @@ use backends::{Error, ErrorKind, Result};
 use super::BACKEND;
 use crate::{Floor, Version};
 
-/// Creates timestamps for writes, in microseconds since 1970. Each is the current time, or slightly above the
-/// previous timestamp if the clock has not advanced or was set back.
+/// Generates increasing write timestamps, in microseconds since the Unix epoch. Each timestamp is the current time,
+/// or slightly higher than the previous one if the clock has not advanced or was set back.
 pub struct Timestamps {
     last: AtomicU64,
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -32,8 +32,8 @@ struct Reserved {
 }
 
 impl Timestamps {
-    /// Creates a generator for rows that other writers may write with the same timestamp. A write leaves the floor
-    /// [`Floor::at`] its timestamp.
+    /// Creates a generator that is safe to use even if another writer picks the same timestamp for a row. After a
+    /// write, the cache treats the write's own timestamp as possibly stale (see [`Floor::at`]).
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -43,9 +43,10 @@ impl Timestamps {
         }
     }
 
-    /// Creates a generator whose timestamps are unique for each row. All writes of a row must use this
-    /// generator, and the clock must not be set back while the process restarts. A write leaves the floor
-    /// [`Floor::below`] its timestamp.
+    /// Creates a generator for rows that have a single writer, so that no two writes of a row have the same
+    /// timestamp. After a write, the cache treats only older timestamps as stale (see [`Floor::below`]).
+    ///
+    /// All writes of a row must use this generator, and the clock must not be set back while the process restarts.
     #[must_use]
     pub fn unique() -> Self {
         Self {
@@ -54,9 +55,10 @@ impl Timestamps {
         }
     }
 
-    /// Creates unique timestamps for one of several writers. This writer uses only the timestamps that equal
-    /// `index` modulo `writers`, which are at most `writers` microseconds ahead of the time. Every other
-    /// writer must use the same `writers` and a different `index`.
+    /// Creates a generator for one of several writers, whose timestamps never collide with the other writers'.
+    ///
+    /// It generates only timestamps for which `timestamp % writers == index`, so it rounds the current time up by
+    /// at most `writers` microseconds. Every other writer must use the same `writers` and a different `index`.
     ///
     /// # Errors
     ///
@@ -76,7 +78,7 @@ impl Timestamps {
         })
     }
 
-    /// Sets the clock, in microseconds since 1970, for tests.
+    /// Replaces the clock, for example in tests. `time` must return microseconds since the Unix epoch.
     #[must_use]
     pub fn time(mut self, time: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         self.clock = Box::new(time);
@@ -87,7 +89,7 @@ impl Timestamps {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the clock is beyond [`Version::MAX`].
+    /// [`Invalid`](ErrorKind::Invalid) if the timestamp would exceed [`Version::MAX`].
     pub fn next(&self) -> Result<Version> {
         let now = (self.clock)();
 
@@ -114,7 +116,7 @@ impl Timestamps {
         }
     }
 
-    /// Returns the floor of a write at `version`.
+    /// Returns the floor (the highest version that may be stale) after a write with the timestamp `version`.
     #[must_use]
     pub const fn floor(&self, version: Version) -> Floor {
         match self.reserved {

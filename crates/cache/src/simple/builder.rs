@@ -196,8 +196,9 @@ where
     /// the first cache that you open determines the limits and the clock. On Redis, keys have the form
     /// `NAME/cache:KEY`.
     ///
-    /// An entry is a miss if it was written for a value type with a different Rust path. If a type keeps its path
-    /// but changes its meaning, use [`open_with`](Self::open_with) and [`Json::named`](crate::Json::named).
+    /// An entry is treated as a miss if it was written for a value type with a different Rust path. If a type keeps
+    /// its path but changes its meaning, use [`open_with`](Self::open_with) and
+    /// [`Json::named`](crate::Json::named).
     ///
     /// ```
     /// use cache::{Backend, SimpleCache};
