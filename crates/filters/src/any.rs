@@ -31,13 +31,14 @@ macro_rules! declare_any_filter {
         }
 
         impl AnyFilter {
-            /// Decodes bytes that [`Filter::encode`] returned for a filter of any kind. Needs no more memory
-            /// than the length of `bytes`.
+            /// Restores a filter of any kind from the output of [`Filter::encode`]. `hasher` is the
+            /// [`fingerprint`](crate::fingerprint) of the hasher that you use. This needs no more memory than the
+            /// length of `bytes`.
             ///
             /// # Errors
             ///
             /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt or not a filter,
-            /// [`Unsupported`](ErrorKind::Unsupported) if a newer version stored them, and
+            /// [`Unsupported`](ErrorKind::Unsupported) if they have a newer format, and
             /// [`Invalid`](ErrorKind::Invalid) if the filter was built with a hasher whose fingerprint is not
             /// `hasher`.
             pub fn decode(bytes: &[u8], hasher: u64) -> Result<Self> {
@@ -83,13 +84,13 @@ impl AnyFilter {
         dispatch!(self, filter => visitor.visit(filter))
     }
 
-    /// Builds a filter of `kind` from the keys of `hashes`.
+    /// Builds a filter of the given `kind` that contains `hashes`.
     ///
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if this kind of filter cannot reach the plan's [rate](Plan::for_rate),
-    /// and [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. Static kinds also return the
-    /// errors of their own `build`.
+    /// and [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory. For an immutable kind such as
+    /// `Fuse8`, this also returns the errors of that type's `build`.
     pub fn build(kind: Kind, plan: Plan, hashes: &[u64]) -> Result<Self> {
         // Some kinds have a fixed rate. Refuse a plan that asks them for a lower one.
         plan.check_fixed_rate(kind)?;
@@ -126,7 +127,7 @@ impl AnyFilter {
         }
     }
 
-    /// Returns the filter as one that accepts new keys, or `None` for static kinds.
+    /// Returns a reference through which you can insert keys, or `None` if this kind of filter is immutable.
     #[must_use]
     pub fn as_insert(&self) -> Option<&dyn Insert> {
         match self {

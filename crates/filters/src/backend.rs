@@ -1,6 +1,5 @@
-//! The types that an implementation of [`Membership`](crate::Membership) needs. Users of a filter need none
-//! of them.
+//! Types for implementing your own [`Membership`](crate::Membership) backend. You do not need them to use a filter.
 //!
-//! The feature `conformance` has the test cases that an implementation must pass.
+//! The `conformance` feature provides the tests that your implementation must pass.
 
 pub use crate::membership::{Capability, PendingWrite};

@@ -23,9 +23,9 @@ use rule::{BITS, Block, block, for_each_bit};
 
 /// A Bloom filter that sets all [`positions`](Plan::positions) bits of a key in one cache line.
 ///
-/// Adding a key or checking for it reads one cache line from memory, where a [`Bloom`](crate::Bloom) filter
-/// reads one for each position. In return the false-positive rate is higher, because keys spread unevenly
-/// over the blocks: 0.97 % instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
+/// Adding a key or checking for it reads one cache line from memory, whereas a [`Bloom`](crate::Bloom) filter reads
+/// one for each bit. The trade-off is a higher false-positive rate, because keys spread unevenly over the blocks:
+/// 0.97 % instead of 0.82 % at 10 bits per key, and 0.09 % instead of 0.05 % at 16.
 ///
 /// ```
 /// use filters::{Blocked, Keyed, Plan, Xxh3};
@@ -64,19 +64,20 @@ impl Blocked {
         })
     }
 
-    /// Adds many keys, several times faster than one by one.
+    /// Adds the keys with these `hashes`. This is several times faster than inserting them one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let new_keys = unrolled!(self.positions, self.insert_all(hashes));
         self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
-    /// Returns the number of blocks, of 512 bits each.
+    /// Returns the number of 512-bit blocks.
     #[must_use]
     pub const fn blocks(&self) -> u64 {
         self.lines.count()
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///

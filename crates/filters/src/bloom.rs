@@ -20,11 +20,11 @@ use crate::{
     union,
 };
 
-/// The classical Bloom filter: each key sets [`positions`](Plan::positions) bits anywhere in the table.
+/// The classic Bloom filter: each key sets [`positions`](Plan::positions) bits anywhere in the table.
 ///
-/// All positions derive from one 64-bit hash, by repeatedly adding a second number that is derived from it
-/// (Kirsch and Mitzenmacher, 2006). The high bits of each sum select the word by a multiplication (Lemire,
-/// 2019), and the low bits select the bit in the word.
+/// All bit positions are derived from one 64-bit hash by double hashing (Kirsch and Mitzenmacher, 2006). The high
+/// bits of each derived value select a word with a multiplication (Lemire, 2019), and the low bits select the bit
+/// in that word.
 ///
 /// ```
 /// use filters::{Bloom, Filter, Insert, KeyHasher, Plan, Xxh3};
@@ -60,13 +60,13 @@ impl Bloom {
         })
     }
 
-    /// Adds many keys, several times faster than one by one.
+    /// Adds the keys with these `hashes`. This is several times faster than inserting them one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let new_keys = unrolled!(self.positions, self.insert_all(hashes));
         self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
-    /// Removes all keys. A key that another thread inserts meanwhile may be removed, too.
+    /// Removes all keys. A key that another thread inserts during the call may also be removed.
     pub(crate) fn clear(&self) {
         for word in &self.words {
             word.store(0, Ordering::Relaxed);
@@ -91,7 +91,8 @@ impl Bloom {
         self.words.len() as u64 * 64
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///
@@ -110,7 +111,7 @@ impl Bloom {
         })
     }
 
-    /// Returns the bit for `probe` in the lowest bit of the result. The other bits have no meaning.
+    /// Reads the table's bit for `probe`, and returns it as the lowest bit of the result. Ignore the other bits.
     #[inline(always)]
     fn load_bit(&self, probe: u64) -> u64 {
         prefetch::word_at(&self.words, probe).load(Ordering::Relaxed) >> (probe % 64)
@@ -192,8 +193,8 @@ impl Bloom {
         positions.is_multiple_of(2) || next_bit() & 1 == 1
     }
 
-    /// Finds keys in a table larger than the caches. It checks the first positions of all keys in a batch,
-    /// then the other positions of the keys that may still be present.
+    /// Looks up keys in a table that is larger than the CPU's caches. It checks the first positions of all keys in
+    /// a batch, then the other positions of the keys that may still be present.
     fn contains_prefetched<const POSITIONS: usize>(&self, hashes: &[u64], found: &mut Vec<bool>) {
         /// The number of positions in the first pass. In a half-full table, two rule out 3 of 4 absent keys.
         const FIRST_POSITIONS: usize = 2;
@@ -214,8 +215,8 @@ impl Bloom {
                 let mut probes = Probes::of(*hash);
                 let is_candidate = self.are_set(&mut probes, first_pass);
 
-                // Always write the entry, and count it only if it is needed. A branch would be mispredicted
-                // for one of four absent keys.
+                // Always write the entry, and count it only if it is needed. A branch would be mispredicted for one
+                // in four absent keys.
                 candidates[candidate_count] = (found.len(), probes);
                 candidate_count += usize::from(is_candidate);
                 found.push(is_candidate);

@@ -9,8 +9,8 @@ mod serde;
 
 /// A Bloom filter for strings, bytes and integers: a [`Bloom`] table with the hasher [`Xxh3`].
 ///
-/// Any number of threads may insert and check keys at the same time. With the feature `serde`, the filter
-/// implements `Serialize` and `Deserialize`; the serialized form contains the seed.
+/// Any number of threads may insert and check keys at the same time. With the `serde` feature, the filter
+/// implements `Serialize` and `Deserialize`. The serialized form contains the seed.
 ///
 /// ```
 /// use filters::BloomFilter;
@@ -96,7 +96,8 @@ impl BloomFilter {
         self.keyed.filter().expected_rate()
     }
 
-    /// Encodes the filter in a format that this and later versions can read. It does not contain the seed.
+    /// Encodes the filter in a format that this and later versions of the crate can read. The output does not
+    /// contain the seed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.keyed.encode()

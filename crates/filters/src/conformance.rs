@@ -1,10 +1,11 @@
-//! The conformance suite: the cases that every backend of [`Membership`](crate::Membership) must pass.
+//! Conformance tests for your own implementation of [`Membership`](crate::Membership). Requires the `conformance`
+//! feature.
 //!
-//! A membership filter knows which keys have a row in a database. A writer *announces* (adds) a key before it
-//! writes the row. A *rebuild* replaces the filter by a new one, with the keys from a *scan* of the database.
+//! The tests check that a filter never reports an existing row as absent, even while keys are being added or the
+//! filter is being rebuilt from a scan of the database.
 //!
-//! [`cases`] returns the cases. Each runs on a [`Fixture`], and panics if the backend breaks the contract.
-//! The cases are in the submodules; this file has the helpers that they share.
+//! Run each of the [`cases`] that applies to your backend on a new [`Fixture`]. A case panics if the backend breaks
+//! the contract.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -24,8 +25,8 @@ const PLANNED_RATE: f64 = 0.01;
 /// The false-positive rate from which a case fails. It leaves a wide margin for chance.
 const MAX_OBSERVED_RATE: f64 = 0.05;
 
-/// Two handles on a new filter, on which a case runs. If the filter is shared between processes, each handle
-/// has its own connection.
+/// The filter under test, accessed through two handles. If the filter can be shared between processes, give each
+/// handle its own connection.
 #[derive(Clone, Debug)]
 pub struct Fixture {
     /// The handle that the helper methods use.
@@ -37,7 +38,7 @@ pub struct Fixture {
 // Declares `Case`: a named async test that takes a `Fixture`, and may require a `Capability` of the backend.
 backends::conformance_case!(Fixture, Capability);
 
-/// Returns all cases.
+/// Returns all test cases of the conformance suite.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let mut cases = checks::cases();
@@ -47,7 +48,7 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Fixture {
-    /// Creates a fixture from two handles on a new filter.
+    /// Creates a fixture from two handles to the same newly created filter.
     pub fn new(filter: Arc<dyn DynMembership>, other: Arc<dyn DynMembership>) -> Self {
         Self { filter, other }
     }

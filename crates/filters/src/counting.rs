@@ -23,11 +23,11 @@ const COUNTERS_PER_WORD: u64 = 64 / COUNTER_BITS as u64;
 const MAX_COUNT: u64 = (1 << COUNTER_BITS) - 1;
 
 /// A [`Bloom`](crate::Bloom) filter from which keys can be removed. It has a 4-bit counter in place of each
-/// bit, and so needs four times the memory of its [`Plan`] for the same rate.
+/// bit, so it needs four times as much memory as a Bloom filter with the same [`Plan`] and rate.
 ///
 /// A counter saturates at 15. Its true count is then unknown, so it is never decremented, which ensures that
 /// no key is lost. At the planned load, one in 10^15 counters saturates. Adding the same key repeatedly also
-/// saturates its counters. [`saturated`](Self::saturated) returns how many there are.
+/// saturates its counters. [`saturated`](Self::saturated) returns the number of saturated counters.
 ///
 /// ```
 /// use filters::{Counting, Keyed, Plan, Xxh3};
@@ -66,7 +66,7 @@ impl Counting {
         })
     }
 
-    /// Adds many keys, several times faster than one by one.
+    /// Adds the keys with these `hashes`. This is several times faster than inserting them one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let words = &*self.words;
         let positions = self.positions as usize;
@@ -115,7 +115,8 @@ impl Counting {
             .sum()
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///
@@ -277,8 +278,8 @@ impl Filter for Counting {
 }
 
 impl Insert for Counting {
-    /// Adds the key with this `hash` once more, even if it is present. Returns `true` if the key is certainly
-    /// new, or `false` if it may already be present.
+    /// Increments the counters of the key with this `hash`, even if the key is already present. Returns `true` if
+    /// the key is certainly new, or `false` if it may already be present.
     fn insert_hash(&self, hash: u64) -> bool {
         let mut is_new = false;
         for probe in self.probes(hash) {

@@ -6,7 +6,8 @@ use backends::{Error, ErrorKind, Result, text::is_name};
 
 /// A probabilistic set. "Absent" is always correct, while "present" is wrong at a known false-positive rate.
 ///
-/// Filters work on hashes; see [`KeyHasher`](crate::KeyHasher). [`Keyed`](crate::Keyed) accepts keys.
+/// Filters work on hashes, which you compute with a [`KeyHasher`](crate::KeyHasher). To pass keys instead, wrap the
+/// filter in [`Keyed`](crate::Keyed).
 pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// Returns the kind of the filter.
     fn kind(&self) -> Kind;
@@ -28,7 +29,7 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
         self.len() == 0
     }
 
-    /// Returns the number of keys for which the filter was planned.
+    /// Returns the number of keys that the filter was sized for.
     fn planned(&self) -> u64;
 
     /// Returns whether the filter has more keys than planned. Its false-positive rate is then above the
@@ -45,9 +46,8 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// most.
     fn expected_rate(&self) -> f64;
 
-    /// Encodes the filter in a format that this and later versions can read. `hasher` is the hasher's
-    /// [`fingerprint`](crate::fingerprint), which prevents the filter from being decoded for a different
-    /// hasher.
+    /// Encodes the filter in a format that this and later versions of the crate can read. `hasher` is the hasher's
+    /// [`fingerprint`](crate::fingerprint), which prevents the filter from being decoded for a different hasher.
     ///
     /// Other threads may add keys during the call. The result contains at least the keys that were added
     /// before it.
@@ -63,8 +63,8 @@ pub trait Insert: Filter {
 
 /// A filter from which keys can be removed.
 pub trait Remove: Insert {
-    /// Removes one insertion of the key with this `hash`. Returns `false`, and changes nothing, if there is
-    /// none.
+    /// Removes one insertion of the key with this `hash`. Returns `false`, and changes nothing, if the key is
+    /// absent.
     ///
     /// Remove only keys that you have inserted, and no more often than you inserted them. Removing a false
     /// positive can make the filter report other keys as absent.
@@ -73,9 +73,9 @@ pub trait Remove: Insert {
 
 /// A filter that can be merged with another one of the same shape.
 pub trait Merge: Filter {
-    /// Adds all keys of `other`. Both filters must have been built with the same hasher. The filter cannot
-    /// check that, and with different hashers the keys of `other` would be lost;
-    /// [`Keyed::merge`](crate::Keyed::merge) does check it.
+    /// Adds all keys of `other`. Both filters must have been built with the same hasher. Otherwise, the keys of
+    /// `other` would be reported as absent. This method cannot check the hashers, but
+    /// [`Keyed::merge`](crate::Keyed::merge) does.
     ///
     /// # Errors
     ///
@@ -84,30 +84,30 @@ pub trait Merge: Filter {
     fn merge(&self, other: &Self) -> Result<()>;
 }
 
-/// The kinds of filters.
+/// Identifies a filter implementation, so that you can choose one at run time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {
-    /// [`Bloom`](crate::Bloom).
+    /// The classic Bloom filter, [`Bloom`](crate::Bloom).
     Bloom,
-    /// [`Blocked`](crate::Blocked).
+    /// A Bloom filter that keeps each key in one cache line, [`Blocked`](crate::Blocked).
     Blocked,
-    /// [`Split`](crate::Split).
+    /// A Bloom filter that uses vector instructions, [`Split`](crate::Split).
     Split,
-    /// [`Counting`](crate::Counting).
+    /// A Bloom filter that supports removing keys, [`Counting`](crate::Counting).
     Counting,
-    /// [`Fuse8`](crate::Fuse8).
+    /// An immutable filter with 8-bit fingerprints, [`Fuse8`](crate::Fuse8).
     Fuse8,
-    /// [`Fuse16`](crate::Fuse16).
+    /// An immutable filter with 16-bit fingerprints, [`Fuse16`](crate::Fuse16).
     Fuse16,
-    /// [`Ribbon`](crate::Ribbon).
+    /// An immutable filter that needs the least memory, [`Ribbon`](crate::Ribbon).
     Ribbon,
-    /// [`RFilter`](crate::RFilter).
+    /// A filter that sets a single bit for each key, [`RFilter`](crate::RFilter).
     RFilter,
 }
 
 impl Kind {
-    /// The kinds of version 0.1. [`all`](Self::all) returns later ones as well.
+    /// Every kind except [`RFilter`](Self::RFilter). Use [`all`](Self::all) for the complete list.
     pub const ALL: [Self; 7] = [
         Self::Bloom,
         Self::Blocked,
@@ -133,7 +133,7 @@ impl Kind {
         ]
     }
 
-    /// Returns the name used in flags and tables.
+    /// Returns the kind's name, as used in command-line flags and reports.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -148,7 +148,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether all keys must be known when the filter is built.
+    /// Returns whether filters of this kind are immutable, which means that you must supply all keys when you build
+    /// one.
     #[must_use]
     pub const fn is_static(self) -> bool {
         matches!(self, Self::Fuse8 | Self::Fuse16 | Self::Ribbon)
@@ -178,7 +179,7 @@ impl fmt::Display for Kind {
 impl FromStr for Kind {
     type Err = Error;
 
-    /// Parses a name in any case, such as `bloom` or `RFilter`.
+    /// Parses a name such as `bloom` or `RFilter`, ignoring case.
     fn from_str(name: &str) -> Result<Self> {
         if let Some(kind) = Self::all().iter().find(|kind| is_name(name, kind.as_str())) {
             return Ok(*kind);

@@ -26,8 +26,8 @@ macro_rules! fuse {
     ($(#[$doc:meta])* $name:ident $fingerprint:ident) => {
         $(#[$doc])*
         ///
-        /// A look-up takes three independent reads. Duplicate hashes count once. The build needs about 25
-        /// bytes of memory per hash, and 8 more if there are duplicates.
+        /// A look-up takes three independent reads. You cannot add keys after the filter is built. Duplicate hashes
+        /// count once. Building needs about 25 bytes of memory per hash, and 8 more if there are duplicates.
         #[derive(Debug)]
         pub struct $name {
             table: Table<$fingerprint>,
@@ -38,15 +38,15 @@ macro_rules! fuse {
         impl $name {
             const BITS: u16 = $fingerprint::BITS as u16;
 
-            /// Builds a filter of `hashes`, in any order. The plan only determines the planned number of
-            /// keys; the bits per key and the rate are those of this type.
+            /// Builds a filter that contains `hashes`, which can be in any order. Only the number of keys is taken
+            /// from `plan`, because this type has a fixed size per key and a fixed false-positive rate.
             /// [`AnyFilter::build`](crate::AnyFilter::build) rejects a plan that asks for a lower rate.
             ///
             /// # Errors
             ///
             /// [`Invalid`](ErrorKind::Invalid) for more than 2^31 hashes.
             /// [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory.
-            /// [`Conflict`](ErrorKind::Conflict) if none of a thousand seeds leads to a filter, which happens
+            /// [`Conflict`](ErrorKind::Conflict) if construction fails with each of a thousand seeds, which happens
             /// only for maliciously chosen hashes.
             pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
                 if hashes.len() > MAX_KEYS {
@@ -61,7 +61,8 @@ macro_rules! fuse {
                 Ok(Self { table, planned: plan.items().max(len), len })
             }
 
-            /// Restores a filter from the output of [`Filter::encode`].
+            /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the
+            /// [`fingerprint`](crate::fingerprint) of the hasher that you use.
             ///
             /// # Errors
             ///
@@ -147,14 +148,15 @@ macro_rules! fuse {
 }
 
 fuse! {
-    /// A static filter (Graf and Lemire, 2022) with 9 bits per key and a false-positive rate of 0.39 %. It is
-    /// the fastest filter to query, and smaller than a [`Bloom`](crate::Bloom) filter with the same rate.
-    /// [`Ribbon`](crate::Ribbon) is smaller still, and supports other rates.
+    /// An immutable binary fuse filter (Graf and Lemire, 2022) with 9 bits per key and a false-positive rate of
+    /// 0.39 %. It is the fastest filter to query, and smaller than a [`Bloom`](crate::Bloom) filter with the same
+    /// rate. [`Ribbon`](crate::Ribbon) is smaller still, and supports other rates.
     Fuse8 u8
 }
 
 fuse! {
-    /// A static filter (Graf and Lemire, 2022) with 18 bits per key and a false-positive rate of 0.0015 %.
+    /// An immutable binary fuse filter (Graf and Lemire, 2022) with 18 bits per key and a false-positive rate of
+    /// 0.0015 %.
     Fuse16 u16
 }
 

@@ -5,15 +5,16 @@ use std::hash::{BuildHasher, Hasher as _};
 /// Maps keys to 64-bit hashes. Filters only ever see the hash, so you can hash a key once and reuse the
 /// result for shards and caches.
 ///
-/// Filters that are stored or shared need a hasher that returns the same hashes in every process and every
-/// release. [`Xxh3`] does; the hashers of `std` do not.
+/// Filters that are stored or shared need a hasher that returns the same hashes in every process and every version
+/// of your program. [`Xxh3`] guarantees this, but the hashers in `std` do not.
 pub trait KeyHasher: Clone + Send + Sync + 'static {
     /// Returns the hash of `key`. All 64 bits matter: a filter derives positions from the high bits, and
     /// mixes in the low ones.
     fn hash(&self, key: &[u8]) -> u64;
 }
 
-/// Identifies a hasher and its seed in stored filters without revealing the seed.
+/// Returns a number that identifies `hasher` and its seed, without revealing the seed. Stored filters include it,
+/// so that loading one with the wrong hasher fails.
 #[must_use]
 pub fn fingerprint(hasher: &impl KeyHasher) -> u64 {
     hasher.hash(b"patterns.filters")

@@ -1,7 +1,7 @@
 //! Keys of a [`BloomFilter`](crate::BloomFilter).
 
-/// A key that has the same bytes on every platform and in every version, which [`Hash`](std::hash::Hash) does
-/// not guarantee.
+/// A key for a [`BloomFilter`](crate::BloomFilter). Its bytes are the same on every platform and in every version,
+/// which [`Hash`](std::hash::Hash) does not guarantee.
 ///
 /// A string and its UTF-8 bytes are the same key, and so are equal integers of different types.
 pub trait BloomKey {

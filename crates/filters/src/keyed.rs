@@ -23,7 +23,7 @@ pub struct Keyed<F, H = Xxh3> {
 }
 
 impl<F, H> Keyed<F, H> {
-    /// Combines `filter` with the hasher of its keys.
+    /// Wraps `filter`, and hashes its keys with `hasher`.
     pub const fn new(filter: F, hasher: H) -> Self {
         Self { filter, hasher }
     }
@@ -46,7 +46,7 @@ impl<F: Filter, H: KeyHasher> Keyed<F, H> {
         self.filter.contains_hash(self.hasher.hash(key.as_ref()))
     }
 
-    /// Encodes the filter for storage; see [`Filter::encode`].
+    /// Encodes the filter for storage. See [`Filter::encode`].
     pub fn encode(&self) -> Vec<u8> {
         self.filter.encode(fingerprint(&self.hasher))
     }
@@ -93,7 +93,7 @@ impl<F: Merge, H: KeyHasher> Keyed<F, H> {
 }
 
 impl<F: Remove, H: KeyHasher> Keyed<F, H> {
-    /// Removes one insertion of `key`; see [`Remove::remove_hash`].
+    /// Removes one insertion of `key`. See [`Remove::remove_hash`].
     pub fn remove(&self, key: impl AsRef<[u8]>) -> bool {
         self.filter.remove_hash(self.hasher.hash(key.as_ref()))
     }

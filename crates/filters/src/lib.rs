@@ -7,14 +7,14 @@
 //!
 //! 1. A [`KeyHasher`] turns the key into a 64-bit hash. [`BloomFilter`] and [`Keyed`] do this for you.
 //! 2. A [`Filter`] looks up the hash in its table.
-//! 3. In front of a database, a [`Membership`] also follows the writes. [`announce`](Membership::announce)
-//!    adds a key to the current filter, and during a rebuild to the next one as well. [`Local`] does this in
-//!    memory, and `HostedBloom` with scripts on Redis.
+//! 3. In front of a database, a [`Membership`] also keeps track of writes. [`announce`](Membership::announce) adds
+//!    a key to the current filter, and during a rebuild to the next one as well. [`Local`] does this in memory, and
+//!    `HostedBloom` with scripts on Redis.
 //!
 //! ## Files in the repository
 //!
-//! The pages in `docs/` are not part of this documentation. Nor are the examples, Lua scripts and SQL files,
-//! which are below `crates/filters/`. The README there links to each.
+//! The pages in `docs/` are in the repository, not in this documentation. The examples and Lua scripts are under
+//! `crates/filters/`, whose README links to them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod any;

@@ -129,15 +129,15 @@ impl Default for LocalBuilder {
 }
 
 impl LocalBuilder {
-    /// Sets the kind of the filters; [`Kind::Bloom`] by default.
+    /// Sets the kind of filter to build. The default is [`Kind::Bloom`].
     #[must_use]
     pub fn kind(self, kind: Kind) -> Self {
         Self { kind, ..self }
     }
 
-    /// Sets how many keys may be added to a static filter between two rebuilds. The default is a tenth of the
-    /// planned keys. These keys are kept in an additional Bloom filter. A filter that was restored from a
-    /// directory keeps the limit it was built with.
+    /// Sets how many keys can be added between two rebuilds if the filter is of an immutable kind, such as `Fuse8`.
+    /// The default is a tenth of the planned keys. These keys are kept in an additional Bloom filter. A filter that
+    /// was restored from a directory keeps the limit it was built with.
     #[must_use]
     pub fn late_keys(self, keys: u64) -> Self {
         Self {
@@ -156,8 +156,9 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets how long a write without a known outcome may still take effect; 10 minutes by default. Choose the
-    /// longest time that the database may need to complete a write that it has not confirmed.
+    /// Sets how long rebuilds keep the keys of a write whose outcome is unknown, for example after a timeout. The
+    /// default is 10 minutes. Choose the longest time that the database may take to apply a write that it has not
+    /// confirmed.
     #[must_use]
     pub fn in_doubt(self, time: Duration) -> Self {
         Self {
@@ -166,8 +167,8 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets the maximum number of keys in unsettled writes; 2^20 by default. Each key takes 8 bytes, and 16
-    /// more with a directory.
+    /// Sets the maximum number of keys whose writes have been announced but not yet settled. The default is 2^20.
+    /// Each key takes 8 bytes, and 16 more with a directory.
     ///
     /// Beyond this limit, `announce` fails with [`Overloaded`](ErrorKind::Overloaded), or with
     /// [`Invalid`](ErrorKind::Invalid) if a single call exceeds it.
@@ -180,7 +181,7 @@ impl LocalBuilder {
     }
 
     /// Stores the filter in `directory`, which no other process may use. After a reboot, the stored filter is
-    /// used only if you [closed](Membership::close) it first, or made it [`synced`](Self::synced).
+    /// used only if you [closed](Membership::close) it first, or enabled [`synced`](Self::synced).
     #[must_use]
     pub fn directory(self, directory: impl Into<PathBuf>) -> Self {
         Self {
@@ -190,13 +191,13 @@ impl LocalBuilder {
     }
 
     /// Makes `announce` wait until the keys are on disk, so that the filter can also be used after a power
-    /// failure. Concurrent announcements share one wait.
+    /// failure. Concurrent announcements share one disk sync.
     #[must_use]
     pub fn synced(self) -> Self {
         Self { synced: true, ..self }
     }
 
-    /// Sets the clock.
+    /// Sets the clock that measures the [`in_doubt`](Self::in_doubt) period, for example a manual clock in tests.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -210,9 +211,9 @@ impl LocalBuilder {
     ///
     /// # Errors
     ///
-    /// [`Config`](ErrorKind::Config) for a limit of zero late keys, [`Conflict`](ErrorKind::Conflict) if
-    /// another process uses the directory, and [`Unavailable`](ErrorKind::Unavailable) for errors of the file
-    /// system. A stored filter that cannot be used is not an error.
+    /// [`Config`](ErrorKind::Config) if [`late_keys`](Self::late_keys) is zero, [`Conflict`](ErrorKind::Conflict)
+    /// if another process uses the directory, and [`Unavailable`](ErrorKind::Unavailable) for file system errors. A
+    /// stored filter that cannot be used is not an error.
     pub fn build(self) -> Result<Local> {
         if self.late_keys == Some(0) {
             return Err(Error::new(
@@ -276,7 +277,7 @@ impl Local {
         LocalBuilder::default()
     }
 
-    /// Returns whether the database may have a row with the key of this `hash`.
+    /// Returns whether the database may have a row for the key with this `hash`.
     #[inline]
     #[must_use]
     pub fn answer(&self, hash: u64) -> Answer {
@@ -309,7 +310,7 @@ impl Membership for Local {
         Ok(found.into_iter().map(Answer::from_found).collect())
     }
 
-    /// Checks that callers hash their keys with the hasher whose keys the stored filter has.
+    /// Checks that the stored filter was built with the hasher that has this fingerprint.
     fn asked_with(&self, hasher: u64) -> Result<()> {
         let Inner {
             hasher: configured,

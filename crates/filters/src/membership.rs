@@ -4,7 +4,7 @@ use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::Result;
 
-/// A boxed future, as the methods of object-safe traits return it.
+/// A boxed future, as returned by the methods of the object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 // This declares the trait as written, and also a macro `Membership!` that repeats its methods: as object-safe
@@ -34,16 +34,16 @@ backends::contract! {
     ///
     /// To write a row, first [announce](Self::announce) its key, then write the row, then
     /// [settle](Announced::settle) the announcement. Once `announce` has returned, `check` answers `Maybe`
-    /// for the key until the filter is rebuilt. A rebuild carries over the keys of all unsettled writes. The
-    /// answer for an existing row is therefore always `Maybe`: before, during and after a rebuild, and after
-    /// the process is killed. If the filter has not been built yet, has lost its bits or has a corrupt file,
-    /// it answers `Maybe`, never `Absent`.
+    /// for the key until the filter is rebuilt. A rebuild keeps the keys of all writes that are not settled yet.
+    /// The answer for an existing row is therefore always `Maybe`: before, during and after a rebuild, and after
+    /// the process is killed. If the filter has not been built yet, has lost its data or has a corrupt file, it
+    /// answers `Maybe`, never `Absent`.
     ///
     /// Deleted rows remain `Maybe` until the next rebuild.
     ///
     /// If you implement this trait, test it with `filters::conformance` (feature `conformance`).
     pub trait Membership: fmt::Debug + Send + Sync + 'static {
-        /// Returns the properties of this backend.
+        /// Returns what this backend supports and guarantees.
         fn capability(&self) -> Capability;
 
         /// Checks one hash without I/O. Returns `None` if the answer needs a round trip, in which case you
@@ -64,7 +64,7 @@ backends::contract! {
         /// This method is cancel safe.
         fn check(&self, hashes: &[u64]) -> impl Future<Output = Result<Vec<Answer>>> + Send;
 
-        /// Adds the keys of `hashes` to the filter. Call this before you write their rows.
+        /// Adds the keys with these `hashes` to the filter. Call this before you write their rows.
         ///
         /// # Errors
         ///
@@ -91,7 +91,7 @@ backends::contract! {
         fn state(&self) -> impl Future<Output = Result<State>> + Send;
 
         /// Rebuilds the filter from all keys of the database. The old filter remains in use until `scan` has
-        /// returned its last key; then the new one replaces it. This removes the keys of deleted rows.
+        /// returned its last key, and is then replaced by the new one. This removes the keys of deleted rows.
         ///
         /// `scan` must return every row that exists for the whole duration of the scan, so it must read the
         /// database during the rebuild, not before. It may return or omit rows that are written while it
@@ -164,7 +164,7 @@ pub struct Capability {
 }
 
 impl Capability {
-    /// Returns the properties of a backend in the memory of one process.
+    /// Creates the description of a backend that is neither shared nor durable.
     #[must_use]
     pub const fn new(backend: &'static str) -> Self {
         Self {
@@ -187,7 +187,7 @@ impl Capability {
     }
 }
 
-/// The answer for a key.
+/// The result of checking a key against a filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     /// The database has no row with this key.
@@ -204,7 +204,7 @@ impl Answer {
     }
 }
 
-/// The state of a filter.
+/// A snapshot of a filter's version, size and accuracy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct State {
@@ -216,14 +216,15 @@ pub struct State {
     /// The number of keys. Duplicates are not counted, and neither are keys that were false positives when
     /// you added them.
     pub len: u64,
-    /// The number of keys for which the filter was planned. With more keys its false-positive rate rises, and
-    /// you should rebuild it with a larger plan.
+    /// The number of keys that the filter was sized for. With more keys its false-positive rate rises, and you
+    /// should rebuild it with a larger plan.
     pub planned: u64,
     /// The size of the table in bytes.
     pub size_bytes: u64,
-    /// The theoretical false-positive rate for the current content; 1 if there is no filter.
+    /// The theoretical false-positive rate for the current keys, or 1 if the filter has not been built.
     pub expected_rate: f64,
-    /// The number of unsettled keys, including those of writes in doubt.
+    /// The number of keys that were announced but not yet settled, including keys of writes whose outcome is
+    /// unknown.
     pub unsettled: u64,
 }
 
@@ -253,16 +254,17 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rebuilt {
-    /// The epoch of the new filter.
+    /// The version of the new filter. See [`State::epoch`].
     pub epoch: u64,
     /// The number of keys that the scan returned.
     pub scanned: u64,
-    /// The number of unsettled keys that were carried over at the start.
+    /// The number of keys that were copied to the new filter because their writes were not yet settled when the
+    /// rebuild started.
     pub carried: u64,
 }
 
 impl Rebuilt {
-    /// Creates a result.
+    /// Creates the result of a rebuild from its fields.
     #[must_use]
     pub const fn new(epoch: u64, scanned: u64, carried: u64) -> Self {
         Self {
@@ -276,12 +278,12 @@ impl Rebuilt {
 /// A guard for a write whose keys you have announced. Settle it once the database has responded.
 ///
 /// If you drop it without calling [`settle`](Self::settle), the write is *in doubt*: the database may still
-/// apply it, for example after a timeout. Rebuilds then keep its keys for a period that the backend sets.
+/// apply it, for example after a timeout. Rebuilds then keep its keys for the backend's `in_doubt` period.
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn PendingWrite>>);
 
-/// The backend's side of an announced write. If it is dropped without a call to `settled`, the outcome of the
-/// write is unknown.
+/// A hook through which a backend is notified of the outcome of an announced write. If it is dropped without a call
+/// to `settled`, the outcome of the write is unknown.
 pub trait PendingWrite: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);
@@ -293,7 +295,7 @@ impl Announced {
         Self(Some(write))
     }
 
-    /// Creates an announcement whose outcome the backend does not need.
+    /// Creates an announcement for a backend that does not track the outcome of writes.
     pub const fn fire_and_forget() -> Self {
         Self(None)
     }

@@ -23,8 +23,9 @@ pub struct Plan {
     rate: Option<f64>,
 }
 
-/// The maximum number of positions (bits that one key sets). This is the optimum for 46 bits per key, beyond
-/// which 64-bit hashes collide too often unless there are very few keys.
+/// The maximum number of positions (bits that one key sets). This is the optimum for 46 bits per key. More bits
+/// help only with very few keys, because collisions of the 64-bit hashes otherwise dominate the false-positive
+/// rate.
 pub const MAX_POSITIONS: u32 = 32;
 /// The maximum number of bits per key.
 pub const MAX_BITS: f64 = 64.0;
@@ -33,9 +34,9 @@ impl Plan {
     /// Creates a plan for a filter that has the false-positive rate `rate` when it holds `items` keys. The
     /// plan has `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the optimal number of positions.
     ///
-    /// Blocked filters and small tables need more bits for the same rate, and take them automatically.
-    /// Building the filter fails if a table above 1 MiB would need more than 128 bits per key, or 1,024 for
-    /// an [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
+    /// Blocked filters and small tables need more bits for the same rate, and allocate them automatically. Building
+    /// the filter fails if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an
+    /// [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///
@@ -57,7 +58,7 @@ impl Plan {
             )));
         }
 
-        // A high rate needs less than one bit per key, which `for_bits` would refuse.
+        // A high rate needs less than one bit per key, which `for_bits` would reject.
         let bits = -rate.log2() / std::f64::consts::LN_2;
         let plan = Self::for_bits(items, bits.max(1.0))?;
         let plan = Self {
@@ -73,8 +74,7 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for zero items, and for less than 1 or more than [`MAX_BITS`] bits per
-    /// key.
+    /// [`Invalid`](ErrorKind::Invalid) if `items` is zero, or if `bits` is less than 1 or more than [`MAX_BITS`].
     pub fn for_bits(items: u64, bits: f64) -> Result<Self> {
         if items == 0 {
             return Err(invalid(
@@ -107,7 +107,7 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for zero, and for more than [`MAX_POSITIONS`].
+    /// [`Invalid`](ErrorKind::Invalid) if `positions` is zero or more than [`MAX_POSITIONS`].
     pub fn with_positions(self, positions: u32) -> Result<Self> {
         if !(1..=MAX_POSITIONS).contains(&positions) {
             return Err(invalid(format!(

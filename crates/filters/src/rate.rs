@@ -3,10 +3,10 @@
 //! In the formulas, `m` is the number of bits in the table, `n` the number of keys, and `k` the number of
 //! bits that a key sets (its *positions*).
 
-/// Returns the theoretical rate of a Bloom filter of `bits` bits, in which each of `items` keys sets
-/// `positions` bits: `(1 - e^(-kn/m))^k`.
+/// Returns the theoretical false-positive rate of a Bloom filter with `bits` bits, in which each of `items` keys
+/// sets `positions` bits: `(1 - e^(-kn/m))^k`.
 ///
-/// The approximation is below the exact value by a fraction in the order of `1/m` (Bose et al., 2008).
+/// This formula slightly underestimates the rate, with a relative error on the order of `1/m` (Bose et al., 2008).
 #[must_use]
 pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
     let positions = f64::from(positions);
@@ -16,9 +16,9 @@ pub fn bloom(bits: u64, items: u64, positions: u32) -> f64 {
     set_ratio.powf(positions)
 }
 
-/// Returns the theoretical rate of a blocked Bloom filter with `blocks` blocks of 512 bits. Each of `items`
-/// keys sets `positions` bits in one block. The rate is the mean over blocks with `i` keys, where `i` has a
-/// Poisson distribution (Putze et al., 2007).
+/// Returns the theoretical false-positive rate of a blocked Bloom filter with `blocks` blocks of 512 bits. Each of
+/// `items` keys sets `positions` bits in one block. The result is the average rate of a block, assuming that the
+/// number of keys per block has a Poisson distribution (Putze et al., 2007).
 ///
 /// The rate of a single block is `E[(X/512)^k]`, where `X` is the number of set bits. It is computed from the
 /// mean of `X` and, to second order, its variance.
@@ -49,8 +49,8 @@ pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
     })
 }
 
-/// Returns the theoretical rate of a [`Split`](crate::Split) filter with `blocks` blocks of 512 bits. Each of
-/// `items` keys sets one of 64 bits in each of eight lanes, so a block with `i` keys has the rate
+/// Returns the theoretical false-positive rate of a [`Split`](crate::Split) filter with `blocks` blocks of 512
+/// bits. Each of `items` keys sets one of 64 bits in each of eight lanes, so a block with `i` keys has the rate
 /// `(1 - (63/64)^i)^8`. The result is the mean over blocks, as for [`blocked`].
 #[must_use]
 pub fn split(blocks: u64, items: u64) -> f64 {
@@ -128,7 +128,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Returns the observed rate, or 0 without trials.
+    /// Returns the observed false-positive rate, or 0 if there were no trials.
     #[must_use]
     pub fn rate(self) -> f64 {
         if self.trials == 0 {
@@ -138,7 +138,7 @@ impl Observed {
         }
     }
 
-    /// Returns the 95 % confidence interval of the rate (Wilson, 1927), or 0 to 1 without trials.
+    /// Returns the 95 % confidence interval of the rate (Wilson, 1927), or `(0.0, 1.0)` if there were no trials.
     #[must_use]
     pub fn interval(self) -> (f64, f64) {
         if self.trials == 0 {

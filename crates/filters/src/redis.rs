@@ -1,7 +1,7 @@
-//! A filter on Redis or Valkey that all processes share. Feature `redis`.
+//! A filter on Redis or Valkey that all processes share. Requires the `redis` feature.
 //!
-//! The filter is a blocked Bloom filter, divided into segments. Each segment lies in one slot of a cluster.
-//! Checking a key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from
+//! The filter is a blocked Bloom filter, divided into segments. On a cluster, each segment is stored in one hash
+//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from
 //! `src/redis/lua`.
 //!
 //! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
@@ -12,35 +12,34 @@
 //! | | |
 //! |---|---|
 //! | keys of a segment | `{prefix:0}:head` names its tables. `{prefix:0}:e1:…` holds the bits in use. `{prefix:0}:b2:…` holds the bits that a rebuild creates, and `{prefix:0}:filled` records which pieces of them were sent. `{prefix:0}:recent:0` and `:1` hold the recently announced keys |
-//! | rebuild | From its start, announcements set their bits in both tables. The swap is atomic for each segment, so a segment always answers from a complete table |
-//! | notification of other processes | A process learns of a rebuild when it reads a table that no longer exists, or when it announces keys: an announcement with an outdated head changes nothing. Table names are never reused |
+//! | rebuild | While it runs, announcements set their bits in both the old and the new table. The swap is atomic for each segment, so a segment always answers from a complete table |
+//! | notification of other processes | A process detects a rebuild when it reads a table that no longer exists, or when it announces keys: an announcement with an outdated head changes nothing. Table names are never reused |
 //! | failed or dropped rebuild | The old tables remain in use. If a server fails during the swap, some segments already use their new tables, which are complete as well |
-//! | concurrent rebuilds | The second one fails with [`Conflict`](ErrorKind::Conflict). After a rebuild has died, the next one can start after [`HostedBuilder::lease`] |
-//! | missing or truncated data | Its keys are `Maybe` until the next rebuild. Only the start of a rebuild creates tables |
+//! | concurrent rebuilds | The second one fails with [`Conflict`](ErrorKind::Conflict). If a rebuild crashes, the next one can start after [`HostedBuilder::lease`] |
+//! | missing or truncated data | The affected keys are `Maybe` until the next rebuild. Only the start of a rebuild creates tables |
 //! | announcement | It is remembered for [`HostedBuilder::in_doubt`], by the clock of the server, so that rebuilds carry it over. Within that time, the write must be finished or announced again |
 //!
 //! # Data loss on servers
 //!
-//! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that returns with
-//! only older data is more dangerous, because it reports the keys that were announced since as absent.
+//! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that comes back with
+//! outdated data is more dangerous, because it reports the keys that were announced since as absent.
 //!
-//! - A promoted replica may be missing its master's last writes. With [`Ack::Replicas`], an announcement
-//!   succeeds only once replicas have it, so it is lost only if a replica that did not acknowledge it is
-//!   promoted.
+//! - A promoted replica may be missing its primary's last writes. With [`Ack::Replicas`], an announcement succeeds
+//!   only once replicas have it, so it is lost only if a replica that did not acknowledge it is promoted.
 //! - A server that restarts from its append-only file has lost a second or two under `appendfsync everysec`.
 //!   [`Ack::Fsync`] waits for the disk.
-//! - A server that restarts only from a snapshot has lost everything since. Disable snapshots (`save ""`), or
-//!   enable the append-only file.
+//! - A server that restarts only from a snapshot has lost everything since that snapshot. Disable snapshots
+//!   (`save ""`), or enable the append-only file.
 //!
 //! An announcement that is not acknowledged returns an error, and its row must not be written. Rebuilds need
-//! no acknowledgement: a server that loses a finished rebuild uses the previous tables again, and one that
-//! loses a part of a running rebuild does not put its tables into use.
+//! no acknowledgement: a server that loses a finished rebuild uses the previous tables again, and a server that
+//! loses part of a running rebuild does not switch to the incomplete tables.
 //!
 //! Set the eviction policy to `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may
 //! evict the records of writes in doubt, which are the only keys that expire. A later rebuild may then report
 //! the rows of those writes as absent. Policies such as `allkeys-lru` may also evict a table, whose keys are
-//! then `Maybe`. If they evict only a head, processes that already know the table keep using it, until one of
-//! them announces a key and thereby deletes it.
+//! then `Maybe`. If they evict only a head, processes that have already read that head keep using its table, until
+//! one of them announces a key and thereby deletes it.
 
 use std::{
     fmt,
@@ -80,8 +79,8 @@ pub use backends::Ack;
 pub use builder::HostedBuilder;
 pub use stats::HostedStats;
 
-/// A blocked Bloom filter on a Redis server of version 7.2 or later, a Valkey server, or a cluster. See the
-/// [module](self).
+/// A blocked Bloom filter that all processes share, stored on Redis 7.2 or later, or on Valkey. It works with a
+/// single server or a cluster. See the [module documentation](self) for how it behaves during failures.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -165,14 +164,14 @@ impl HostedBloom {
         Self::builder().build(redis)
     }
 
-    /// Returns a builder. By default the keys begin with `{filter:0}:`, there are 64 segments, and hashes
-    /// come from [`Xxh3`](crate::Xxh3) without a seed.
+    /// Returns a builder. By default, Redis keys have a prefix such as `{filter:0}:`, there are 64 segments, and
+    /// hashes come from [`Xxh3`](crate::Xxh3) without a seed.
     #[must_use]
     pub fn builder() -> HostedBuilder {
         HostedBuilder::new()
     }
 
-    /// Returns the counters since the filter was built.
+    /// Returns a snapshot of this handle's counters, which start at zero when it is built.
     #[must_use]
     pub fn stats(&self) -> HostedStats {
         self.counters.read()
@@ -192,7 +191,7 @@ impl HostedBloom {
         self.redis.health().await
     }
 
-    /// Deletes the filter from the servers. All answers of processes that use it are then `Maybe`. Later
+    /// Deletes the filter from the servers. Afterwards, every check in every process returns `Maybe`. Later
     /// rebuilds do not carry over keys that were announced before this call.
     ///
     /// # Errors
@@ -245,7 +244,7 @@ impl Membership for HostedBloom {
         Capability::new(self.redis.backend()).shared(true).durable(true)
     }
 
-    /// Every answer needs a round trip, so callers have to use `check`.
+    /// Always returns `None`, because every answer needs a round trip. Use `check` instead.
     fn look(&self, _: u64) -> Option<Answer> {
         None
     }
@@ -280,12 +279,13 @@ impl Membership for HostedBloom {
         self.read_state().await
     }
 
-    /// Needs memory for the whole table in this process, and twice as much on the servers while it runs.
+    /// Rebuilds the filter from `scan`. While it runs, this needs memory for the whole table in this process, and
+    /// twice as much on the servers.
     ///
     /// # Cancel safety
     ///
-    /// As in the contract. The tables of a dropped call are deleted in the background. If the runtime has
-    /// ended, the next rebuild deletes them.
+    /// Same as [`Membership::rebuild`]. If you drop the future, its unfinished tables are deleted in the
+    /// background. If the runtime has shut down, the next rebuild deletes them.
     async fn rebuild(&self, plan: Plan, scan: &mut dyn Scan) -> Result<Rebuilt> {
         self.run_rebuild(plan, scan).await
     }

@@ -12,11 +12,11 @@ use crate::{
     sync::{AtomicU64, Ordering},
 };
 
-/// A filter with one bit per key, in a matrix of words. The numbers of rows and columns are prime, and the
-/// hash modulo each of them gives the row and the column.
+/// A filter that sets a single bit for each key, in a matrix of words. The numbers of rows and columns are prime,
+/// and the hash modulo each of them gives the row and the column.
 ///
-/// It is included for comparison. With one bit per key, its false-positive rate is `1 - e^(-keys/bits)`: 9.5
-/// % at 10 bits per key, where a [`Bloom`](crate::Bloom) filter has 0.82 %. It ignores the positions of its
+/// It is included for comparison. Its false-positive rate is `1 - e^(-keys/bits)`, which is 9.5 % at 10 bits per
+/// key, compared with 0.82 % for a [`Bloom`](crate::Bloom) filter. It ignores the number of positions in its
 /// [`Plan`].
 #[derive(Debug)]
 pub struct RFilter {
@@ -94,7 +94,7 @@ impl RFilter {
         })
     }
 
-    /// Adds many keys, faster than one by one.
+    /// Adds the keys with these `hashes`. This is faster than inserting them one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         let words = &*self.words;
         let dimensions = self.dimensions;
@@ -124,7 +124,8 @@ impl RFilter {
         self.words.len() as u64 * 64
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///

@@ -43,8 +43,9 @@ const PREFETCH_MIN_BYTES: usize = 512 << 10;
 /// longer.
 const SLOTS_PER_KEY: f64 = 1.02;
 
-/// A static filter (Dillinger and Walzer, 2021) whose size is close to the lower limit for any filter,
-/// `log2(1 / rate)` bits per key. It has 7.4 bits at 0.78 %, where [`Bloom`](crate::Bloom) has 10 at 0.82 %.
+/// An immutable filter (Dillinger and Walzer, 2021) whose size is close to the theoretical minimum of
+/// `log2(1 / rate)` bits per key. It needs 7.4 bits per key for a false-positive rate of 0.78 %, whereas
+/// [`Bloom`](crate::Bloom) needs 10 for 0.82 %.
 ///
 /// ```
 /// use filters::{Filter, KeyHasher, Plan, Ribbon, Xxh3};
@@ -55,21 +56,20 @@ const SLOTS_PER_KEY: f64 = 1.02;
 /// # Ok::<(), filters::Error>(())
 /// ```
 ///
-/// Each key gives a linear equation over bits. It selects some of 32 consecutive slots, whose sum must be a
-/// number of `bits` bits; the hash determines the slots and the number. The table is the solution of all
-/// equations. For an absent key, the equation holds with a probability of `2^-bits`, whatever the table
-/// contains.
+/// The table is the solution of a system of linear equations, one for each key. A key's hash selects some of 32
+/// consecutive slots, and a value that is `bits` bits wide. The XOR of the selected slots must equal that value.
+/// For an absent key, the equation holds with a probability of `2^-bits`, whatever the table contains.
 ///
 /// An equation that contradicts the others is moved ("bumped") to a second table, together with its
-/// neighbours. Those that contradict each other there are moved to a third one, and so on, as in Bumped
-/// Ribbon (Dillinger, Hübschle-Schneider, Sanders and Walzer, 2022). A byte for each 64 slots records which
-/// equations were moved. The build therefore succeeds with the first seed at any size.
+/// neighbours. Equations that conflict in the second table are moved to a third one, and so on, as in Bumped Ribbon
+/// (Dillinger, Hübschle-Schneider, Sanders and Walzer, 2022). A byte for each 64 slots records which equations were
+/// moved. The build therefore succeeds with the first seed at any size.
 ///
 /// # When to use it
 ///
 /// Use it for a known set of keys that is so large that memory matters, with any false-positive rate: each
-/// additional bit halves the rate. [`Fuse8`](crate::Fuse8) answers faster, but needs 9 bits at 0.39 %, where
-/// this filter needs 8.4. A `Bloom` filter accepts new keys.
+/// additional bit halves the rate. [`Fuse8`](crate::Fuse8) answers faster, but needs 9 bits per key at 0.39 %,
+/// whereas this filter needs 8.4. If you need to add keys later, use a `Bloom` filter.
 ///
 /// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
 /// instructions. If the table is much larger than the CPU's caches, check keys in batches, because a CPU
@@ -92,14 +92,15 @@ pub struct Ribbon {
 }
 
 impl Ribbon {
-    /// Builds a filter from `hashes`, in any order. If the plan has a target rate, it is rounded down to a
-    /// power of one half. Otherwise, the filter has the best rate that the plan's bits allow.
+    /// Builds a filter that contains `hashes`, which can be in any order. If the plan has a target false-positive
+    /// rate, that rate is rounded down to a power of two, such as 1/128. Otherwise, the filter gets the lowest rate
+    /// that the plan's bits per key allow.
     ///
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) for a plan with less than 1.17 bits per key or a rate below `2^-16`,
     /// and for 2^32 hashes or more. [`Overloaded`](ErrorKind::Overloaded) if there is not enough memory.
-    /// [`Conflict`](ErrorKind::Conflict) if no seed leads to a solution, which happens only for maliciously
+    /// [`Conflict`](ErrorKind::Conflict) if construction fails with every seed, which happens only for maliciously
     /// chosen hashes.
     pub fn build(plan: Plan, hashes: &[u64]) -> Result<Self> {
         Self::build_with_bits(plan.items(), result_bits(plan)?, hashes)
@@ -169,7 +170,8 @@ impl Ribbon {
         }
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///
@@ -209,7 +211,7 @@ impl Ribbon {
         })
     }
 
-    /// Returns the number of bits in a result. The false-positive rate is `2^-bits`.
+    /// Returns the width in bits of the value that is compared for each key. The false-positive rate is `2^-bits`.
     #[must_use]
     pub const fn result_bits(&self) -> u32 {
         self.bits

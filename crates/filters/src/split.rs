@@ -42,7 +42,7 @@ use vectors::Vectors;
 /// per key, a [`Blocked`](crate::Blocked) or [`Bloom`](crate::Bloom) filter has a far lower rate.
 ///
 /// The instructions are chosen at run time: AVX2 on x86-64, NEON on ARM, and portable code on other
-/// CPUs. All of them give the same table.
+/// CPUs. All three produce the same table.
 ///
 /// ```
 /// use filters::{Keyed, Plan, Split, Xxh3};
@@ -77,7 +77,7 @@ impl Split {
         ))
     }
 
-    /// Adds many keys, several times faster than one by one.
+    /// Adds the keys with these `hashes`. This is several times faster than inserting them one by one.
     pub fn extend(&mut self, hashes: impl IntoIterator<Item = u64>) {
         const BATCH_LEN: usize = 512;
 
@@ -93,13 +93,14 @@ impl Split {
         self.len.fetch_add(new_keys, Ordering::Relaxed);
     }
 
-    /// Returns the number of blocks, of 512 bits each.
+    /// Returns the number of 512-bit blocks.
     #[must_use]
     pub const fn blocks(&self) -> u64 {
         self.lines.count()
     }
 
-    /// Restores a filter from the output of [`Filter::encode`].
+    /// Restores a filter from the output of [`Filter::encode`]. `hasher` is the [`fingerprint`](crate::fingerprint)
+    /// of the hasher that you use.
     ///
     /// # Errors
     ///

@@ -6,7 +6,8 @@
 pub(crate) use crate::lines::{BITS, WORDS};
 use crate::probes::reduce;
 
-/// The width of a bit number below [`BITS`], and how many of them one mixed hash provides.
+/// The number of hash bits that select one of a block's [`BITS`] bits, and how many such positions one mixed hash
+/// provides.
 const POSITION_BITS: u32 = BITS.trailing_zeros();
 const POSITIONS_PER_HASH: u32 = u64::BITS / POSITION_BITS;
 
@@ -31,8 +32,7 @@ pub(crate) fn block(hash: u64, blocks: u64, positions: u32) -> Block {
     }
 }
 
-/// Calls `visit` with the word, and the number of the bit in it, for every position of the key with this
-/// `hash`.
+/// Calls `visit` with the word index and the bit index for every position of the key with this `hash`.
 #[inline(always)]
 pub(crate) fn for_each_bit(hash: u64, positions: u32, mut visit: impl FnMut(usize, u32)) {
     let mut remaining = positions;
@@ -55,8 +55,8 @@ pub(crate) fn for_each_bit(hash: u64, positions: u32, mut visit: impl FnMut(usiz
     }
 }
 
-/// Moves the low bits up, then folds both halves of a 128-bit product. Over 100M absent keys, the
-/// false-positive rates equal those with the finaliser of SplitMix64, which needs two multiplications.
+/// Moves the low bits up, then folds both halves of a 128-bit product. Measured over 100M absent keys, this gives
+/// the same false-positive rates as the finaliser of SplitMix64, which needs two multiplications.
 const fn mix(hash: u64) -> u64 {
     let product = hash.rotate_left(32) as u128 * 0xD6E8_FEB8_6659_FD93;
     (product >> 64) as u64 ^ product as u64

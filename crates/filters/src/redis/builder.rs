@@ -53,8 +53,8 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the prefix of all keys, such as `{prefix:0}:head`; `filter` by default. Filters on the same
-    /// servers need different prefixes.
+    /// Sets the prefix of the filter's Redis keys, which have names such as `{prefix:0}:head`. The default is
+    /// `filter`. Filters on the same servers need different prefixes.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
         Self {
@@ -63,15 +63,16 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the number of segments; 64 by default. Each segment lies in one slot of a cluster, and has at
-    /// most 512 MiB. All users of a filter must use the same number, which cannot be changed later.
+    /// Sets how many segments the filter is split into. The default is 64. Each segment holds at most 512 MiB, and
+    /// is stored in one hash slot on a cluster. All users of a filter must use the same number, which cannot be
+    /// changed later.
     #[must_use]
     pub fn segments(self, segments: u16) -> Self {
         Self { segments, ..self }
     }
 
-    /// Sets the [`fingerprint`] of the hasher that creates the hashes; by default that of [`Xxh3`] without a
-    /// seed. All users of a filter must use the same hasher.
+    /// Sets the [`fingerprint`] of the hasher that you use for the keys. The default is the fingerprint of [`Xxh3`]
+    /// without a seed. All users of a filter must use the same hasher.
     #[must_use]
     pub fn hasher(self, fingerprint: u64) -> Self {
         Self {
@@ -89,8 +90,9 @@ impl HostedBuilder {
         Self { in_doubt, ..self }
     }
 
-    /// Sets the approximate maximum number of remembered keys; 8 million by default, with 8 bytes each.
-    /// Further announcements within that time fail with [`Overloaded`](ErrorKind::Overloaded).
+    /// Sets roughly how many recently announced keys the servers remember for rebuilds (see
+    /// [`in_doubt`](Self::in_doubt)). The default is 8 million, and each key takes 8 bytes. While the limit is
+    /// reached, announcements fail with [`Overloaded`](ErrorKind::Overloaded).
     ///
     /// Each `in_doubt` period gets half of this capacity, divided among the segments. A single announcement
     /// that exceeds a segment's share fails with [`Invalid`](ErrorKind::Invalid).
@@ -109,14 +111,14 @@ impl HostedBuilder {
         Self { lease, ..self }
     }
 
-    /// Sets whether announcements also wait for replicas or disks; see [`Ack`].
+    /// Sets whether announcements wait for replicas or disks to acknowledge them. See [`Ack`].
     #[must_use]
     pub fn ack(self, ack: Ack) -> Self {
         Self { ack, ..self }
     }
 
-    /// Sets how long an announcement waits for replicas or disks. The default is 1 s. Use 2 s with
-    /// `appendfsync everysec`, which takes longer.
+    /// Sets how long an announcement waits for replicas or disks. The default is 1 s. If you wait for the disk with
+    /// `appendfsync everysec`, use 2 s, because a sync can take longer than the default.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
         Self {
@@ -140,8 +142,8 @@ impl HostedBuilder {
     /// confirms a write. [`Ack::Fsync`] is available only after this probe, or after
     /// [`trust_fsync`](Self::trust_fsync).
     ///
-    /// The probe takes about 3 s under `appendfsync everysec`, and a round trip under `always`. On a cluster
-    /// it covers every master, but neither replicas nor servers that are promoted later.
+    /// The probe takes about 3 s with `appendfsync everysec`, and one round trip with `always`. On a cluster, it
+    /// checks every current primary, but not replicas, even if they are promoted later.
     ///
     /// # Errors
     ///
@@ -168,10 +170,11 @@ impl HostedBuilder {
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](ErrorKind::Unsupported) for [`Ack::Fsync`], unless the servers are
-    /// [trusted](Self::trust_fsync); see [`build_with_fsync`](Self::build_with_fsync).
-    /// [`Config`](ErrorKind::Config) for braces in the prefix, for zero or more than 4096 segments, and for
-    /// invalid times or limits.
+    /// [`Unsupported`](ErrorKind::Unsupported) if you set [`Ack::Fsync`] without
+    /// [`trust_fsync`](Self::trust_fsync). Use [`build_with_fsync`](Self::build_with_fsync) in that case.
+    ///
+    /// [`Config`](ErrorKind::Config) if the prefix contains braces, the number of segments is not between 1 and
+    /// 4096, or a duration or limit is out of range.
     pub fn build(self, redis: Redis) -> Result<HostedBloom> {
         let invalid = |message: &str| Err(Error::new(ErrorKind::Config, redis.backend(), "build", message));
         if matches!(self.ack, Ack::Fsync { .. }) && !self.is_fsync_trusted {

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Declares the public snapshot [`HostedStats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters since a [`HostedBloom`](super::HostedBloom) was built.
+        /// A snapshot of the counters of a [`HostedBloom`](super::HostedBloom), which start at zero when it is
+        /// built.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct HostedStats {
@@ -31,23 +32,24 @@ macro_rules! counters {
 counters! {
     /// Keys that were checked.
     checked,
-    /// Checked keys that were `Absent`.
+    /// Checked keys for which the answer was `Absent`.
     absent,
-    /// Checked keys that were `Maybe` only because nothing was known of their segment.
+    /// Checked keys for which the answer was `Maybe` only because their part of the filter could not be read, for
+    /// example before the first rebuild.
     unknown,
-    /// Tables that did not exist when they were read, because a rebuild had replaced them or they were lost.
+    /// Reads that found a segment's bit table missing, because a rebuild had replaced it or the server had lost it.
     missing,
-    /// Heads that were read.
+    /// Reads of a segment's metadata record (its head).
     heads,
-    /// Heads that could not be decoded. Their keys are `Maybe`.
+    /// Segment metadata records that could not be decoded. The answer for keys in those segments is `Maybe`.
     undecodable,
-    /// Keys that were announced.
+    /// Keys that were added with `announce`.
     announced,
-    /// Announcements to a segment that were repeated, because a rebuild had started or ended.
+    /// Announcements that were retried because a rebuild had started or finished, counted once per segment.
     repeated,
-    /// Announcements that were refused because too many keys were in doubt.
+    /// Announcements that were rejected because the `max_unsettled` limit was reached.
     overloaded,
-    /// Announcements that too few replicas or disks acknowledged.
+    /// Announcements that failed because too few replicas or disks acknowledged them.
     unacknowledged,
 }
 
