@@ -318,7 +318,7 @@ impl<S, T> Builder<S, T> {
 }
 
 /// The message for a cache whose keys overlap those of another one.
-const NAME_CONFLICT: &str = "another cache would read the rows of this one: it has a different source but the same name, or one name \
+const NAME_CONFLICT: &str = "another cache would share entries with this one: it has a different source but the same name, or one name \
                       starts with the other followed by a colon; give each its own name in cache::open or \
                       RedisBuilder::prefix, or set the same Builder::table if they cache the same rows";
 
@@ -336,15 +336,15 @@ impl Settings {
         let min = Duration::from_millis(1);
 
         if self.ttl < min || self.negative_ttl.is_some_and(|ttl| ttl < min) {
-            Some("a lifetime must be at least a millisecond")
+            Some("time_to_live and negative_ttl must be at least a millisecond")
         } else if !(0.0..1.0).contains(&self.jitter) {
             Some("the jitter must be at least 0 and less than 1")
         } else if !self.early_refresh.is_finite() || self.early_refresh < 0.0 {
             Some("early_refresh must be finite and at least 0")
         } else if self.lease < min || self.floor < min {
-            Some("leases and floors must last at least a millisecond")
+            Some("the lease and floor durations must be at least a millisecond")
         } else if self.lease > MAX_DURATION || self.floor > MAX_DURATION {
-            Some("leases and floors must last at most a year")
+            Some("the lease and floor durations must be at most a year")
         } else if self.load_timeout() < min {
             Some("load_timeout must be at least a millisecond")
         } else if self.max_batch_loads == 0 {

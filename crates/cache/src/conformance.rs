@@ -86,7 +86,7 @@ impl Fixture {
         self.time
             .advance(by)
             .await
-            .unwrap_or_else(|error| panic!("the time did not move: {error}"));
+            .unwrap_or_else(|error| panic!("cannot advance the store's clock: {error}"));
     }
 
     async fn get(&self, key: &str) -> Option<Entry<String>> {

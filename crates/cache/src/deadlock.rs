@@ -66,7 +66,9 @@ pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<W
         let waiter_key = keys.last().unwrap_or(&key).clone();
         keys.insert(0, key);
         let chain = keys.join(", whose load reads ");
-        return Err(format!("a cycle: the load of {waiter_key} reads {chain}"));
+        return Err(format!(
+            "loads would deadlock in a cycle: the load of {waiter_key} reads {chain}"
+        ));
     }
 
     graph

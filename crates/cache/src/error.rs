@@ -56,19 +56,19 @@ impl fmt::Display for WriteError {
             Self::Under { got, want } => {
                 write!(
                     f,
-                    "written, but the invalidation is less durable than {want:?}: {got:?}"
+                    "the row was written, but the invalidation is less durable than {want:?}: {got:?}"
                 )
             }
             Self::NotInvalidated { error, queued: true } => {
                 write!(
                     f,
-                    "written, but the invalidation failed and will be retried: {error}"
+                    "the row was written, but the invalidation failed and will be retried: {error}"
                 )
             }
             Self::NotInvalidated { error, queued: false } => {
                 write!(
                     f,
-                    "written, but the invalidation failed; the old entry stays until it expires: {error}"
+                    "the row was written, but the invalidation failed; the old entry stays until it expires: {error}"
                 )
             }
         }

@@ -225,7 +225,7 @@ END $changes$;
         Err(invalid(
             op,
             format!(
-                "the key {key:?} has to be spelled {stored:?}, as in {}",
+                "the key {key:?} has to be spelled {stored:?}, as it is stored in {}",
                 self.name
             ),
         ))

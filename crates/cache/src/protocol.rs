@@ -84,10 +84,10 @@ impl fmt::Display for StaleRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Protocol(protocol) => {
-                write!(f, "{protocol} lets a late load store a row that a write has made stale")
+                write!(f, "{protocol} lets a load that races with a write cache the old row")
             }
             Self::ReplicaLag => f.write_str(
-                "loads may read from a replica that lags, and an evicted or expired floor does not detect that",
+                "loads may read from a replica that lags, and can cache an old row once the record of the write is evicted or expires",
             ),
             Self::Failover => f.write_str(
                 "no replica was waited for, so a failover may bring back an invalidated entry",

@@ -96,7 +96,7 @@ async fn an_invalidation_without_a_floor_still_revokes_the_lease(f: Fixture) {
     assert_eq!(
         f.load("filled", row("v", 1)).await,
         FillResponse::Stored,
-        "there is no floor"
+        "no floor should be left, so the row must be stored"
     );
 }
 

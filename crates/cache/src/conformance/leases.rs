@@ -62,7 +62,7 @@ async fn a_renewed_lease_holds_for_longer(f: Fixture) {
     assert_eq!(
         f.lease("stale", 2).await,
         LeaseResponse::Held { for_ms: 60_000 },
-        "it outlives the entry"
+        "a renewed lease must outlive the entry"
     );
 }
 
@@ -76,7 +76,10 @@ async fn a_lease_that_was_revoked_or_ran_out_is_not_renewed(f: Fixture) {
     // No lease has been granted yet.
     assert!(!f.renew("k", 1, MINUTE).await);
     f.lease("k", 1).await;
-    assert!(!f.renew("k", 2, MINUTE).await, "it is another's");
+    assert!(
+        !f.renew("k", 2, MINUTE).await,
+        "a lease must not be renewed with another caller's token"
+    );
     // An invalidation revokes the lease.
     f.invalidate("k", Floor::UNKNOWN, SECOND).await;
     assert!(!f.renew("k", 1, MINUTE).await);
@@ -204,7 +207,7 @@ async fn an_entry_is_served_while_it_is_being_replaced(f: Fixture) {
     assert_eq!(
         f.lease("k", 2).await,
         LeaseResponse::Filled(entry),
-        "a caller without an entry gets it"
+        "a caller that has not seen the entry must receive it"
     );
 }
 

@@ -25,7 +25,7 @@ pub(super) fn cases() -> Vec<Case> {
 
 fn lacks_replicas(capability: &Capability) -> Result<(), &'static str> {
     if capability.replicas {
-        Err("no acks of replicas")
+        Err("a store that does not support Ack::Replicas")
     } else {
         Ok(())
     }
@@ -33,7 +33,7 @@ fn lacks_replicas(capability: &Capability) -> Result<(), &'static str> {
 
 fn lacks_fsync(capability: &Capability) -> Result<(), &'static str> {
     if capability.fsync {
-        Err("no acks of the disk")
+        Err("a store that does not support Ack::Fsync")
     } else {
         Ok(())
     }

@@ -126,7 +126,10 @@ where
                 Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) if is_permanent(&error) => {
-                    self.warn("changes are no longer followed", &error);
+                    self.warn(
+                        "stopped following changes, so writes by other programs no longer invalidate entries",
+                        &error,
+                    );
                     return Err(error);
                 }
                 Err(error) => {

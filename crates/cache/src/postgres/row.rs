@@ -93,7 +93,7 @@ impl<'a> MapAccess<'a> for RowDeserializer<'a> {
         match self.pending.take() {
             Some(FieldValue::Binary(value)) => seed.deserialize(Bytea(serde_json::from_str(value.get())?)),
             Some(FieldValue::Other(value)) => seed.deserialize(value),
-            None => Err(Error::custom("a value was read before its name")),
+            None => Err(Error::custom("a column's value was read before its name")),
         }
     }
 }
@@ -134,7 +134,9 @@ impl Bytea {
 
         match parse_hex(text) {
             Some(bytes) => Ok(Some(bytes)),
-            None => Err(Error::custom("bytes are not hexadecimal: set bytea_output = hex")),
+            None => Err(Error::custom(
+                "a bytea value is not in hexadecimal format: set bytea_output = hex",
+            )),
         }
     }
 }

@@ -104,17 +104,17 @@ impl<K, V, C> RedisStore<K, V, C> {
     pub(super) fn unexpected_reply(&self, op: &'static str, reply: &Value) -> Error {
         // Do not print the content, which may be a cached value.
         let description = match reply {
-            Value::Nil => "nothing",
-            Value::Int(_) => "an unknown number",
-            Value::Array(_) => "an unknown list",
-            _ => "something unknown",
+            Value::Nil => "nil",
+            Value::Int(_) => "an integer",
+            Value::Array(_) => "an array",
+            _ => "a value of another type",
         };
 
         Error::new(
             ErrorKind::Corrupt,
             self.redis.backend(),
             op,
-            format!("the server replied {description}"),
+            format!("unexpected reply from the server: {description}"),
         )
     }
 }

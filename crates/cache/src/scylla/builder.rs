@@ -123,7 +123,7 @@ impl<V> CqlSourceBuilder<V> {
 
         let session = self.cql.connected("create").await?;
         let Some(keyspace) = session.get_keyspace() else {
-            return config_error("the url names no keyspace");
+            return config_error("the url does not specify a keyspace");
         };
 
         // Create the table. The result is its name as statements need it.
