@@ -79,7 +79,12 @@ impl Fixture {
     /// Asserts that the filter answers `Maybe` (may be present) for all `hashes`.
     async fn assert_maybe(&self, hashes: &[u64]) {
         let false_negatives = self.count_answers(hashes, Answer::Absent).await;
-        assert_eq!(false_negatives, 0, "of {} keys", hashes.len());
+        assert_eq!(
+            false_negatives,
+            0,
+            "some of {} existing keys are reported as absent",
+            hashes.len()
+        );
     }
 
     /// Asserts that the filter answers `Absent` for all `hashes`, apart from a few false positives.
@@ -87,7 +92,7 @@ impl Fixture {
         let false_positive_rate = self.maybe_ratio(hashes).await;
         assert!(
             false_positive_rate < MAX_OBSERVED_RATE,
-            "{false_positive_rate} of {} absent keys are reported as present",
+            "the false-positive rate is too high: {false_positive_rate} over {} absent keys",
             hashes.len()
         );
     }

@@ -115,7 +115,7 @@ impl Header {
         };
 
         if header_bytes[..4] != MAGIC {
-            return Err(corrupt("not a filter".to_owned()));
+            return Err(corrupt("the input is not a filter".to_owned()));
         }
 
         if header_bytes[4] != VERSION {
@@ -152,7 +152,9 @@ impl Header {
 
         let key_count = header.planned.max(header.len);
         if key_count > MAX_KEYS {
-            return Err(corrupt(format!("an impossible number of keys: {key_count}")));
+            return Err(corrupt(format!(
+                "the header has an impossible number of keys: {key_count}"
+            )));
         }
 
         if header.hasher != hasher {
@@ -166,12 +168,12 @@ impl Header {
     /// length that overflowed, and never matches.
     pub(crate) fn check_table(&self, kind: Kind, table: &[u8], expected_len: Option<u64>) -> Result<()> {
         if self.kind != kind.code() {
-            return Err(corrupt(format!("not a {kind} filter")));
+            return Err(corrupt(format!("the input is not a {kind} filter")));
         }
 
         if expected_len != Some(table.len() as u64) || table.is_empty() {
             return Err(corrupt(format!(
-                "a table of {} bytes does not fit its own header",
+                "a table of {} bytes does not match the size in its header",
                 table.len()
             )));
         }

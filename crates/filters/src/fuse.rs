@@ -54,7 +54,7 @@ macro_rules! fuse {
                 }
 
                 let Some((table, len)) = Table::build(hashes)? else {
-                    let message = format!("no solution for {} hashes with any seed", hashes.len());
+                    let message = format!("cannot build a filter from these {} hashes with any seed", hashes.len());
                     return Err(Error::new(ErrorKind::Conflict, "memory", "build", message));
                 };
 
@@ -82,7 +82,7 @@ macro_rules! fuse {
                     && shape.is_valid(header.size)
                     && header.len <= header.planned;
                 if !is_valid {
-                    let message = concat!(stringify!($name), ": segments that do not fit");
+                    let message = concat!(stringify!($name), ": the stored header does not match the table's layout");
                     return Err(format::corrupt(message.to_owned()));
                 }
 

@@ -331,7 +331,7 @@ impl Membership for Local {
         }
 
         let message = "the filter was built with another hasher or seed, and would report existing rows as absent: set \
-                       LocalBuilder::hasher, which drops filters of other hashers";
+                       LocalBuilder::hasher, so that a stored filter with a different hasher is discarded";
         Err(Error::new(ErrorKind::Config, BACKEND, "build", message))
     }
 

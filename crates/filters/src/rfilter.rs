@@ -136,7 +136,10 @@ impl RFilter {
         let (header, table) = Header::decode(bytes, hasher)?;
         let words = header.read_words(Kind::RFilter, table)?;
         let dimensions = Dimensions::exactly(header.size).ok_or_else(|| {
-            format::corrupt(format!("{} words are not a product of two primes", header.size))
+            format::corrupt(format!(
+                "the table size of {} words is not a product of two primes",
+                header.size
+            ))
         })?;
 
         Ok(Self {

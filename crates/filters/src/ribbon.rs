@@ -126,7 +126,10 @@ impl Ribbon {
             }
         }
 
-        let message = format!("no solution for {} hashes with {SEEDS} seeds", hashes.len());
+        let message = format!(
+            "cannot build a filter from these {} hashes after trying {SEEDS} seeds",
+            hashes.len()
+        );
         Err(Error::new(ErrorKind::Conflict, "memory", "build", message))
     }
 
@@ -379,7 +382,7 @@ fn result_bits(plan: Plan) -> Result<u32> {
         Ok(bits as u32)
     } else {
         Err(invalid(format!(
-            "a Ribbon filter has results of 1 to {MAX_BITS} bits, not {bits}"
+            "a Ribbon filter supports 1 to {MAX_BITS} result bits per key, but the plan works out to {bits}"
         )))
     }
 }

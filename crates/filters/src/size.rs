@@ -31,7 +31,7 @@ impl Plan {
         let lowest_rate = self.rate_with(kind, enough_bits);
         if lowest_rate > target_rate {
             return Err(invalid(format!(
-                "a {kind} filter of {} keys cannot have a rate of {target_rate:e}: with {} bits a key, it has {lowest_rate:.1e}",
+                "a {kind} filter of {} keys cannot have a rate of {target_rate:e}: even with {} bits per key, its rate is {lowest_rate:.1e}",
                 self.items(),
                 enough_bits / self.items(),
             )));

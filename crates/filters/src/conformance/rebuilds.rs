@@ -281,7 +281,7 @@ async fn drop_rebuild_after(fixture: &Fixture, capacity: u64, scan: ScriptedScan
     poll_fn(|context| {
         assert!(
             rebuild.as_mut().poll(context).is_pending(),
-            "its scan does not end"
+            "a rebuild must not finish before its scan does"
         );
 
         if is_scan_read.load(Ordering::Relaxed) {

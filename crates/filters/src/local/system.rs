@@ -88,6 +88,6 @@ pub(super) fn boot_id() -> u64 {
 }
 
 fn in_use(directory: &Path) -> Error {
-    let message = format!("another process uses {}", directory.display());
+    let message = format!("another process uses the directory {}", directory.display());
     Error::new(ErrorKind::Conflict, "memory", "open", message)
 }

@@ -238,7 +238,7 @@ impl HostedBloom {
             Value::Int(ADDED) => Ok(Outcome::Done),
             Value::Int(_) => {
                 increment(&self.counters.overloaded, 1);
-                let message = "too many keys were announced recently";
+                let message = "too many keys were announced recently; retry later, or raise max_unsettled";
 
                 Err(Error::new(
                     ErrorKind::Overloaded,
@@ -385,12 +385,15 @@ fn missing_ack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
         replicas: required,
     } = ack
     else {
-        return Some(format!("received by {replicas} replicas"));
+        return Some(format!(
+            "too few acknowledgements: the keys were received by {replicas} replicas"
+        ));
     };
 
-    let mut message = format!("on the disks of {replicas} of {required} replicas");
+    let mut message =
+        format!("too few acknowledgements: the keys are on the disks of {replicas} of {required} replicas");
     if local && !fsynced {
-        message.push_str(", and not on the master's");
+        message.push_str(", and not on the primary's disk");
     }
     Some(message)
 }

@@ -258,7 +258,7 @@ fn positive_millis(duration: Duration) -> Option<u32> {
 /// Returns the error for a filter whose servers were not probed.
 #[cold]
 pub(super) fn fsync_unverified(backend: &'static str) -> Error {
-    let message = "Ack::Fsync needs servers that were verified to wait for their disks: build the filter by \
+    let message = "Ack::Fsync needs servers that were verified to wait for their disks: build the filter with \
                    HostedBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "build", message)
 }

@@ -190,7 +190,12 @@ impl Head {
                 let message = format!("unsupported format {version} (this version reads {VERSION})");
                 return error(ErrorKind::Unsupported, message);
             }
-            _ => return error(ErrorKind::Corrupt, "not the head of a filter".to_owned()),
+            _ => {
+                return error(
+                    ErrorKind::Corrupt,
+                    "the value stored on the server is not a filter's metadata".to_owned(),
+                );
+            }
         }
 
         let stored = FilterSettings {
@@ -223,7 +228,8 @@ impl Head {
             }),
             _ => error(
                 ErrorKind::Corrupt,
-                "the head is corrupt: the epoch, size or positions of a table are out of range".to_owned(),
+                "the filter's metadata is corrupt: the epoch, size or positions of a table are out of range"
+                    .to_owned(),
             ),
         }
     }

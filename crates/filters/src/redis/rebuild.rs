@@ -386,7 +386,7 @@ impl HostedBloom {
     }
 
     fn taken_over(&self) -> Error {
-        self.conflict("another rebuild took over, or a server has lost this one".to_owned())
+        self.conflict("another rebuild took over, or a server has lost this rebuild's data".to_owned())
     }
 
     fn conflict(&self, message: String) -> Error {
