@@ -107,7 +107,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every kind except [`RFilter`](Self::RFilter). Use [`all`](Self::all) for the complete list.
+    /// Every kind except [`Split`](Self::Split). Use [`all`](Self::all) for the complete list.
     pub const ALL: [Self; 7] = [
         Self::Bloom,
         Self::Blocked,
