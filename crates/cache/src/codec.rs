@@ -34,6 +34,15 @@ pub trait Codec<V>: Send + Sync + 'static {
 ///
 /// All three types share one format and one fingerprint. Bytes that are not valid UTF-8 cannot be read as a
 /// `String`.
+///
+/// ```
+/// use cache::{Codec, Raw};
+///
+/// let mut bytes = Vec::new();
+/// Raw.encode(&"hello".to_owned(), &mut bytes)?;
+/// assert_eq!(bytes, b"hello");
+/// # Ok::<(), cache::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Raw;
 
@@ -74,6 +83,18 @@ impl_raw_codec! {
 /// Values that do not survive a JSON round trip are rejected and never cached. These are NaN and infinite numbers,
 /// `Some(None)`, and structs that omit a required field, for example with `skip_serializing_if` but no `default`. A
 /// field with `#[serde(skip)]` comes back as its default.
+///
+/// ```
+/// use cache::{Backend, Json, SimpleCache};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> cache::Result<()> {
+/// let backend = Backend::open("memory:").await?; // or "redis://10.0.0.1"
+/// let scores: SimpleCache<String, Vec<u32>> =
+///     SimpleCache::builder().open_with(&backend, "scores", Json::named("scores", 1)).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[cfg(feature = "json")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Json {

@@ -12,6 +12,23 @@ mod json;
 ///
 /// This trait is implemented for strings, bytes, integers and tuples of up to four keys. With the `json` feature,
 /// you can wrap any other serde type in `JsonKey`.
+///
+/// ```
+/// use cache::Key;
+///
+/// #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// struct UserId(u64);
+///
+/// impl Key for UserId {
+///     fn encode(&self, out: &mut Vec<u8>) {
+///         self.0.encode(out);
+///     }
+///
+///     fn decode(bytes: &[u8]) -> Option<Self> {
+///         u64::decode(bytes).map(Self)
+///     }
+/// }
+/// ```
 pub trait Key: Clone + Eq + Hash + fmt::Debug + Send + Sync + 'static {
     /// Appends the bytes that represent this key on a server to `out`. Different keys must have different
     /// encodings.

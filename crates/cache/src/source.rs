@@ -183,6 +183,18 @@ pub enum Reads {
 }
 
 /// A row as loaded from the database.
+///
+/// ```
+/// use cache::{Row, Version};
+///
+/// // The result of a query: the name and the version column, if the row exists.
+/// let found = Some(("ann", 3));
+/// let row = match found {
+///     Some((name, version)) => Row::new(name, Version::new(version).expect("the version is below 2^53")),
+///     None => Row::ABSENT,
+/// };
+/// assert_eq!(row.value, Some("ann"));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<V> {
     /// The value, or `None` if there is no row.

@@ -7,6 +7,14 @@ use std::fmt;
 /// It can be a counter, a timestamp in microseconds or a position in a log. The maximum is 2^53 - 1, so that
 /// Lua scripts, whose numbers are doubles, compare versions exactly. Microseconds since 1970 stay below this
 /// limit until the year 2255.
+///
+/// ```
+/// use cache::Version;
+///
+/// let version = Version::new(8).expect("8 is a valid version");
+/// assert!(version > Version::ABSENT);
+/// assert_eq!(Version::new(u64::MAX), None);
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
 

@@ -23,6 +23,14 @@ pub(super) const MIN_SHARD_CAPACITY: usize = 512;
 const MAX_SHARDS: usize = 1 << 12;
 
 /// Builds a [`Memory`] store.
+///
+/// ```
+/// use cache::Memory;
+///
+/// let store: Memory<u64, String> = Memory::builder().max_capacity(1_000).shards(4).build()?;
+/// assert_eq!(store.capacity(), 1_000);
+/// # Ok::<(), cache::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct MemoryBuilder<C = CoarseClock> {
     capacity: usize,
@@ -32,6 +40,15 @@ pub struct MemoryBuilder<C = CoarseClock> {
 }
 
 /// Builds a [`Memory`] store with a [maximum weight](MemoryBuilder::max_weight).
+///
+/// ```
+/// use cache::Memory;
+///
+/// // Holds at most 1 MiB of text.
+/// let store = Memory::builder().max_weight(1 << 20, |_: &u64, text: &String| text.len()).build()?;
+/// assert!(store.is_empty());
+/// # Ok::<(), cache::Error>(())
+/// ```
 #[must_use]
 pub struct WeightedBuilder<K, V, C = CoarseClock> {
     builder: MemoryBuilder<C>,
