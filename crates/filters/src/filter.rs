@@ -85,6 +85,14 @@ pub trait Merge: Filter {
 }
 
 /// Identifies a filter implementation, so that you can choose one at run time.
+///
+/// ```
+/// use filters::Kind;
+///
+/// let kind: Kind = "ribbon".parse()?;
+/// assert!(kind.is_static());
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {

@@ -151,12 +151,30 @@ fuse! {
     /// An immutable binary fuse filter (Graf and Lemire, 2022) with 9 bits per key and a false-positive rate of
     /// 0.39 %. It is the fastest filter to query, and smaller than a [`Bloom`](crate::Bloom) filter with the same
     /// rate. [`Ribbon`](crate::Ribbon) is smaller still, and supports other rates.
+    ///
+    /// ```
+    /// use filters::{Filter, Fuse8, KeyHasher, Plan, Xxh3};
+    ///
+    /// let hashes = ["ann", "bob"].map(|name| Xxh3::default().hash(name.as_bytes()));
+    /// let filter = Fuse8::build(Plan::for_rate(2, 0.01)?, &hashes)?;
+    /// assert!(filter.contains_hash(hashes[0]));
+    /// # Ok::<(), filters::Error>(())
+    /// ```
     Fuse8 u8
 }
 
 fuse! {
     /// An immutable binary fuse filter (Graf and Lemire, 2022) with 18 bits per key and a false-positive rate of
     /// 0.0015 %.
+    ///
+    /// ```
+    /// use filters::{Filter, Fuse16, KeyHasher, Plan, Xxh3};
+    ///
+    /// let hashes = ["ann", "bob"].map(|name| Xxh3::default().hash(name.as_bytes()));
+    /// let filter = Fuse16::build(Plan::for_rate(2, 0.0001)?, &hashes)?;
+    /// assert!(filter.contains_hash(hashes[0]));
+    /// # Ok::<(), filters::Error>(())
+    /// ```
     Fuse16 u16
 }
 

@@ -24,6 +24,13 @@ pub fn fingerprint(hasher: &impl KeyHasher) -> u64 {
 ///
 /// An attacker who knows the seed can create keys that collide, and so raise the false-positive rate. Choose
 /// a secret seed if keys come from untrusted sources.
+///
+/// ```
+/// use filters::{KeyHasher, Xxh3};
+///
+/// let hash = Xxh3::seeded(42).hash(b"ann");
+/// assert_eq!(hash, Xxh3::seeded(42).hash(b"ann"));
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Xxh3 {
     seed: u64,
@@ -45,6 +52,18 @@ impl KeyHasher for Xxh3 {
 }
 
 /// Adapts a standard library hasher for use with a filter.
+///
+/// ```
+/// use std::hash::RandomState;
+///
+/// use filters::{Bloom, Keyed, Plan, Std};
+///
+/// // `RandomState` differs in each process, so do not store or share this filter.
+/// let names = Keyed::new(Bloom::new(Plan::for_rate(1_000, 0.01)?)?, Std(RandomState::new()));
+/// names.insert("ann");
+/// assert!(names.contains("ann"));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Std<S>(pub S);
 

@@ -4,6 +4,23 @@
 /// which [`Hash`](std::hash::Hash) does not guarantee.
 ///
 /// A string and its UTF-8 bytes are the same key, and so are equal integers of different types.
+///
+/// ```
+/// use filters::{BloomFilter, BloomKey};
+///
+/// struct UserId(u64);
+///
+/// impl BloomKey for UserId {
+///     fn key_bytes(&self) -> impl AsRef<[u8]> {
+///         self.0.to_le_bytes()
+///     }
+/// }
+///
+/// let users = BloomFilter::new(1_000, 0.01)?;
+/// users.insert(UserId(7));
+/// assert!(users.contains(UserId(7)));
+/// # Ok::<(), filters::Error>(())
+/// ```
 pub trait BloomKey {
     /// Returns the bytes that are hashed. Different keys should have different bytes.
     fn key_bytes(&self) -> impl AsRef<[u8]>;

@@ -100,6 +100,15 @@ struct Inner {
 }
 
 /// Builds a [`Local`] filter.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use filters::{Kind, Local};
+///
+/// let filter = Local::builder().kind(Kind::Split).in_doubt(Duration::from_secs(60)).build()?;
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct LocalBuilder {
     kind: Kind,

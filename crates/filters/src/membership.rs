@@ -279,6 +279,19 @@ impl Rebuilt {
 ///
 /// If you drop it without calling [`settle`](Self::settle), the write is *in doubt*: the database may still
 /// apply it, for example after a timeout. Rebuilds then keep its keys for the backend's `in_doubt` period.
+///
+/// ```
+/// use filters::{KeyHasher, Local, Membership, Xxh3};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> filters::Result<()> {
+/// let filter = Local::builder().build()?;
+/// let write = filter.announce(&[Xxh3::default().hash(b"ann")]).await?;
+/// // Write the row to the database here.
+/// write.settle();
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn PendingWrite>>);
 

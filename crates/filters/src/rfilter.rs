@@ -18,6 +18,16 @@ use crate::{
 /// It is included for comparison. Its false-positive rate is `1 - e^(-keys/bits)`, which is 9.5 % at 10 bits per
 /// key, compared with 0.82 % for a [`Bloom`](crate::Bloom) filter. It ignores the number of positions in its
 /// [`Plan`].
+///
+/// ```
+/// use filters::{Filter, Insert, KeyHasher, Plan, RFilter, Xxh3};
+///
+/// let filter = RFilter::new(Plan::for_bits(1_000, 10.0)?)?;
+/// let hash = Xxh3::default().hash(b"ann");
+/// filter.insert_hash(hash);
+/// assert!(filter.contains_hash(hash));
+/// # Ok::<(), filters::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct RFilter {
     words: Box<[AtomicU64]>,
