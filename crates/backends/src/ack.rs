@@ -16,11 +16,11 @@ use crate::{Error, ErrorKind, Result};
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Ack {
-    /// No further copies. A failover, or a restart from disk, may lose the latest writes.
+    /// Does not wait for any copy. A failover, or a restart from disk, may lose the latest writes.
     #[default]
     None,
-    /// Waits until this many replicas have the write in memory (`WAIT`). A failover to another replica may lose
-    /// it.
+    /// Waits until this many replicas have the write in memory (`WAIT`). The write can still be lost if a
+    /// failover promotes a replica that does not have it.
     Replicas(u32),
     /// Waits until the write is on disk (`WAITAOF`). This needs Redis or Valkey 7.2 or later with append-only
     /// files, and servers that are verified to sync to disk before they reply.
@@ -48,7 +48,7 @@ impl Ack {
     }
 }
 
-/// The format that [`FromStr`] reads.
+/// Writes the level in the format that [`FromStr`] parses, such as `replicas:2`.
 impl fmt::Display for Ack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -41,8 +41,8 @@ const BACKEND: &str = "backends";
 /// | `postgres://host/database`, or `host=.. dbname=..` as the whole string | PostgreSQL | `postgres` |
 ///
 /// See [`Config`](crate::Config) for all URLs and their options. You open each pattern on a `Backend` under a
-/// name, for example `saga::open(&backend, "orders")`. The [`Name`] keeps apart the data of services that share
-/// a server.
+/// name, for example `saga::open(&backend, "orders")`. Services that share a server keep their data separate by
+/// using different [`Name`]s.
 ///
 /// You can list several storages, separated by whitespace: `scylla://db/shop kafka://broker memory:`. Each
 /// pattern uses the first one that it supports.
@@ -65,6 +65,13 @@ pub struct Backend {
 }
 
 /// One of the places where a [`Backend`] keeps data: memory, a directory or a server.
+///
+/// ```
+/// use backends::{Backend, Storage};
+///
+/// let backend = Backend::from(Storage::Memory);
+/// assert_eq!(backend.storages()[0].name(), "memory");
+/// ```
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[allow(clippy::large_enum_variant, reason = "a backend has few, behind one `Arc`")]
@@ -92,9 +99,10 @@ pub enum Storage {
 #[derive(Default)]
 struct InMemory {
     values: HashMap<(TypeId, String), Versioned<Box<dyn Any + Send>>>,
-    /// The generation of the newest value. It distinguishes a closed value from its replacement.
+    /// The generation number of the newest value, used to tell a closed value from its replacement.
     last_generation: u64,
-    /// What a directory has kept in memory so far, so that each kind of data causes one warning.
+    /// The kinds of data that were kept in memory because a directory cannot hold them. Each is logged only
+    /// once.
     #[cfg(feature = "disk")]
     warned_about: Vec<String>,
     /// Whether the backend was closed.
@@ -140,9 +148,9 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config), [`Unsupported`](crate::ErrorKind::Unsupported),
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout), as for
-    /// [`open`](Self::open).
+    /// Returns [`Config`](crate::ErrorKind::Config), [`Unsupported`](crate::ErrorKind::Unsupported),
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) in the same
+    /// cases as [`open`](Self::open).
     ///
     /// # Cancel safety
     ///
@@ -164,8 +172,8 @@ impl Backend {
 
     /// Returns the first storage that a pattern supports. Call this from your own pattern's `open` function.
     ///
-    /// `kinds` lists the [names](Storage::name) of all supported storages, whether or not their features are
-    /// enabled. `what` describes the data in error messages, as a plural such as `"sagas"`.
+    /// `kinds` lists the [names](Storage::name) of all storages that the pattern supports, whether or not their
+    /// features are enabled. `what` describes the data in error messages, as a plural such as `"sagas"`.
     ///
     /// # Errors
     ///
@@ -185,7 +193,7 @@ impl Backend {
     /// limits.
     ///
     /// If no storage supports the data and the backend has a directory, the data is kept in memory, and a
-    /// warning is logged once. Add `memory:` to the list of storages to confirm that choice.
+    /// warning is logged once. Add `memory:` to the list of storages to accept this and silence the warning.
     ///
     /// # Errors
     ///
@@ -223,7 +231,7 @@ impl Backend {
         );
     }
 
-    /// The error of [`choose`](Self::choose).
+    /// Builds the error that [`choose`](Self::choose) returns when no storage is supported.
     #[cold]
     fn unsupported(&self, what: &str, kinds: &[&str]) -> Error {
         let present: Vec<_> = self.storages.iter().map(Storage::name).collect();
@@ -327,7 +335,7 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a name that is not a valid [`Name`], and the errors of
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`], or the error from
     /// `make`.
     #[doc(hidden)]
     pub async fn in_memory<T, F>(
@@ -429,8 +437,8 @@ impl Storage {
         }
     }
 
-    /// Creates the error for a pattern that supports this storage but was compiled without its feature. `krate`
-    /// is the name of the pattern's crate.
+    /// Creates the error to return when a pattern supports this storage, but the pattern's crate was compiled
+    /// without the storage's feature. `krate` is the name of that crate.
     #[cold]
     #[must_use]
     pub fn not_compiled(&self, krate: &str) -> Error {
@@ -465,7 +473,7 @@ impl Storage {
         }
     }
 
-    // Not `async fn`, which would await nothing without features.
+    // This is not an `async fn`, because it would have nothing to await when no feature is enabled.
     fn close(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             match self {
@@ -521,7 +529,7 @@ async fn connect(address: Address) -> Result<Storage> {
     }
 }
 
-/// An address of this kind, for messages.
+/// Returns an example address for this kind of storage, to show in error messages.
 fn example_address(kind: &str) -> &'static str {
     match kind {
         "disk" => "a directory",
@@ -555,7 +563,7 @@ impl From<Storage> for Backend {
     }
 }
 
-/// Implements `From<connection>` for `Backend`, for each pair of a feature and its connection.
+/// Implements `From<connection>` for `Backend`, for each connection type whose feature is enabled.
 macro_rules! impl_from_connection {
     ($($feature:literal => $storage:ident),*) => {$(
         #[cfg(feature = $feature)]

@@ -35,7 +35,8 @@ impl Backoff {
         Self { next: first, max }
     }
 
-    /// Returns the delay before the next attempt, and advances the backoff.
+    /// Returns the delay before the next attempt, and doubles the following one, up to the maximum. Does not
+    /// sleep.
     #[must_use]
     pub fn pause(&mut self) -> Duration {
         // Each `RandomState` has different keys.
@@ -54,7 +55,7 @@ impl Backoff {
         half + half.mul_f64(jitter)
     }
 
-    /// Returns the backoff advanced by `pauses` delays.
+    /// Returns this backoff as it would be after `pauses` calls to [`pause`](Self::pause).
     #[must_use]
     pub const fn after(self, pauses: u32) -> Self {
         Self {

@@ -1,6 +1,7 @@
-//! A macro for the properties in which backends differ.
+//! A macro that declares a struct to describe what a backend supports.
 
-/// Declares the properties of a backend, with a `const` constructor and a builder method for each property.
+/// Declares a struct that describes what a backend supports, with a `const` constructor and a builder method
+/// for each property.
 ///
 /// Properties without a default become arguments of `new`. The builder method for a `bool` sets it to `true`,
 /// the method for an `Option` takes the inner value, and any other method takes the value. A property declared
@@ -48,7 +49,7 @@ macro_rules! capability {
             ] $($remaining)*
         }
     };
-    // An option: its builder method takes the content.
+    // An `Option`: its builder method takes the inner value.
     (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
         $(#[$doc:meta])* pub $property:ident: Option<$type:ty> = None, $($remaining:tt)*
     ) => {
@@ -97,7 +98,7 @@ macro_rules! capability {
             [$($initializer)* $property,] $method $($remaining)*
         }
     };
-    // No property is left: writes the struct and its methods.
+    // No properties are left, so generate the struct and its methods.
     (@next [$($attr:tt)*] $name:ident [$($field:tt)*] [$($arg:tt)*] [$($initializer:tt)*] [$($method:tt)*]) => {
         $($attr)*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]

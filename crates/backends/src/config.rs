@@ -56,8 +56,9 @@ const UNIX_SOCKET_PORT: u16 = 0;
 /// | `host=10.0.0.1 user=app dbname=shop` | the same, as a libpq keyword/value string |
 ///
 /// You can write `valkey` instead of `redis`: `valkey://`, `valkeys://`, `valkey-cluster://`. Percent-encode
-/// the user and password if they contain `:`, `/`, `@`, `,`, `?` or `%`. Neither is ever displayed. For Redis,
-/// a single word before the `@` is the password, so write `user:@` for a user without a password.
+/// the user and password if they contain `:`, `/`, `@`, `,`, `?` or `%`. The user and password are never
+/// displayed. For Redis, a single word before the `@` is the password, so write `user:@` for a user without a
+/// password.
 ///
 /// Add options after `?`, separated by `&`:
 ///
@@ -104,7 +105,7 @@ pub struct Config {
     login: Option<(String, String)>,
     /// Hosts and ports. An IPv6 address keeps its brackets.
     nodes: Vec<(String, u16)>,
-    /// What follows the hosts: the database number, the keyspace or the database.
+    /// The URL's path: a Redis database number, a CQL keyspace or a PostgreSQL database.
     path: Option<String>,
     tls: Option<TlsFiles>,
     client_name: Option<String>,
@@ -112,11 +113,11 @@ pub struct Config {
     datacenter: Option<String>,
     translations: Vec<Translation>,
     sasl: Option<Sasl>,
-    /// Names and values for the driver of Kafka. A value may be a password.
+    /// Settings to pass to the Kafka driver, as names and values. A value may be a password.
     driver_settings: Vec<(String, String)>,
     postgres: PostgresOptions,
     connect_timeout: Duration,
-    /// `None` if the default of the connection applies.
+    /// `None` means that the connection uses its default.
     request_timeout: Option<Duration>,
 }
 
@@ -150,7 +151,7 @@ pub(crate) struct Translation {
     pub(crate) target: String,
 }
 
-/// The login mechanism of Kafka.
+/// The SASL mechanism used to log in to Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sasl {
     Plain,
@@ -161,7 +162,7 @@ pub(crate) enum Sasl {
 impl Sasl {
     const ALL: [Self; 3] = [Self::Plain, Self::Scram256, Self::Scram512];
 
-    /// The name that Kafka uses.
+    /// Returns Kafka's name for the mechanism.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
@@ -175,15 +176,15 @@ impl Sasl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Scheme {
-    /// `redis`
+    /// A single Redis or Valkey server, including a master found through sentinels.
     Redis,
-    /// `redis-cluster`
+    /// A Redis or Valkey cluster (`redis-cluster://`).
     RedisCluster,
-    /// `kafka`
+    /// Apache Kafka (`kafka://`).
     Kafka,
-    /// `scylla`
+    /// ScyllaDB or Cassandra (`scylla://`).
     Scylla,
-    /// `postgres`
+    /// PostgreSQL (`postgres://`).
     Postgres,
 }
 
@@ -196,7 +197,8 @@ impl Scheme {
         Self::Postgres,
     ];
 
-    /// The name used in URLs, in [`Error::backend`] and in labels.
+    /// Returns the scheme's name, such as `redis-cluster`, as used in URLs, in [`Error::backend`] and in metric
+    /// labels.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -235,7 +237,7 @@ impl Config {
     /// Parses a URL, and fills in missing PostgreSQL settings from the environment, as `psql` does.
     ///
     /// This reads `PGHOST`, `PGPASSWORD`, `PGSSLMODE` and the other `PG*` variables, and `HOME` to find
-    /// `.pgpass`. `env` looks up a variable.
+    /// `.pgpass`. The function `env` must return the value of the variable with the given name.
     ///
     /// ```
     /// # fn f() -> backends::Result<()> {
@@ -246,16 +248,16 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the URL or the value of a variable is malformed.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL or the value of a variable is malformed.
     pub fn parse_with_env(url: &str, env: impl Fn(&str) -> Option<String>) -> Result<Self> {
         match postgres::parse(url, &env) {
             Some(result) => result,
-            // It is not a connection string of PostgreSQL.
+            // Not a PostgreSQL connection string.
             None => url::parse(url),
         }
     }
 
-    /// A configuration without nodes and options.
+    /// Creates a configuration with no nodes and no options.
     fn empty(scheme: Scheme) -> Self {
         Self {
             scheme,
@@ -275,7 +277,7 @@ impl Config {
         }
     }
 
-    /// Sets how long connecting may take.
+    /// Sets the timeout for establishing a connection.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
@@ -289,13 +291,13 @@ impl Config {
         self
     }
 
-    /// The kind of server.
+    /// Returns the kind of server that the URL points to.
     #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
 
-    /// User and password, for the crates of this workspace that speak to a server without its driver.
+    /// Returns the user and password, for crates in this workspace that talk to a server without its driver.
     #[doc(hidden)]
     #[must_use]
     pub fn login(&self) -> Option<(&str, &str)> {
@@ -303,7 +305,7 @@ impl Config {
     }
 }
 
-/// What the drivers read from the configuration. Each method is compiled only for the drivers that use it.
+/// Getters for the drivers. Each method is compiled only for the drivers that use it.
 #[cfg(any(
     feature = "redis",
     feature = "kafka",
@@ -326,7 +328,7 @@ impl Config {
         &self.postgres
     }
 
-    /// The name of the connections.
+    /// Returns the name that the connections report to the server.
     #[cfg(any(feature = "redis", feature = "postgres"))]
     pub(crate) fn client_name(&self) -> Option<&str> {
         self.client_name.as_deref()
@@ -357,7 +359,8 @@ impl Config {
         &self.nodes
     }
 
-    /// The login mechanism. `Plain` sends the password as it is, so it is the default only with TLS.
+    /// Returns the SASL mechanism. `Plain` sends the password in clear text, so it is the default only with
+    /// TLS.
     #[cfg(feature = "kafka")]
     pub(crate) fn sasl(&self) -> Sasl {
         self.sasl.unwrap_or(if self.tls.is_some() {
@@ -371,7 +374,7 @@ impl Config {
         self.tls.as_ref()
     }
 
-    /// The configuration for a single node, without the cluster.
+    /// Returns a configuration for connecting directly to one node of the cluster.
     #[cfg(feature = "redis")]
     pub(crate) fn for_node(&self, node: &str) -> Option<Self> {
         let (host, port) = node.rsplit_once(':')?;
@@ -437,7 +440,7 @@ impl Sentinel {
     }
 }
 
-/// The URL without user, password and options.
+/// Displays the URL without the user, password and options.
 impl fmt::Display for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A Unix socket of Redis is stored as a node whose host is the path.

@@ -10,9 +10,9 @@ use crate::{Backend, Error, ErrorKind, Result};
 #[macro_export]
 macro_rules! conformance_case {
     ($fixture:ty, $capability:ty) => {
-        /// A test of one rule of the contract.
+        /// A conformance test, which checks one rule that backends must follow.
         pub struct Case {
-            /// Its name, in snake case.
+            /// The name of the test case, in snake case.
             pub name: &'static str,
             /// Checks whether a backend has the capability that the case needs. The error names what is
             /// missing.
@@ -21,7 +21,7 @@ macro_rules! conformance_case {
         }
 
         impl Case {
-            /// A case that applies to every backend.
+            /// Creates a case that applies to every backend.
             const fn new(name: &'static str, run: fn($fixture) -> $crate::BoxFuture<'static, ()>) -> Self {
                 Self {
                     name,
@@ -30,7 +30,7 @@ macro_rules! conformance_case {
                 }
             }
 
-            /// A case that applies to the backends for which `needs` returns no error.
+            /// Restricts the case to backends for which `needs` returns `Ok`.
             #[allow(dead_code, reason = "some suites have no such case")]
             const fn needs(self, needs: fn(&$capability) -> Result<(), &'static str>) -> Self {
                 Self { needs, ..self }
@@ -52,7 +52,7 @@ macro_rules! conformance_case {
     };
 }
 
-/// Creates a `Case` from each async function: `cases![reads, writes.needs(durable)]`.
+/// Creates a `Case` from each async function that you list, for example `cases![reads, writes.needs(durable)]`.
 #[macro_export]
 macro_rules! cases {
     ($($name:ident $(.needs($needs:expr))?),+ $(,)?) => {
@@ -65,8 +65,8 @@ macro_rules! cases {
 /// backend must fail.
 ///
 /// `visit` must open the pattern under a name, store a marker in it, and return how many markers it found
-/// there. It is called at most twice per name. All names contain `unique`, which no other test may use. The
-/// test closes `backend`.
+/// there. It is called at most twice per name. The test builds its names from the string `unique`, so pass one
+/// that no other test uses. The test closes `backend`.
 ///
 /// # Panics
 ///
@@ -81,12 +81,12 @@ pub async fn names_separate(
         assert_eq!(kind_of(visit(name).await), ErrorKind::Invalid, "{name:?}");
     }
 
-    // Separators of keys and topics, and characters that servers refuse.
+    // These suffixes contain separators used in keys and topics, and characters that servers reject.
     let mut names = Vec::new();
     for suffix in ["", ".staging", ":0", " {é}", " {É}"] {
         let name = format!("{unique}{suffix}");
         match visit(&name).await {
-            // A pattern may refuse a name whose data would collide with that of an earlier one.
+            // A pattern may reject a name whose data would collide with the data of an earlier name.
             Err(error) if error.kind() == ErrorKind::Conflict && error.to_string().contains(&name) => {}
             markers => {
                 assert_eq!(done(markers), 0, "{name:?} shares data with another name");
@@ -105,7 +105,7 @@ pub async fn names_separate(
 
     done(backend.close().await);
     done(backend.close().await);
-    // Closing twice was no error, and a closed backend opens nothing.
+    // Closing twice succeeded above. Nothing can be opened on a closed backend.
     assert_eq!(kind_of(visit(&format!("{unique}-late")).await), ErrorKind::Closed);
     assert_eq!(kind_of(backend.health().await), ErrorKind::Closed);
 }

@@ -23,8 +23,8 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Declares the trait that a pattern's backends implement (the *contract*), and helps you use it as `dyn`.
 ///
-/// It also declares a macro with the trait's name. That macro generates the methods for a *twin*, which is an
-/// object-safe version of the trait:
+/// It also declares a macro with the trait's name, which generates the methods for an object-safe version of
+/// the trait (its *twin*). For a trait named `Store`:
 ///
 /// | call | generates |
 /// |---|---|
@@ -84,7 +84,7 @@ macro_rules! contract {
     ($(#[$attr:meta])* pub trait $contract:ident $($rest:tt)*) => {
         $crate::contract! { @header $contract [$(#[$attr])* pub trait $contract] $($rest)* }
     };
-    // Only the methods are left: writes the trait, and the macro of the same name.
+    // Only the methods are left, so generate the trait and the macro of the same name.
     (@header $contract:ident [$($header:tt)*] { $($methods:tt)* }) => {
         $($header)* { $($methods)* }
 
@@ -103,10 +103,10 @@ macro_rules! contract {
     };
 }
 
-/// Writes the methods of a [`contract!`], one after the other. `$context` is `[form contract [bounds]]`.
+/// Generates the methods of a [`contract!`], one at a time. `$context` is `[form contract [bounds]]`.
 ///
-/// The rules match, in order: the end; a method that returns a future, without and with a default body; any
-/// other method, without and with one.
+/// The first rule matches the end of the input. The next two match a method that returns a future, without and
+/// with a default body. The last two do the same for any other method.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! contract_methods {
@@ -134,7 +134,7 @@ macro_rules! contract_methods {
     };
 }
 
-/// Writes one method of a [`contract!`] in the requested form. `$body_or_semicolon` is `;` or the default
+/// Generates one method of a [`contract!`] in the requested form. `$body_or_semicolon` is `;` or the default
 /// body.
 #[doc(hidden)]
 #[macro_export]
@@ -160,7 +160,7 @@ macro_rules! contract_method {
             (**$self).$name($($arg),*)
         }
     };
-    // An async method is forwarded without a box of its own.
+    // An async method is forwarded without boxing its future again.
     ([forwarded $contract:ident $bounds:tt] $attr:tt
         async fn $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) -> $output:ty, $body_or_semicolon:tt
     ) => {
@@ -184,7 +184,7 @@ macro_rules! contract_method {
     (@add_lifetime $method:tt [$($args:tt)*] $next:tt $($rest:tt)*) => {
         $crate::contract_method! { @add_lifetime $method [$($args)* $next] $($rest)* }
     };
-    // All arguments are rewritten: writes the method, with one rule for each form.
+    // All arguments are rewritten, so generate the method. There is one rule for each form.
     (@add_lifetime
         [[declared $contract:ident [$($bounds:tt)*]] [$($attr:tt)*] $name:ident $original_args:tt $output:ty, $body_or_semicolon:tt]
         [$($args:tt)*]

@@ -1,4 +1,4 @@
-//! A macro for types of which only some fields are worth showing.
+//! A macro that implements `Debug` with only some of a type's fields.
 
 /// Implements `Debug` for a type, and shows only the listed fields. `label: path` shows a nested field or the
 /// result of a method under that label.

@@ -44,8 +44,8 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// A local directory for state that has to survive `kill -9` and a power cut.
 ///
 /// Clones share one connection, so open your directory once and give each pattern a clone. A write returns once
-/// it is on disk, and concurrent writes share one sync. Several processes can open the same directory. They
-/// wait up to 5 s for each other's writes.
+/// it is on disk, and concurrent writes share one sync. Several processes can open the same directory. Each
+/// waits up to 5 s for another process's write to finish.
 ///
 /// The feature `disk` uses `rusqlite` 0.39, and Cargo allows only one version of its bindings,
 /// `libsqlite3-sys`, in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own
@@ -129,20 +129,20 @@ impl Disk {
         Ok(Self { inner })
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.inner.directory
     }
 
-    /// Checks that the file can be read. Writes nothing.
+    /// Checks that the database file can be read. Writes nothing.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the disk fails,
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the file is damaged, [`Closed`](crate::ErrorKind::Closed)
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) if the disk fails,
+    /// [`Corrupt`](crate::ErrorKind::Corrupt) if the file is corrupt, and [`Closed`](crate::ErrorKind::Closed)
     /// after [`close`](Self::close).
     pub async fn health(&self) -> Result<()> {
         // `read` needs the feature `rusqlite-0_39`, so this calls what is below it.
@@ -163,16 +163,17 @@ impl Disk {
         self.inner.lock_idle_readers().clear();
     }
 
-    /// Runs `job` in its own transaction, and returns once the changes are on the disk. If it fails, its
-    /// changes are discarded; other jobs are not affected.
+    /// Runs `job` in its own transaction, and returns once the changes are on disk. If `job` fails, its changes
+    /// are rolled back without affecting other jobs.
     ///
-    /// Not cancel safe: a job that was submitted runs even if the call is dropped.
+    /// Not cancel safe: once submitted, the job runs even if you drop the future.
     ///
     /// # Errors
     ///
-    /// The errors of `job`, as converted by [`disk_error`]; [`Closed`](crate::ErrorKind::Closed);
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) while another process locks the file. An `Ambiguous`
-    /// error means that the disk failed or became full while the changes were committed.
+    /// Returns the error from `job`, converted by [`disk_error`]. Returns
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) while another process has locked the file, and
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close). An `Ambiguous` error means that the
+    /// disk failed or filled up during the commit.
     ///
     /// # Panics
     ///
@@ -204,7 +205,7 @@ impl Disk {
         })
     }
 
-    /// Runs `job` on a connection that sees every write that was acknowledged before.
+    /// Runs the read-only `job` on a connection that sees every write acknowledged before this call.
     ///
     /// Cancel safe.
     ///

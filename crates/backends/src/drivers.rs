@@ -1,6 +1,6 @@
-//! Raw handles and errors of the drivers, each behind a feature with the version of its crate.
+//! Direct access to the drivers and their errors. Each module needs a feature named after the driver's version.
 
-/// For code that uses the `redis` crate, version 1. Feature `redis-1`.
+/// Types for sending your own commands with version 1 of the `redis` crate. Requires the `redis-1` feature.
 #[cfg(feature = "redis-1")]
 pub mod redis_1 {
     #[doc(hidden)]
@@ -11,7 +11,8 @@ pub mod redis_1 {
     };
 }
 
-/// For code that uses the `rdkafka` crate, version 0.39. Feature `rdkafka-0_39`.
+/// Types for producing and consuming records with version 0.39 of the `rdkafka` crate. Requires the
+/// `rdkafka-0_39` feature.
 #[cfg(feature = "rdkafka-0_39")]
 pub mod rdkafka_0_39 {
     #[doc(hidden)]
@@ -24,20 +25,23 @@ pub mod rdkafka_0_39 {
     };
 }
 
-/// For code that uses the `scylla` crate, version 1. Feature `scylla-1`.
+/// Helpers for running your own statements with version 1 of the `scylla` crate. Requires the `scylla-1`
+/// feature.
 #[cfg(feature = "scylla-1")]
 pub mod scylla_1 {
     pub use crate::scylla::{TransactionRetryPolicy, cql_error, prepare, rows, was_applied};
 }
 
-/// For code that uses the `rusqlite` crate, version 0.39. Feature `rusqlite-0_39`.
+/// Helpers for running your own statements with version 0.39 of the `rusqlite` crate. Requires the
+/// `rusqlite-0_39` feature.
 #[cfg(feature = "rusqlite-0_39")]
 pub mod rusqlite_0_39 {
     pub use crate::disk::disk_error;
     pub use rusqlite;
 }
 
-/// For code that uses the `tokio-postgres` crate, version 0.7. Feature `tokio-postgres-0_7`.
+/// Helpers for running your own statements with version 0.7 of the `tokio-postgres` crate. Requires the
+/// `tokio-postgres-0_7` feature.
 #[cfg(feature = "tokio-postgres-0_7")]
 pub mod tokio_postgres_0_7 {
     #[doc(hidden)]

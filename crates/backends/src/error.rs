@@ -98,8 +98,8 @@ struct Inner {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// The `description` that marks an error as a refusal: the request was rejected and had no effect. See
-    /// [`is_refusal`](Self::is_refusal).
+    /// The string to return from your error's `description` method to mark it as a refusal, which means that
+    /// the request was rejected and had no effect. See [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
     /// The `description` of an error whose request was never sent, and whose source is a
@@ -128,8 +128,8 @@ impl Error {
     }
 
     /// Creates an error for a failure in your handler that retrying cannot fix, such as an unknown customer. A
-    /// stream moves the record to its dead letters, a saga treats it as the step's refusal, and a reactor parks
-    /// the event's stream.
+    /// stream moves the record to its dead letters, and a saga treats the error as the step's refusal. A
+    /// reactor parks the event's stream, which means that it stops handling that stream's events.
     ///
     /// The kind is [`ErrorKind::Invalid`]. `cause` can be a message or another error.
     pub fn permanent(cause: impl fmt::Display) -> Self {
@@ -150,7 +150,7 @@ impl Error {
         description == Self::REFUSAL
     }
 
-    /// Creates an error for the operation `op` on `backend`.
+    /// Creates an error for a failure of the operation `op`, such as `acquire`, on `backend`, such as `redis`.
     ///
     /// The kind determines the [`Retry`]: `Safe` for [`Unavailable`](crate::ErrorKind::Unavailable),
     /// [`Conflict`](crate::ErrorKind::Conflict) and [`Overloaded`](crate::ErrorKind::Overloaded), `Ambiguous`
@@ -239,7 +239,7 @@ impl Error {
         }))
     }
 
-    /// Names the servers that were tried, if the error says that they cannot be reached.
+    /// Adds the addresses that were tried to the message, if the error is about unreachable servers.
     #[cfg(any(feature = "kafka", feature = "postgres"))]
     pub(crate) fn with_servers(self, config: &crate::Config) -> Self {
         if self.0.kind != ErrorKind::Unavailable {

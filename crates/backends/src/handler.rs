@@ -1,5 +1,5 @@
-//! The result of a *handler*, which is a function in your service that a stream consumer, a saga or a reactor
-//! calls.
+//! The result and error types of handlers. A handler is a function in your service that a stream consumer, a
+//! saga or a reactor calls.
 
 use std::{error, fmt, io, iter, sync::Arc, time::Duration};
 
@@ -54,6 +54,29 @@ pub struct HandlerError {
 ///
 /// Use it if your error cannot contain an [`Error`], for example because it is `Copy`. [`HandlerError`] treats
 /// it like [`Error::with_retry_after`].
+///
+/// ```
+/// use std::{error::Error, fmt, time::Duration};
+/// use backends::{HandlerError, RetryAfter};
+///
+/// #[derive(Clone, Copy, Debug)]
+/// struct Busy(RetryAfter);
+///
+/// impl fmt::Display for Busy {
+///     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+///         f.write_str("the printer is busy")
+///     }
+/// }
+///
+/// impl Error for Busy {
+///     fn source(&self) -> Option<&(dyn Error + 'static)> {
+///         Some(&self.0)
+///     }
+/// }
+///
+/// let delay = Duration::from_secs(5);
+/// assert_eq!(HandlerError::from(Busy(RetryAfter(delay))).retry_after(), Some(delay));
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryAfter(pub Duration);
 
@@ -81,8 +104,9 @@ impl HandlerError {
     /// Reports that a request was never sent, for example because your own rate limit held it back. The work is
     /// postponed by `delay`. Using `?` on a circuit breaker's rejection has the same effect.
     ///
-    /// A saga does not compensate a step whose requests were all held back, and by default gives up on it after
-    /// 5 minutes. If the handler has already sent another request, add [`after_effect`](Self::after_effect).
+    /// By default, a saga gives up on such a step after 5 minutes. It does not compensate the step if none of
+    /// its requests were sent. If the handler has already sent another request, add
+    /// [`after_effect`](Self::after_effect).
     ///
     /// ```
     /// use std::time::Duration;
@@ -109,8 +133,8 @@ impl HandlerError {
         }
     }
 
-    /// Postpones the work by `delay`, as [`Error::with_retry_after`] does. Because the handler now chooses to
-    /// wait, the error no longer counts as [not sent](Self::not_sent).
+    /// Postpones the work by `delay`, as [`Error::with_retry_after`] does. This also clears the [not
+    /// sent](Self::not_sent) mark, because the delay is now your handler's own choice.
     #[must_use]
     pub const fn with_retry_after(mut self, delay: Duration) -> Self {
         self.class.retry_after = Some(delay);
@@ -118,7 +142,7 @@ impl HandlerError {
         self
     }
 
-    /// Marks that the handler may have had an effect before it failed.
+    /// Records that the handler may have had a side effect before it failed.
     ///
     /// If a saga step makes several requests, use this on the errors of all but the first. The step is then
     /// compensated even if the last request was [refused](Self::is_refusal) or [not sent](Self::not_sent).
@@ -208,7 +232,7 @@ impl Class {
         }
     }
 
-    /// The class of the outermost error that has one.
+    /// Classifies an error by the outermost error in its source chain that says whether or when to retry.
     fn of_chain(error: &(dyn error::Error + 'static)) -> Self {
         chain(error).find_map(Self::of).unwrap_or_default()
     }

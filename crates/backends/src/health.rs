@@ -19,8 +19,8 @@ use std::{
 
 use crate::{Error, ErrorKind, Result};
 
-/// How long work has to wait without any success before that is reported, and how long a rejected request is
-/// reported if no other is made.
+/// How long work can be queued without any success before the health check fails. This is also how long a
+/// rejected request keeps the check failing if no other request follows.
 pub const PERIOD: Duration = Duration::from_secs(30);
 
 /// The latest result of one kind of request to a backend, such as appends. Use one for each kind, because a
@@ -34,8 +34,8 @@ pub struct Refusal {
 
 /// The results of attempts to do work.
 ///
-/// A key names work that fails on its own: the key of a record, the stream of an event, or the id of a saga.
-/// Work without a key uses its own id.
+/// A key identifies work that can fail independently of other work, such as a record's key, an event's stream
+/// or a saga's id. Work without a key uses its own id.
 #[derive(Debug, Default)]
 pub struct Progress {
     /// Whether a success would change nothing in `attempts`, and so need not take the lock.
@@ -80,20 +80,20 @@ impl Refusal {
         }
     }
 
-    /// Records that the backend has refused a request. Leave out errors that concern only this request, and
-    /// those that the health check finds by asking the backend itself.
+    /// Records that the backend has rejected a request. Do not record errors that affect only this request, or
+    /// errors that the health check detects by querying the backend itself.
     pub fn refused(&self, now: Duration, error: &Error) {
         let mut latest = lock(&self.latest);
         *latest = Some((now, error.clone_without_source()));
         self.is_set.store(true, Ordering::Relaxed);
     }
 
-    /// Checks that the latest request was accepted. A refusal expires after [`PERIOD`], because a service that
-    /// fails its readiness check gets no traffic, and so would never try again.
+    /// Checks that the latest request was accepted. A rejection expires after [`PERIOD`], because a service
+    /// that fails its readiness check gets no traffic, and so would never try again.
     ///
     /// # Errors
     ///
-    /// The error of the latest request.
+    /// Returns the latest request's error if it was rejected.
     pub fn check(&self, now: Duration) -> Result<()> {
         match &*lock(&self.latest) {
             Some((at, error)) if now.abs_diff(*at) < PERIOD => Err(error.clone_without_source()),
@@ -148,30 +148,31 @@ impl Progress {
         self.is_steady.store(false, Ordering::Relaxed);
     }
 
-    /// Whether work that has been failing since this time is known to fail on its own, because other work has
-    /// succeeded a whole period later. Without this exception, two dead endpoints would look like an outage in
-    /// every quiet minute.
+    /// Returns `true` if other work succeeded at least a full period after `failing_since`, which shows that
+    /// this failure is isolated. Without this exception, two dead endpoints would look like an outage whenever
+    /// traffic is low.
     pub fn fails_alone(&self, failing_since: Duration) -> bool {
         self.last_success().saturating_sub(failing_since) >= PERIOD
     }
 
-    /// Records that no failed work is left, for example because it was given up or has moved to another
-    /// process. Its failures then neither fail the check nor add to later ones.
+    /// Records that no failed work remains, for example because it was abandoned or moved to another process.
+    /// Its failures no longer count towards the health check.
     pub fn settled(&self) {
         if !self.is_steady.load(Ordering::Relaxed) {
             lock(&self.attempts).failures = None;
         }
     }
 
-    /// Checks that work still succeeds. `worker` is the subject of the error message.
+    /// Checks that work still succeeds. `worker` names the component in the error message.
     ///
-    /// `waiting_since` is the time since which work has been ready without being started, for example because all
-    /// slots are busy. Leave out work that waits for a delay, a throttle, or earlier work of the same key.
+    /// `waiting_since` is when work became ready but could not start, for example because all slots are busy.
+    /// Do not count work that is waiting for a delay, a throttle, or earlier work of the same key.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](ErrorKind::Unavailable) if nothing has succeeded for [`PERIOD`], while work was waiting or
-    /// attempts kept failing. The failures of a single key do not count if another key has succeeded before.
+    /// Returns [`Unavailable`](ErrorKind::Unavailable) if nothing has succeeded for [`PERIOD`] while work was
+    /// queued or attempts kept failing. Failures of a single key do not count if another key has succeeded
+    /// before.
     pub fn check(
         &self,
         now: Duration,

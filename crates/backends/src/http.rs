@@ -1,5 +1,4 @@
-//! Errors as responses of an HTTP server. The items of this module are for the crates of this workspace, and
-//! may change with any release.
+//! Converts errors to HTTP responses. This module is internal to the workspace, and may change in any release.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +9,7 @@ use http::header::RETRY_AFTER;
 use crate::{Error, ErrorKind};
 
 impl Error {
-    /// Returns the HTTP status code to report this error to a client.
+    /// Returns the HTTP status code to send to a client for this error.
     ///
     /// [`Invalid`](crate::ErrorKind::Invalid) is 400, [`Conflict`](crate::ErrorKind::Conflict) 409, and
     /// [`Timeout`](crate::ErrorKind::Timeout) 504. [`Unavailable`](crate::ErrorKind::Unavailable),
@@ -60,7 +59,7 @@ impl IntoResponse for Error {
     }
 }
 
-/// The response for `error`, with a status of the caller's choice.
+/// Builds the response for `error`, with the given status code.
 #[must_use]
 pub fn error_response(status: StatusCode, error: Error) -> Response {
     let body = if status.is_server_error() {
@@ -78,7 +77,7 @@ pub fn error_response(status: StatusCode, error: Error) -> Response {
     response
 }
 
-/// Adds the header `Retry-After`, in whole seconds, rounded up, and at least 1.
+/// Adds a `Retry-After` header. The delay is rounded up to whole seconds, and is at least 1.
 #[must_use]
 pub fn with_retry_after(mut response: Response, delay: Duration) -> Response {
     let seconds = delay

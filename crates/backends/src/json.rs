@@ -1,12 +1,13 @@
-//! JSON that reads back as the value that was written. Feature `json`.
+//! JSON serialization that detects values that cannot be read back. Requires the `json` feature.
 //!
-//! Every crate of the workspace writes the values of its users here. `serde_json` alone writes NaN and the
-//! infinities as `null`, and the fault shows only when the value is read, after it was acknowledged.
+//! Every crate in the workspace serializes user values through this module. On its own, `serde_json` writes NaN
+//! and infinity as `null`, so you would see the problem only when reading the value, long after the write was
+//! acknowledged.
 
 use std::cell::Cell;
 
 use serde::{Serialize, de::DeserializeOwned, ser::Error as _};
-/// Returns a value as JSON, with `null` for NaN and the infinities. This is for messages, whose readers may
+/// Serializes a value as JSON, writing `null` for NaN and infinity. Use this for messages, whose readers may
 /// expect that.
 pub use serde_json::to_vec as to_vec_lenient;
 pub use serde_json::{Error, from_slice};
@@ -15,12 +16,12 @@ use self::strict::Strict;
 
 mod strict;
 
-/// Appends `value` as JSON to `out`. This is for values that another type or program reads.
+/// Appends `value` to `out` as JSON. Use this for values that are read as another type or by another program.
 ///
 /// # Errors
 ///
-/// If the value has no JSON form: it contains NaN, an infinity, or a map whose keys are structs. `out` is
-/// then unchanged.
+/// Fails if the value cannot be represented in JSON, because it contains NaN, infinity, or a map whose keys are
+/// structs. `out` is left unchanged.
 pub fn write<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) -> Result<(), Error> {
     write_counting(out, value).map(drop)
 }
@@ -29,7 +30,7 @@ pub fn write<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) -> Result<(), 
 ///
 /// # Errors
 ///
-/// As [`write()`].
+/// Fails in the same cases as [`write()`].
 pub fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
     let mut json = Vec::with_capacity(INITIAL_CAPACITY);
     write(&mut json, value)?;
@@ -41,8 +42,8 @@ pub fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
 ///
 /// # Errors
 ///
-/// As [`write()`]. Also if `T` refuses its own JSON, as with `skip_serializing_if` on a field without a
-/// default. `out` is then unchanged.
+/// Fails in the same cases as [`write()`], and if `T` cannot deserialize its own JSON, for example because a
+/// field has `skip_serializing_if` but no default. `out` is left unchanged.
 pub fn write_readable<T: Serialize + DeserializeOwned>(out: &mut Vec<u8>, value: &T) -> Result<(), Error> {
     let start = out.len();
     write(out, value)?;
@@ -53,18 +54,19 @@ pub fn write_readable<T: Serialize + DeserializeOwned>(out: &mut Vec<u8>, value:
 ///
 /// # Errors
 ///
-/// As [`write_readable`]. Also if a `Some` would be read as `None`. `out` is then unchanged.
+/// Fails in the same cases as [`write_readable`], and if a `Some` would be read back as `None`. `out` is left
+/// unchanged.
 pub fn write_checked<T: Serialize + DeserializeOwned>(out: &mut Vec<u8>, value: &T) -> Result<(), Error> {
     let start = out.len();
     let null_somes = write_counting(out, value)?;
     check_readable::<T>(&out[start..], null_somes).inspect_err(|_| out.truncate(start))
 }
 
-/// Returns `value` as JSON, after a check that it can be read as a `T` again.
+/// Returns `value` as JSON, after checking that it can be read back as a `T`.
 ///
 /// # Errors
 ///
-/// As [`write_checked`].
+/// Fails in the same cases as [`write_checked`].
 pub fn to_vec_checked<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
     let mut json = Vec::with_capacity(INITIAL_CAPACITY);
     write_checked(&mut json, value)?;

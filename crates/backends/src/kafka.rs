@@ -80,16 +80,16 @@ pub struct Kafka {
     was_reached: Arc<AtomicBool>,
 }
 
-/// The description of a Kafka topic.
+/// Metadata about a Kafka topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicInfo {
-    /// Its name.
+    /// The name of the topic.
     pub name: String,
     /// The topic's id, which changes if the topic is deleted and re-created. It is 0 if the brokers do not
     /// support ids.
     pub id: u128,
-    /// Number of partitions.
+    /// The number of partitions.
     pub partitions: i32,
 }
 
@@ -101,9 +101,9 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a Kafka URL, the driver does not know a
-    /// setting, or the login or certificate is rejected. Returns [`Unavailable`](crate::ErrorKind::Unavailable)
-    /// or [`Timeout`](crate::ErrorKind::Timeout) if no broker replies, or none is reachable at its advertised
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a Kafka URL, a driver setting is unknown,
+    /// or the login or certificate is rejected. Returns [`Unavailable`](crate::ErrorKind::Unavailable) or
+    /// [`Timeout`](crate::ErrorKind::Timeout) if no broker replies, or none is reachable at its advertised
     /// address. You can retry those two. The message includes the addresses and the cause.
     pub async fn connect(config: &Config) -> Result<Self> {
         let kafka = Self::connect_later(config)?;
@@ -111,13 +111,14 @@ impl Kafka {
         Ok(kafka)
     }
 
-    /// Creates the producer without contacting the brokers, for services that have to start while their
-    /// brokers are down. [`health`](Self::health) says whether they are available. Needs a Tokio runtime.
+    /// Creates the producer without contacting the brokers. Use this if your service must start while the
+    /// brokers are down, and call [`health`](Self::health) to check whether they are available. Needs a Tokio
+    /// runtime.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server;
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for features that are not compiled in.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a Kafka URL, and
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if it needs a Cargo feature that is not enabled.
     pub fn connect_later(config: &Config) -> Result<Self> {
         config.check_scheme(&[Scheme::Kafka])?;
         if !cfg!(feature = "kafka-tls") && (config.tls().is_some() || uses_scram(config)) {
@@ -162,7 +163,7 @@ impl Kafka {
     ///
     /// # Errors
     ///
-    /// [`Timeout`](crate::ErrorKind::Timeout) if a record was not stored in time.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if a record was not stored in time.
     pub async fn close(&self) -> Result<()> {
         let Some(producer) = self.producer.close() else {
             return Ok(());
@@ -171,40 +172,40 @@ impl Kafka {
         blocking("close", move || producer::flush(&producer, timeout)).await
     }
 
-    /// The producer, which is cheap to clone. If it fails permanently, call this again to get its
-    /// replacement.
+    /// Returns the `rdkafka` producer, which is cheap to clone. If the producer fails permanently, call this
+    /// again to get its replacement.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     #[cfg(feature = "rdkafka-0_39")]
     pub fn producer(&self) -> Result<FutureProducer> {
         self.producer.driver_for_sending("producer")
     }
 
-    /// The configuration for consumers and admin clients: the brokers, the login, the timeouts, and the
-    /// settings of the URL.
+    /// Returns a configuration for creating your own consumers and admin clients. It contains the brokers,
+    /// credentials, timeouts and driver settings from the URL.
     #[cfg(feature = "rdkafka-0_39")]
     pub fn client_config(&self) -> ClientConfig {
         client_config(&self.config)
     }
 
-    /// How long a request may take, including the retries of the driver.
+    /// Returns the timeout for a request, which includes the driver's retries.
     #[cfg(feature = "rdkafka-0_39")]
     pub fn request_timeout(&self) -> Duration {
         message_timeout(&self.config)
     }
 
-    /// Describes the given topics, in order. The names must be unique. A missing topic yields `None`, and is
-    /// not created.
+    /// Returns the metadata of the given topics, in the same order. The names must be unique. A missing topic
+    /// yields `None`, and is not created. `op` names the operation in errors.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Config`](crate::ErrorKind::Config) for a topic that this
-    /// client may not describe.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Config`](crate::ErrorKind::Config) if
+    /// this client does not have permission to describe a topic.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn topics(
         &self,
@@ -223,14 +224,14 @@ impl Kafka {
             .collect())
     }
 
-    /// The names of all topics.
+    /// Returns the names of all topics. `op` names the operation in errors.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn topic_names(&self, op: &'static str) -> Result<Vec<String>> {
         let metadata = self.fetch_metadata(op, message_timeout(&self.config)).await?;
@@ -242,13 +243,14 @@ impl Kafka {
         Ok(existing.map(|topic| topic.name().to_owned()).collect())
     }
 
-    /// Waits for up to `max_wait` until the leaders of all partitions of these topics accept records. Call it
-    /// before sending the first record to a topic that may be new. Otherwise, the first records may be lost
-    /// although the driver reports them as stored. [`confirmed_offset`] detects the remaining cases.
+    /// Waits up to `max_wait` for every partition leader of these topics to accept records. Each entry in
+    /// `topics` is a topic's name and its number of partitions.
+    ///
+    /// Call this before you send the first record to a topic that may be new. Otherwise, the first records may
+    /// be lost even though the driver reports them as stored. Also check each result with [`confirmed_offset`],
+    /// which detects the losses that waiting does not prevent.
     ///
     /// Cancel safe.
-    ///
-    /// Each of `topics` is a name and the number of partitions.
     #[cfg(feature = "rdkafka-0_39")]
     pub async fn wait_for_leaders(&self, topics: Vec<(String, i32)>, max_wait: Duration) {
         // Without a driver there is nothing to wait for, and sending reports the error.
@@ -400,12 +402,12 @@ fn set_security(client: &mut ClientConfig, config: &Config) {
     }
 }
 
-/// Runs blocking calls of the driver on a thread for them.
+/// Runs `f`, which makes blocking driver calls, on Tokio's blocking thread pool.
 ///
 /// # Errors
 ///
-/// The error of `f`, as converted by [`kafka_error`]; [`Closed`](crate::ErrorKind::Closed) if the runtime is
-/// shutting down.
+/// Returns the error from `f`, converted by [`kafka_error`], or [`Closed`](crate::ErrorKind::Closed) if the
+/// runtime is shutting down.
 pub async fn blocking<T: Send + 'static>(
     op: &'static str,
     f: impl FnOnce() -> KafkaResult<T> + Send + 'static,
@@ -419,8 +421,8 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Drops a client of the driver, or a value that contains one, on a separate thread, because that takes up to
-/// 100 ms.
+/// Drops an `rdkafka` client, or a value that contains one, on a separate thread, because dropping it blocks
+/// for up to 100 ms.
 pub fn drop_later(client: impl Send + 'static) {
     // If no thread can be started, the closure is dropped here, and the client with it.
     let _ = thread::Builder::new()

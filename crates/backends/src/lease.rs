@@ -1,12 +1,13 @@
-//! The rule by which the owner of a lease decides whether it may begin work.
+//! Computes how long the holder of a lease can safely start new work.
 
 use std::{ops::Add, time::Duration};
 
-/// Returns the time before which the owner of a lease may begin work. `T` is any type of time.
+/// Returns the deadline for starting new work under a lease. `T` can be any type that represents a point in
+/// time.
 ///
-/// The lease counts from `requested_at`, when the owner *sent* the request that took or renewed it, because
-/// the store may have applied that request long before its response arrived. The last tenth is left unused,
-/// because the owner's clock may run slower than the one by which its successor waits.
+/// The lease is measured from `requested_at`, when the holder *sent* the request to acquire or renew it,
+/// because the store may have applied that request long before its response arrived. The last tenth of the
+/// lease is left unused, because the holder's clock may run slower than its successor's.
 pub fn usable_until<T: Add<Duration>>(requested_at: T, lease: Duration) -> T::Output {
     requested_at + (lease - lease / 10)
 }

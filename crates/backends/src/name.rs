@@ -6,16 +6,18 @@ use crate::{Error, ErrorKind, Result, text::check_name};
 
 /// The maximum length of a name, in bytes.
 const MAX_LEN: usize = 200;
-/// How many characters of a name its substitute keeps. With the hash, that makes 48, the limit for a CQL table
-/// name.
+/// How many characters of a name are kept in its substitute. Together with the hash, the substitute has up to
+/// 48 characters, which is the limit for a CQL table name.
 const PREFIX_LEN: usize = 14;
 const HASH_DIGITS: usize = 32;
 
 /// A valid name to open a pattern under: 1 to 200 bytes, without control characters.
 ///
-/// A valid name works for every pattern on every storage, and different names have separate data. If a storage
-/// does not allow the name in its keys, topics or tables, it uses a [substitute](Self::or_substitute). Stick to
-/// lower-case letters, digits and dashes to make your data easy to find on the server.
+/// The same names are valid for every pattern on every storage, and different names have separate data. If a
+/// storage does not allow the name in its keys, topics or tables, it uses a hashed
+/// [substitute](Self::or_substitute). Opening can still fail if two names would collide, such as a new Redis
+/// stream `orders:0` next to `orders`. Stick to lower-case letters, digits and dashes to make your data easy to
+/// find on the server.
 ///
 /// ```
 /// use backends::Name;
@@ -51,8 +53,8 @@ impl<'a> Name<'a> {
         self.0
     }
 
-    /// Returns the name if it contains only ASCII letters, digits, dots, dashes, colons and underscores, and
-    /// its substitute otherwise.
+    /// Returns the name if it contains only ASCII letters, digits, dots, dashes, colons and underscores, and a
+    /// hashed [substitute](Self::or_substitute) otherwise.
     #[must_use]
     pub fn portable(self) -> Cow<'a, str> {
         self.or_substitute(|name| check_name("data", name).is_ok())
@@ -95,7 +97,7 @@ fn is_substitute(name: &str) -> bool {
     prefix.len() <= PREFIX_LEN && is_hash
 }
 
-/// FNV-1a with 128 bits. It is written out here, so that the crate needs no dependency for it.
+/// Computes the 128-bit FNV-1a hash. It is implemented here to avoid a dependency.
 fn fnv1a(text: &str) -> u128 {
     const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = (1 << 88) + 0x13b;

@@ -15,7 +15,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits the lines of an outage whose errors all differ, for example by an id.
 const MAX_CAUSES: usize = 8;
 
-/// The failures of one kind of request. Any number of tasks can share it.
+/// Tracks the failures of one kind of request, to decide which to log. Any number of tasks can share it.
 #[derive(Debug, Default)]
 pub struct Outage {
     /// Whether `current` is set. It keeps the lock off the path of requests that succeed.

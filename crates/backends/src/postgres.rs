@@ -82,8 +82,8 @@ impl Postgres {
         Ok(postgres)
     }
 
-    /// Creates a pool that connects with its first request. This is for services that have to start while
-    /// their database is down. [`health`](Self::health) says whether it is available.
+    /// Creates a pool without connecting until the first request. Use this if your service must start while the
+    /// database is down, and call [`health`](Self::health) to check whether it is available.
     ///
     /// # Errors
     ///
@@ -105,8 +105,8 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout),
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) or [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout),
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) or [`Closed`](crate::ErrorKind::Closed) if the check fails.
     pub async fn health(&self) -> Result<()> {
         self.pool("health")?
             .health()
@@ -114,8 +114,8 @@ impl Postgres {
             .map_err(Error::mark_idempotent)
     }
 
-    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Requests in progress
-    /// still get their replies. The last handle closes the connections.
+    /// Closes this handle, so that later calls on it return [`Closed`](crate::ErrorKind::Closed). Requests in
+    /// flight still get their replies. The connections close when the last clone is closed or dropped.
     ///
     /// Cancel safe.
     #[expect(
@@ -136,14 +136,15 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if no connection becomes free within the request timeout;
-    /// [`Closed`](crate::ErrorKind::Closed); the errors of [`connect`](Self::connect).
+    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if no connection becomes free within the request
+    /// timeout, and [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close). Also returns the same
+    /// errors as [`connect`](Self::connect).
     pub async fn connection(&self) -> Result<Connection> {
         self.pool("connection")?.take("connection").await
     }
 
-    /// Runs one statement in its own transaction, in a single round trip. `patterns.` in the statement is
-    /// replaced with the URL's schema.
+    /// Runs one statement in its own transaction, in a single round trip. The schema prefix `patterns.` in
+    /// `sql` is replaced with the schema that the URL sets. `op` names the operation in errors.
     ///
     /// The isolation level is always READ COMMITTED. Use [`connection`](Self::connection) if you need another
     /// one. After a serialization failure or a deadlock, the statement is retried until the request timeout.
@@ -154,9 +155,9 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// [`Overloaded`](crate::ErrorKind::Overloaded), [`Unavailable`](crate::ErrorKind::Unavailable),
-    /// [`Timeout`](crate::ErrorKind::Timeout) or [`Closed`](crate::ErrorKind::Closed); otherwise the error of
-    /// the statement, as converted by [`postgres_error`].
+    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded), [`Unavailable`](crate::ErrorKind::Unavailable),
+    /// [`Timeout`](crate::ErrorKind::Timeout) or [`Closed`](crate::ErrorKind::Closed) if the request fails.
+    /// Otherwise, returns the statement's error, converted by [`postgres_error`].
     ///
     /// # Cancel safety
     ///
@@ -166,8 +167,8 @@ impl Postgres {
         self.pool(op)?.query(op, &self.with_schema(sql), values).await
     }
 
-    /// Runs one statement on your own connection or transaction. `patterns.` in the statement is replaced with
-    /// the URL's schema.
+    /// Runs one statement on your own connection or transaction. The schema prefix `patterns.` in `sql` is
+    /// replaced with the schema that the URL sets.
     ///
     /// # Errors
     ///
@@ -175,7 +176,7 @@ impl Postgres {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may still be executed.
+    /// If you drop the future, the statement may still be executed.
     pub async fn query_in(
         &self,
         client: &(impl GenericClient + Sync),
@@ -195,18 +196,19 @@ impl Postgres {
     /// Only ever append to `steps`. A step must not change anything that an earlier version uses, so that two
     /// versions can share a database. Add objects under new names instead.
     ///
-    /// If the database user may not create objects, apply the SQL from [`migration`] beforehand.
+    /// If the database user does not have permission to create objects, apply the SQL from [`migration`]
+    /// beforehand.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the user may not create what is missing;
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the server is down, or another process holds the
-    /// tables for a minute; [`Overloaded`](crate::ErrorKind::Overloaded) or
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Config`](crate::ErrorKind::Config) if the user does not have permission to create the missing
+    /// objects. Returns [`Unavailable`](crate::ErrorKind::Unavailable) if the server is down, or if another
+    /// process keeps the tables locked for a minute. Can also return
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) or [`Closed`](crate::ErrorKind::Closed).
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: all steps are applied or none.
+    /// Cancel safe: either all steps are applied or none are.
     pub async fn migrate(&self, pattern: &'static str, steps: &[&str]) -> Result<()> {
         migrate::migrate(self, &self.pool("migrate")?, pattern, steps).await
     }
@@ -230,11 +232,11 @@ impl Postgres {
     }
 }
 
-/// The value of a column.
+/// Returns the value of the column at `index` in `row`. `op` names the operation in errors.
 ///
 /// # Errors
 ///
-/// [`Corrupt`](crate::ErrorKind::Corrupt) if the column is missing or has another type.
+/// Returns [`Corrupt`](crate::ErrorKind::Corrupt) if the column is missing or has a different type.
 pub fn column<'a, T: FromSql<'a>>(op: &'static str, row: &'a Row, index: usize) -> Result<T> {
     row.try_get(index).map_err(|error| {
         let text = "a column has an unexpected type or value";

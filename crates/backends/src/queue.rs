@@ -1,7 +1,8 @@
 //! A bounded queue of jobs that one task executes in batches. Internal to the crates of this workspace: it
 //! may change with any release.
 //!
-//! No task runs while the queue is empty. The caller whose job finds no [`Worker`] gets one, and spawns it.
+//! No task runs while the queue is empty. If the queue has no [`Worker`] when you add a job, you get a new one
+//! and must spawn it.
 
 use std::{
     collections::VecDeque,
@@ -10,7 +11,7 @@ use std::{
 
 use crate::{Error, ErrorKind, Retry};
 
-/// Jobs that wait for their turn. The queue has at most one [`Worker`], and has one whenever jobs wait.
+/// A queue of pending jobs. It has at most one [`Worker`], and always has one while it is not empty.
 #[derive(Debug)]
 pub struct Queue<T>(Arc<Mutex<State<T>>>);
 
@@ -20,13 +21,13 @@ struct State<T> {
     has_worker: bool,
 }
 
-/// The error of [`Queue::push`].
+/// The error that [`Queue::push`] returns when the queue is full.
 #[derive(Debug)]
 pub struct Full;
 
 /// Takes the jobs of a [`Queue`] until none are left.
 ///
-/// If it is dropped before that, because the runtime ends, the waiting jobs are dropped too. The next job
+/// If the worker is dropped early because the runtime shuts down, the queued jobs are dropped too. The next job
 /// gets a new worker.
 #[derive(Debug)]
 pub struct Worker<T> {
@@ -39,7 +40,7 @@ impl<T> Queue<T> {
     ///
     /// # Errors
     ///
-    /// If `capacity` jobs wait already.
+    /// Fails if the queue already holds `capacity` jobs.
     pub fn push(&self, job: T, capacity: usize) -> Result<Option<Worker<T>>, Full> {
         self.try_push(job, capacity).map_err(|_| Full)
     }
@@ -48,7 +49,7 @@ impl<T> Queue<T> {
     ///
     /// # Errors
     ///
-    /// Returns the job if `capacity` jobs wait already.
+    /// Gives the job back if the queue already holds `capacity` jobs.
     pub fn try_push(&self, job: T, capacity: usize) -> Result<Option<Worker<T>>, T> {
         let mut state = self.lock();
         if state.waiting.len() >= capacity {
@@ -82,8 +83,8 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Worker<T> {
-    /// Takes the oldest jobs, at most as many as `batch_size` returns. Returns `None` if no job waits: the
-    /// worker is then finished, and must not be used again.
+    /// Takes the oldest jobs, up to the number that `batch_size` returns. Returns `None` if the queue is empty,
+    /// after which the worker is finished and must not be used again.
     pub fn next_batch(&mut self, batch_size: impl FnOnce(&VecDeque<T>) -> usize) -> Option<Vec<T>> {
         self.next_batch_or_empty(batch_size, || false)
     }
@@ -106,7 +107,7 @@ impl<T> Worker<T> {
         Some(state.waiting.drain(..count).collect())
     }
 
-    /// Returns jobs to the front of the queue, in their order.
+    /// Puts jobs back at the front of the queue, keeping their order.
     pub fn put_back(&self, jobs: Vec<T>) {
         let mut state = self.queue.lock();
         for job in jobs.into_iter().rev() {
@@ -125,7 +126,7 @@ impl<T> Drop for Worker<T> {
     }
 }
 
-/// The error for a caller whose job was dropped without a reply.
+/// Creates the error for a caller whose job was dropped without a reply.
 #[must_use]
 pub fn abandoned(backend: &'static str, op: &'static str) -> Error {
     Error::new(ErrorKind::Unavailable, backend, op, "the runtime has shut down").with_retry(Retry::Ambiguous)

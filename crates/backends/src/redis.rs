@@ -88,15 +88,15 @@ use node::Node;
 /// A request that may have been executed is never retried for you. If the connection breaks, the request fails
 /// with [`Retry::Ambiguous`](crate::Retry::Ambiguous), and later requests use a new connection.
 ///
-/// # How a request travels
+/// # How a request is sent
 ///
-/// 1. On a cluster, the key gives the hash slot, and the slot map the node that serves it (`redis/route.rs`,
-///    `redis/cluster.rs`).
-/// 2. The node provides its shared connection, and restores it when it breaks (`redis/node.rs`).
-/// 3. The connection writes the requests of all tasks together, and matches the replies by their order
+/// 1. On a cluster, the key is hashed to a slot, and the slot map gives the node that serves that slot
+///    (`redis/route.rs`, `redis/cluster.rs`).
+/// 2. The request uses that node's shared connection, which reconnects if it breaks (`redis/node.rs`).
+/// 3. The connection pipelines the requests of all tasks, and matches replies to requests by their order
 ///    (`redis/multiplexed.rs`).
-/// 4. A redirect sends the command to another node. Any other failure becomes an [`Error`], which says
-///    whether the request may be repeated (`redis/error.rs`).
+/// 4. If the reply is a redirect, the command is sent to the other node. Any other failure becomes an
+///    [`Error`], which tells you whether you can retry (`redis/error.rs`).
 ///
 /// # Example
 ///
@@ -116,7 +116,8 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Connects, within the connect timeout of `config`. Needs a Tokio runtime with I/O and time.
+    /// Connects to the server or cluster, within the connect timeout of `config`. Needs a Tokio runtime with
+    /// I/O and time.
     ///
     /// Cancel safe: a dropped call leaves no connection.
     ///
@@ -160,8 +161,8 @@ impl Redis {
         Ok(redis)
     }
 
-    /// Creates a handle that connects with its first request, for services that have to start while their
-    /// server is down. [`health`](Self::health) says whether the server is available.
+    /// Creates a handle without connecting until the first request. Use this if your service must start while
+    /// the server is down, and call [`health`](Self::health) to check whether it is available.
     ///
     /// ```no_run
     /// let config = backends::Config::parse("redis://10.0.0.1")?;
@@ -189,7 +190,7 @@ impl Redis {
         })
     }
 
-    /// Sends a `PING`; on a cluster, to every master.
+    /// Checks that the server replies to `PING`. On a cluster, this checks every master.
     ///
     /// Cancel safe.
     ///
@@ -197,8 +198,8 @@ impl Redis {
     ///
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
     /// [`Closed`](crate::ErrorKind::Closed). Returns [`Config`](crate::ErrorKind::Config) if a sentinel rejects
-    /// this client and no other sentinel replies. In that case requests still work, but a failover would lose
-    /// them.
+    /// this client and no other sentinel replies. In that case requests still work, but this client would miss
+    /// a failover.
     pub async fn health(&self) -> Result<()> {
         let mut connection = self.open("health")?;
         let pong = ping(&mut connection).await;
@@ -214,8 +215,8 @@ impl Redis {
         Ok(())
     }
 
-    /// Runs a command with one key, and then waits until replicas have received the write, or until it is on
-    /// disk, according to `wait`. Returns how many have it. `op` is used in errors.
+    /// Runs a single-key command, and then waits until the write is replicated or on disk, as `wait` specifies.
+    /// Returns the command's reply, and how many replicas have the write. `op` names the operation in errors.
     ///
     /// Waiting blocks a connection, so each call uses a dedicated one. There are up to 16 per server, and
     /// further calls queue in order. The command and the wait together may take the request timeout plus the
@@ -224,7 +225,8 @@ impl Redis {
     /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
     /// replica that has not received the write may be promoted.
     ///
-    /// Cancel safe: the connection is closed, but the command may still be executed.
+    /// Cancel safe: if you drop the future, the dedicated connection is closed, but the command may still be
+    /// executed.
     ///
     /// # Errors
     ///
@@ -236,8 +238,8 @@ impl Redis {
     /// error is the server's reply to the command.
     ///
     /// The command may have been executed only if the error is [`Retry::Ambiguous`](crate::Retry::Ambiguous).
-    /// With [`Wait::fsync`], that includes [`Config`](crate::ErrorKind::Config) if the server has no
-    /// append-only file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
+    /// With [`Wait::fsync`], two more errors are ambiguous: [`Config`](crate::ErrorKind::Config) if the server
+    /// has no append-only file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
     #[cfg(feature = "redis-1")]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;
@@ -283,8 +285,9 @@ impl Redis {
         Ok(())
     }
 
-    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Requests in flight still
-    /// get their replies within the request timeout, and the last one closes the connections.
+    /// Closes this handle, so that later calls on it return [`Closed`](crate::ErrorKind::Closed). Requests in
+    /// flight still get their replies within the request timeout. The connections close once no clone or
+    /// request uses them.
     ///
     /// Cancel safe.
     #[expect(
@@ -298,7 +301,7 @@ impl Redis {
             .take();
     }
 
-    /// The name of the backend: `redis` or `redis-cluster`.
+    /// Returns the backend's name, which is `redis` or `redis-cluster`.
     #[must_use]
     pub fn backend(&self) -> &'static str {
         self.config.scheme().as_str()
@@ -324,7 +327,7 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     #[cfg(feature = "redis-1")]
     pub fn connection(&self) -> Result<RedisConnection> {
         self.open("connection")

@@ -81,14 +81,14 @@ impl Cql {
         Ok(Self::new(config, LazySession::connected_to(connector, session)))
     }
 
-    /// Creates a handle that connects with its first request, and retries until a node replies. This is for
-    /// services that have to start while their database is down. [`health`](Self::health) says whether it is
-    /// available.
+    /// Creates a handle without connecting until the first request. It then keeps trying until a node replies.
+    /// Use this if your service must start while the database is down, and call [`health`](Self::health) to
+    /// check whether it is available.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for the URL of another kind of server, or unusable
-    /// certificates; [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without the feature `scylla-tls`.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the URL is not a CQL URL or a certificate is unusable,
+    /// and [`Unsupported`](crate::ErrorKind::Unsupported) for TLS without the `scylla-tls` feature.
     pub fn connect_later(config: &Config) -> Result<Self> {
         Ok(Self::new(config, LazySession::new(Connector::new(config)?)))
     }
@@ -106,8 +106,8 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the check fails.
     pub async fn health(&self) -> Result<()> {
         let session = self.lazy_session("health")?.session("health").await?;
         let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
@@ -116,8 +116,9 @@ impl Cql {
             .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
     }
 
-    /// Closes this handle: later calls return [`Closed`](crate::ErrorKind::Closed). Statements in flight
-    /// still get their replies within the request timeout, and the last one closes the connections.
+    /// Closes this handle, so that later calls on it return [`Closed`](crate::ErrorKind::Closed). Statements in
+    /// flight still get their replies within the request timeout. The connections close once no clone or
+    /// statement uses them.
     ///
     /// Cancel safe.
     #[expect(
@@ -131,27 +132,27 @@ impl Cql {
             .take();
     }
 
-    /// The driver's session, for statements.
+    /// Returns the driver's session, for running your own statements.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close);
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) while a handle that [connects
-    /// later](Self::connect_later) is not connected.
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the handle was created with
+    /// [`connect_later`](Self::connect_later) and has not connected yet.
     #[cfg(feature = "scylla-1")]
     pub fn session(&self) -> Result<Arc<Session>> {
         self.lazy_session("session")?.session_now("session")
     }
 
-    /// Returns the driver's session. If the handle [connects later](Self::connect_later), this first waits for
-    /// its initial connection attempt. `op` is used in errors.
+    /// Returns the driver's session. If the handle was created with [`connect_later`](Self::connect_later),
+    /// this first waits for its initial connection attempt. `op` names the operation in errors.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close);
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node was reached.
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node could be reached.
     #[cfg(feature = "scylla-1")]
     pub async fn connected(&self, op: &'static str) -> Result<Arc<Session>> {
         self.lazy_session(op)?.session(op).await
@@ -168,8 +169,9 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) for a name with characters other than lower-case letters,
-    /// digits and underscores, otherwise the reason why `op` failed.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name contains anything other than lower-case
+    /// letters, digits and underscores. Also fails if a request to the cluster fails. `op` names the operation
+    /// in errors.
     ///
     /// # Cancel safety
     ///

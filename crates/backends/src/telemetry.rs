@@ -1,7 +1,7 @@
 //! Names of metrics, spans and labels, which are the same in every crate.
 //!
-//! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`.
-//! Crates export them with their features `metrics` and `tracing`. The counters are also available as plain
+//! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`. To
+//! export them, enable a crate's `metrics` and `tracing` features. The counters are also available as plain
 //! values without either feature. `docs/observability.md` lists all of them.
 #![cfg_attr(
     feature = "metrics",
@@ -27,10 +27,10 @@ metrics::set_global_recorder(recorder()).expect("no other recorder is installed"
 "#
 )]
 
-/// Version 0.24 of the `metrics` crate. Feature `metrics`.
+/// Version 0.24 of the `metrics` crate. Requires the `metrics` feature.
 #[cfg(feature = "metrics")]
 pub use metrics;
-/// Version 0.25 of the `metrics` crate. Feature `metrics-0_25`.
+/// Version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use metrics_0_25;
 
@@ -38,8 +38,8 @@ pub use metrics_0_25;
 pub const BACKEND: &str = "backend";
 /// Label for the operation, for example `acquire`.
 pub const OP: &str = "op";
-/// Label for the outcome: a term of the pattern (`allowed`, `denied`), or an [`ErrorKind`](crate::ErrorKind)
-/// in snake case.
+/// Label for the outcome. Its value is specific to the pattern, such as `allowed` or `denied`, or is an
+/// [`ErrorKind`](crate::ErrorKind) in snake case.
 pub const OUTCOME: &str = "outcome";
 /// Label for the name of a limit, circuit, cache, stream or saga. It is omitted if there is no name.
 pub const NAME: &str = "name";

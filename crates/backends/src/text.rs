@@ -1,5 +1,4 @@
-//! Parses numbers, durations and names in flags and configurations, in the same way for all crates and
-//! binaries.
+//! Parsers for numbers, durations and names in flags and configuration, shared by all crates and binaries.
 
 use std::time::Duration;
 
@@ -10,8 +9,8 @@ pub use crate::deprecated::two_readings;
 /// Up to this count, an `f64` holds every whole number exactly.
 const MAX_COUNT: u64 = 1 << 53;
 
-/// Parses a whole number. It may have `_` between any digits, commas between groups of three, and `k`, `M` or
-/// `G` at the end: `10M`, `1_000`, `1,000,000`, `2.5k`.
+/// Parses a whole number, such as `10M`, `1_000`, `1,000,000` or `2.5k`. You can put `_` between any digits and
+/// commas between groups of three, and add the suffix `k`, `M` or `G`.
 ///
 /// # Errors
 ///
@@ -154,7 +153,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(number * seconds_per_unit).map_err(|_| invalid())
 }
 
-/// The length of a unit of time in seconds, for any of its names: `s`, `sec`, `Seconds`.
+/// Returns the length of a time unit in seconds, or `None` if the unit is unknown. Any of the unit's names
+/// works, such as `s`, `sec` or `Seconds`.
 #[must_use]
 pub fn unit_seconds(name: &str) -> Option<f64> {
     let name = name.trim().to_lowercase();
@@ -164,7 +164,8 @@ pub fn unit_seconds(name: &str) -> Option<f64> {
         .map(|(_, seconds)| *seconds)
 }
 
-/// Whether `text` is a variant of `name`, which is in kebab case: `Token_Bucket` matches `token-bucket`.
+/// Returns `true` if `text` matches the kebab-case `name`, ignoring case and treating `_` and spaces as dashes.
+/// For example, `Token_Bucket` matches `token-bucket`.
 #[must_use]
 pub fn is_name(text: &str, name: &str) -> bool {
     let kebab_case = text.trim().chars().map(|c| {
@@ -194,7 +195,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// The host of a URL as resolvers and certificates have it: an IPv6 address without its brackets.
+/// Removes the brackets around an IPv6 address, because resolvers and certificates do not use them.
 #[doc(hidden)]
 #[must_use]
 pub fn without_brackets(host: &str) -> &str {

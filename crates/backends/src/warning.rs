@@ -1,13 +1,14 @@
 //! Warnings about a connection that works, but probably not as its user intends.
 //!
-//! They are events of `tracing` with the target `backends`. A command that has no log names a function that
-//! prints them.
+//! They are `tracing` events with the target `backends`. A command-line tool without a subscriber can set a
+//! function that prints them instead.
 
 use std::sync::OnceLock;
 
 static FALLBACK: OnceLock<fn(&str)> = OnceLock::new();
 
-/// Sets the function that gets the warnings which no subscriber of `tracing` wants. The first call counts.
+/// Sets the function that receives warnings when no `tracing` subscriber is interested in them. Only the first
+/// call has an effect.
 pub fn set_fallback(print: fn(&str)) {
     FALLBACK.get_or_init(|| print);
 }

@@ -5,7 +5,7 @@ use rusqlite::{Error as SqliteError, ErrorCode, ffi};
 use super::BACKEND;
 use crate::{Error, ErrorKind, Retry};
 
-/// Converts an error of SQLite in operation `op`.
+/// Converts a SQLite error to an [`Error`]. `op` names the operation that failed.
 #[must_use]
 pub fn disk_error(op: &'static str, error: SqliteError) -> Error {
     let (kind, retry, message) = match &error {

@@ -22,21 +22,21 @@ use rdkafka::{
     types::{RDKafkaErrorCode, RDKafkaRespErr},
 };
 
-/// The records that a consumer has fetched, for all its partitions or for one.
+/// A queue of the records that a consumer has fetched, either from all of its partitions or from one.
 pub struct RecordQueue<C: ConsumerContext + 'static> {
     queue: *mut rd_kafka_queue_t,
     /// Keeps the client alive as long as its queue.
     consumer: Arc<BaseConsumer<C>>,
 }
 
-/// A batch of records.
+/// A batch of records taken from a [`RecordQueue`].
 pub struct RecordBatch<C: ConsumerContext + 'static> {
     records: Vec<*mut rd_kafka_message_t>,
     /// Keeps the client alive as long as its records.
     _consumer: Arc<BaseConsumer<C>>,
 }
 
-/// A record, or an error in its place.
+/// A fetched Kafka record, or an error that the driver delivered instead of one.
 #[repr(transparent)]
 pub struct Record {
     raw: rd_kafka_message_t,
@@ -80,7 +80,7 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
         })
     }
 
-    /// Takes the available records, at most `max`, without waiting.
+    /// Removes and returns up to `max` records that are already fetched, without waiting.
     ///
     /// If the batch contains an error, seek back to the record that failed. The driver counts the error as a
     /// record that was read, and would skip that record when it resumes the partition after a pause or a
@@ -130,7 +130,7 @@ impl<C: ConsumerContext + 'static> fmt::Debug for RecordBatch<C> {
 
 #[expect(unsafe_code, reason = "the records are in memory of the driver")]
 impl<C: ConsumerContext + 'static> RecordBatch<C> {
-    /// The records, in their order.
+    /// Returns an iterator over the records, in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Record> {
         // SAFETY: they are valid until they are destroyed, and `Record` is a transparent wrapper.
         self.records
@@ -164,7 +164,7 @@ impl Record {
         (self.raw.err != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| self.raw.err.into())
     }
 
-    /// The name of its topic; empty for an error without a topic.
+    /// Returns the name of the record's topic, or an empty string for an error that has no topic.
     #[must_use]
     pub fn topic(&self) -> &str {
         let topic = self.raw.rkt;
@@ -178,26 +178,26 @@ impl Record {
             .unwrap_or_default()
     }
 
-    /// Its partition, if it has a topic.
+    /// Returns the record's partition. The value is meaningless for an error that has no topic.
     #[must_use]
     pub fn partition(&self) -> i32 {
         self.raw.partition
     }
 
-    /// Its offset.
+    /// Returns the record's offset in its partition.
     #[must_use]
     pub fn offset(&self) -> i64 {
         self.raw.offset
     }
 
-    /// The epoch of the leader that accepted it; -1 if unknown.
+    /// Returns the epoch of the partition leader that accepted the record, or -1 if it is unknown.
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
         // SAFETY: the record is alive.
         unsafe { rd_kafka_message_leader_epoch(&raw const self.raw) }
     }
 
-    /// Its value; empty if there is none.
+    /// Returns the record's value, or an empty slice if it has none.
     #[must_use]
     pub fn payload(&self) -> &[u8] {
         if self.raw.payload.is_null() {
@@ -207,7 +207,7 @@ impl Record {
         unsafe { slice::from_raw_parts(self.raw.payload.cast(), self.raw.len) }
     }
 
-    /// Its key.
+    /// Returns the record's key, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         if self.raw.key.is_null() {
@@ -217,7 +217,7 @@ impl Record {
         Some(unsafe { slice::from_raw_parts(self.raw.key.cast(), self.raw.key_len) })
     }
 
-    /// The names and values of its headers, in the order of the record.
+    /// Returns an iterator over the names and values of the record's headers, in order.
     pub fn headers(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut headers = ptr::null_mut();
         // SAFETY: the driver writes the address of headers that live as long as the record.

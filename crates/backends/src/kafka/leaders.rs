@@ -25,12 +25,13 @@ use tokio::time::Instant;
 /// Pause before the leaders are queried again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Checks the offset that the driver reports for a stored record. Without a valid one, no broker has
-/// confirmed the record, and it may be lost.
+/// Validates the offset that the driver reports for a sent record, and returns it. An invalid offset means that
+/// no broker has confirmed the record, so it may be lost.
 ///
 /// # Errors
 ///
-/// An error that [`kafka_error`](super::kafka_error) converts to an ambiguous one.
+/// Fails if the offset is invalid. [`kafka_error`](super::kafka_error) converts this error to an `Ambiguous`
+/// one.
 pub fn confirmed_offset(offset: i64) -> KafkaResult<u64> {
     u64::try_from(offset).map_err(|_| KafkaError::MessageProduction(Code::Inconsistent))
 }

@@ -13,13 +13,13 @@ use super::{RecordQueue, kafka_error, topic::Topic};
 use crate::Result;
 
 impl Topic<'_> {
-    /// Reads the only partition of the topic from `first` on, without joining a group. `on_records` is called
-    /// when the first records arrive after all earlier ones were taken. `settings` of the driver override the
-    /// defaults.
+    /// Starts reading a single-partition topic at offset `first`, without joining a consumer group.
+    /// `on_records` is called whenever records arrive in an empty queue. `settings` override the default driver
+    /// settings.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the driver refuses one of `settings`.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the driver rejects one of the `settings`.
     pub fn read_from(
         &self,
         first: Offset,

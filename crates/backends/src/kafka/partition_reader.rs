@@ -18,12 +18,12 @@ use super::{
 
 const UNKNOWN_EPOCH: i32 = -1;
 
-/// Follows the records and errors that a consumer takes from one partition.
+/// Tracks a consumer's position in one partition, based on the records and errors that it receives.
 ///
-/// The position that the driver keeps is unreliable. In a batch, it counts an error as the record that could
-/// not be fetched. When it next pauses the partition, as it does in every rebalance, it resumes after that
-/// record. So after [`fail`](Self::fail), the owner has to rewind the partition before it accepts records
-/// from beyond a pause.
+/// The driver's own position is unreliable, because in a batch it counts an error as the record that could not
+/// be fetched. The next time it pauses the partition, which happens in every rebalance, it resumes after that
+/// record and so skips it. After [`fail`](Self::fail), you must therefore rewind the partition before you
+/// accept any record that was fetched after it resumed.
 #[derive(Debug)]
 pub struct PartitionReader {
     /// The offset of the next expected record; negative if it is unknown.
@@ -34,7 +34,7 @@ pub struct PartitionReader {
     has_failed: bool,
 }
 
-/// How a record follows the previous one of its partition.
+/// Whether a record directly follows the previous one in its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
     /// No record is missing. Offsets may still have been skipped, because transactions and compaction leave
@@ -45,13 +45,13 @@ pub enum Continuity {
         /// The first offset that the brokers still have.
         first_kept: u64,
     },
-    /// The offset was passed already: the brokers have lost records, or the topic was re-created.
+    /// The reader has already passed this offset, so the brokers have lost records or the topic was re-created.
     Replaced,
 }
 
 impl PartitionReader {
-    /// A reader that expects the record at `next`, after one of this leader epoch. Either is negative if it
-    /// is unknown.
+    /// Creates a reader that expects the next record at offset `next`. `leader_epoch` is the previous record's
+    /// leader epoch. Pass a negative value for either if it is unknown.
     #[must_use]
     pub fn new(next: i64, leader_epoch: i32) -> Self {
         Self {
@@ -61,25 +61,25 @@ impl PartitionReader {
         }
     }
 
-    /// The offset of the next record; negative if it is unknown.
+    /// Returns the offset of the next record, or a negative value if it is unknown.
     #[must_use]
     pub fn next_offset(&self) -> i64 {
         self.next
     }
 
-    /// The leader epoch of the last record; negative if it is unknown.
+    /// Returns the leader epoch of the last record, or a negative value if it is unknown.
     #[must_use]
     pub fn leader_epoch(&self) -> i32 {
         self.leader_epoch
     }
 
-    /// Whether the last thing that was taken is an error, and the partition was not rewound since.
+    /// Returns `true` if the last entry received was an error, and the partition has not been rewound since.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// Determines how `record` follows the previous one. Does not contact a broker.
+    /// Checks whether `record` directly follows the previous one. Does not contact a broker.
     #[inline]
     pub fn check<C: ConsumerContext>(&self, consumer: &BaseConsumer<C>, record: &Record) -> Continuity {
         self.continuity(record.offset(), || {
@@ -94,19 +94,19 @@ impl PartitionReader {
         *self = Self::new(record.offset() + 1, record.leader_epoch());
     }
 
-    /// Expects the record at `next`, whatever came before it.
+    /// Sets the next expected offset to `next`, and forgets the previous record's leader epoch.
     pub fn reset(&mut self, next: i64) {
         self.next = next;
         self.leader_epoch = UNKNOWN_EPOCH;
     }
 
-    /// Notes an error that was taken in place of a record.
+    /// Records that the consumer received an error instead of a record.
     pub fn fail(&mut self) {
         self.has_failed = true;
     }
 
-    /// The offset from which a failed partition has to be fetched again, for an owner that rewinds by
-    /// assigning it anew. `None` if it has not failed since the last call.
+    /// Clears a failure, and returns the offset to fetch the partition from again. Use this if you rewind by
+    /// reassigning the partition. Returns `None` if there was no failure since the last call.
     pub fn take_rewind(&mut self) -> Option<Offset> {
         if !self.has_failed {
             return None;
@@ -120,8 +120,8 @@ impl PartitionReader {
         }
     }
 
-    /// Rewinds the partition if it has failed, without blocking. The driver discards what it has fetched, and
-    /// reports a lasting error again.
+    /// Rewinds the partition if it has failed, without blocking. The driver discards the records that it has
+    /// prefetched. If the error persists, the driver reports it again.
     pub fn rewind<C: ConsumerContext>(&mut self, consumer: &BaseConsumer<C>, topic: &str, partition: i32) {
         let Some(offset) = self.take_rewind() else { return };
 

@@ -15,7 +15,7 @@ use rdkafka::{
     error::IsError as _,
 };
 
-/// The first offset of the partition at the last fetch of the driver. Does not contact a broker.
+/// Returns the partition's oldest offset as of the driver's last fetch. Does not contact a broker.
 #[expect(unsafe_code, reason = "the driver's safe interface asks a broker")]
 pub fn low_watermark<C: ConsumerContext>(
     consumer: &BaseConsumer<C>,
@@ -39,8 +39,8 @@ pub fn low_watermark<C: ConsumerContext>(
     }
 }
 
-/// The leader epochs of the elements, in their order; -1 if unknown. From an offset and the epoch of the
-/// record before it, brokers can tell whether they still have that record.
+/// Returns the leader epoch of each entry in `list`, in order, or -1 where it is unknown. Brokers use an offset
+/// and the previous record's epoch to check whether they still have that record.
 #[must_use]
 pub fn leader_epochs(list: &TopicPartitionList) -> Vec<i32> {
     #[expect(unsafe_code, reason = "the driver's safe interface has no epochs")]
@@ -49,7 +49,7 @@ pub fn leader_epochs(list: &TopicPartitionList) -> Vec<i32> {
     elements(list).map(epoch).collect()
 }
 
-/// Sets the leader epochs of the elements.
+/// Sets the leader epoch of each entry in `list`.
 pub fn set_leader_epochs(list: &mut TopicPartitionList, epochs: &[i32]) {
     for (element, epoch) in elements(list).zip(epochs) {
         #[expect(unsafe_code, reason = "the driver's safe interface has no epochs")]

@@ -31,8 +31,8 @@ const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
 const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
-/// A producer that replaces its driver after a fatal error. The driver stops accepting records for good when
-/// the brokers reject something that it requires.
+/// A Kafka producer that replaces its `rdkafka` client (the driver) after a fatal error. The driver permanently
+/// stops accepting records if the brokers reject a request that it depends on.
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
@@ -54,7 +54,7 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for settings that the driver does not accept.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the driver rejects a setting.
     pub fn new(config: ClientConfig) -> Result<Self> {
         let current = RwLock::new(Some(DriverInstance::new(&config, "connect")?));
         Ok(Self {
@@ -64,11 +64,12 @@ impl Producer {
         })
     }
 
-    /// The current driver, which serves metadata requests even if it has failed.
+    /// Returns the current `rdkafka` producer. It can serve metadata requests even after a fatal error. `op`
+    /// names the operation in errors.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     pub fn driver(&self, op: &'static str) -> Result<FutureProducer> {
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
         current
@@ -133,8 +134,9 @@ impl Producer {
 
 #[cfg(feature = "rdkafka-0_39")]
 impl Producer {
-    /// Passes a record to the driver, once its queue has capacity. The returned future resolves to the
-    /// result, whose offset must be checked by [`confirmed_offset`](super::confirmed_offset).
+    /// Enqueues a record in the driver, waiting while the driver's queue is full. Returns a second future,
+    /// which resolves to the delivery result. You must check that result's offset with
+    /// [`confirmed_offset`](super::confirmed_offset).
     ///
     /// # Errors
     ///
@@ -142,7 +144,7 @@ impl Producer {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has sent nothing.
+    /// If you drop the future before it completes, the record is not sent.
     pub async fn send(
         &self,
         op: &'static str,
@@ -208,12 +210,12 @@ impl Clone for Producer {
 // Omits the settings, which may contain a password.
 crate::impl_debug!(Producer { was_used });
 
-/// Waits for up to `max_wait` until all records have their results. The driver's safe interface checks only
-/// every 100 ms, also before it commits a transaction.
+/// Waits up to `max_wait` for the delivery results of all pending records. Use this instead of the `rdkafka`
+/// method, which polls only every 100 ms, even when it flushes before committing a transaction.
 ///
 /// # Errors
 ///
-/// If records are still in progress.
+/// Fails if records are still in flight after `max_wait`.
 #[expect(
     unsafe_code,
     reason = "the safe interface takes the results from the thread of the producer"

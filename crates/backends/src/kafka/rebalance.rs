@@ -16,9 +16,8 @@ use rdkafka::{
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
-/// The context of a member of a consumer group. The callback of the driver only stores a rebalance, and the
-/// owner of the consumer accepts it later. So a member can keep revoked partitions until their records are
-/// handled and committed.
+/// A consumer context that defers rebalances. The driver's callback only stores a rebalance, and you accept it
+/// later. This lets a group member keep revoked partitions until it has handled and committed their records.
 #[derive(Debug, Default)]
 pub struct Rebalances {
     pending: Mutex<Option<Rebalance>>,
@@ -35,23 +34,22 @@ pub enum Rebalance {
 }
 
 impl Rebalances {
-    /// Whether a rebalance waits to be accepted.
+    /// Returns `true` if a rebalance is waiting to be accepted.
     pub fn is_pending(&self) -> bool {
         self.pending().is_some()
     }
 
-    /// The rebalance that waits to be accepted.
+    /// Removes and returns the pending rebalance, if there is one.
     pub fn take(&self) -> Option<Rebalance> {
         self.pending().take()
     }
 
-    /// Stores a rebalance again that was taken but cannot be accepted yet. If a newer one is pending, that
-    /// one stays.
+    /// Puts back a rebalance that you took but cannot accept yet. Does nothing if a newer one is pending.
     pub fn put_back(&self, rebalance: Rebalance) {
         self.pending().get_or_insert(rebalance);
     }
 
-    /// Accepts all rebalances from now on, since the member ends.
+    /// Accepts the pending rebalance and all later ones immediately. Call this when the consumer shuts down.
     pub fn close(&self, consumer: &BaseConsumer<Self>) {
         self.is_closing.store(true, Ordering::Release);
         if let Some(rebalance) = self.take() {
@@ -65,7 +63,7 @@ impl Rebalances {
 }
 
 impl Rebalance {
-    /// Applies the rebalance, which the driver waits for.
+    /// Applies the rebalance. The driver cannot complete it until you call this.
     pub fn accept(&self, consumer: &BaseConsumer<Rebalances>) {
         // The call fails if the group has removed this member in the meantime. Another rebalance follows
         // then.
@@ -80,14 +78,14 @@ impl Rebalance {
 const COMMIT_RETRIES: u32 = 100;
 const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Commits offsets. A synchronous commit blocks, and is repeated while brokers refuse it because of a
-/// rebalance: the member keeps its partitions through the rebalance, and their next owner would repeat
-/// records.
+/// Commits offsets. A synchronous commit blocks, and is retried while the brokers reject it because of a
+/// rebalance. The member still owns its partitions during the rebalance, and without the commit their next
+/// owner would handle records again.
 ///
 /// # Errors
 ///
-/// The last error of the commit: at once if it is not caused by a rebalance or the partitions are lost,
-/// otherwise after about 5 s.
+/// Returns the commit's last error after about 5 s of retries. Fails immediately if the error is not caused by
+/// a rebalance, or if the member has lost its partitions.
 pub fn commit_offsets(
     consumer: &BaseConsumer<Rebalances>,
     offsets: &TopicPartitionList,

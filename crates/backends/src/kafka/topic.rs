@@ -48,38 +48,39 @@ const OPTIONAL_SETTINGS: [&str; 2] = [SEGMENT_SIZE.0, "min.cleanable.dirty.ratio
 /// A topic, identified by its name.
 #[derive(Clone, Copy, Debug)]
 pub struct Topic<'a> {
-    /// The connection.
+    /// The connection to the brokers.
     pub kafka: &'a Kafka,
-    /// The operation of the user, for errors.
+    /// The name of the operation, to show in errors.
     pub op: &'static str,
-    /// Its name.
+    /// The name of the topic.
     pub name: &'a str,
 }
 
 /// The settings of a new topic.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicSpec<'a> {
-    /// Number of partitions.
+    /// The number of partitions.
     pub partitions: i32,
-    /// Number of replicas per partition; -1 for the default of the brokers.
+    /// The number of replicas per partition, or -1 for the brokers' default.
     pub replicas: i32,
-    /// Settings that differ from the defaults of the brokers. `segment.bytes` and `min.cleanable.dirty.ratio`
-    /// are left out, with a warning, if the brokers refuse them.
+    /// Topic settings that override the brokers' defaults. If the brokers reject `segment.bytes` or
+    /// `min.cleanable.dirty.ratio`, the topic is created without them, and a warning is logged.
     pub settings: &'a [(&'a str, &'a str)],
 }
 
 impl Topic<'_> {
-    /// Creates the topic if it is missing; only that requires the permission to create topics. Then waits for
-    /// a few seconds at most until all brokers know the topic, and all partitions have a leader. Returns
-    /// the number of partitions, and whether this call created the topic.
+    /// Creates the topic if it is missing, and returns its number of partitions and whether this call created
+    /// it. You need permission to create topics only if it is missing. Before returning, this waits up to a few
+    /// seconds for all brokers to learn about the topic, and for every partition to have a leader.
     ///
     /// A dropped call may have created the topic.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) without the permission, [`Invalid`](crate::ErrorKind::Invalid)
-    /// for settings that the brokers refuse, [`Unavailable`](crate::ErrorKind::Unavailable) if they are down;
-    /// [`Timeout`](crate::ErrorKind::Timeout) if they do not know the topic in time.
+    /// Returns [`Config`](crate::ErrorKind::Config) if permission is denied,
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the brokers reject a setting,
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if they are down, and
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the new topic does not appear in time.
     pub async fn open(&self, spec: &TopicSpec<'_>) -> Result<(u32, bool)> {
         let timeout = self.kafka.request_timeout();
         let deadline = Instant::now() + timeout;
@@ -129,17 +130,17 @@ impl Topic<'_> {
         }
     }
 
-    /// Opens the topic as a log: with one partition, and with records that only
-    /// [`delete_records_before`](Self::delete_records_before) deletes. `max_record_len` is the length of the
-    /// longest record in bytes, and `what` names the values in the log for errors.
+    /// Opens the topic as a log, which has one partition and keeps its records until you call
+    /// [`delete_records_before`](Self::delete_records_before). `max_record_len` is the maximum record length in
+    /// bytes, and `what` describes the log's contents in errors.
     ///
     /// A dropped call may have created the topic.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the topic exists with several partitions, or with settings by
-    /// which it would lose or refuse records. A client that may not read the settings relies on them. Also
-    /// the errors of [`open`](Self::open).
+    /// Returns [`Config`](crate::ErrorKind::Config) if the topic exists with several partitions, or with
+    /// settings that would make it lose or reject records. The settings are not checked if this client does not
+    /// have permission to read them. Also returns the same errors as [`open`](Self::open).
     pub async fn open_log(&self, what: &str, max_record_len: usize) -> Result<()> {
         let limit = max_record_len.to_string();
         let settings = [&KEEP_FOREVER[..], &[(MAX_MESSAGE_BYTES, &*limit), SEGMENT_SIZE]].concat();
@@ -198,9 +199,9 @@ impl Topic<'_> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) without the permission;
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
-    /// brokers do not reply.
+    /// Returns [`Config`](crate::ErrorKind::Config) if permission is denied, and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the brokers
+    /// do not reply.
     pub async fn delete_records_before(&self, before: u64) -> Result<()> {
         let convert_error = |error| kafka_error(self.op, error);
         let (admin, options) = self.admin()?;
@@ -219,13 +220,13 @@ impl Topic<'_> {
             .map_err(convert_error)
     }
 
-    /// The number of partitions, if the topic exists. Cancel safe.
+    /// Returns the number of partitions, or `None` if the topic does not exist. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Config`](crate::ErrorKind::Config) if this client may not
-    /// describe the topic.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Config`](crate::ErrorKind::Config) if
+    /// this client does not have permission to describe the topic.
     pub async fn partitions(&self) -> Result<Option<u32>> {
         let mut results = self.kafka.topics(self.op, vec![self.name.to_owned()]).await?;
         let Some(result) = results.pop() else {
@@ -307,12 +308,12 @@ impl Topic<'_> {
         kafka_error(self.op, KafkaError::AdminOp(code)).about(&what)
     }
 
-    /// The settings of the topic. The brokers may take up to `max_wait` to reply. Empty if this client may
-    /// not read them. Cancel safe.
+    /// Returns the topic's settings, waiting up to `max_wait` for the brokers to reply. The map is empty if
+    /// this client does not have permission to read them. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
     /// brokers do not reply.
     pub async fn settings(&self, max_wait: Duration) -> Result<HashMap<String, String>> {
         // The default options are replaced, to limit the wait to `max_wait`.
@@ -339,18 +340,18 @@ impl Topic<'_> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) without the permission;
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
-    /// brokers do not reply.
+    /// Returns [`Config`](crate::ErrorKind::Config) if permission is denied, and
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the brokers
+    /// do not reply.
     pub async fn remove(&self) -> Result<()> {
         remove_topics(self.kafka, self.op, &[self.name]).await
     }
 
-    /// An admin client for other requests, with the timeout for them.
+    /// Creates an admin client for your own requests, and options that set their timeout.
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) for settings that the driver refuses.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the driver rejects a setting.
     pub fn admin(&self) -> Result<(Admin, AdminOptions)> {
         admin(self.kafka, self.op)
     }
@@ -375,15 +376,15 @@ fn omissions<'a>(spec: &TopicSpec<'a>) -> Vec<Vec<&'a str>> {
     subsets
 }
 
-/// Deletes these topics, whose names must be unique. A missing topic is not an error. Then waits for a few
-/// seconds at most until all brokers know of the deletion: one that does not would keep a client from
-/// creating the topic again.
+/// Deletes these topics, whose names must be unique. A missing topic is not an error. Before returning, this
+/// waits up to a few seconds for all brokers to learn about the deletion, because a broker that still lists a
+/// topic would prevent a client from re-creating it.
 ///
 /// A dropped call may have deleted the topics.
 ///
 /// # Errors
 ///
-/// [`Config`](crate::ErrorKind::Config) without the permission;
+/// Returns [`Config`](crate::ErrorKind::Config) if permission is denied, and
 /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the brokers do
 /// not reply.
 pub async fn remove_topics(kafka: &Kafka, op: &'static str, names: &[&str]) -> Result<()> {
@@ -418,11 +419,11 @@ pub async fn remove_topics(kafka: &Kafka, op: &'static str, names: &[&str]) -> R
     Ok(())
 }
 
-/// An admin client, with the timeout for its requests.
+/// Creates an admin client, and options that set the timeout for its requests.
 ///
 /// # Errors
 ///
-/// [`Config`](crate::ErrorKind::Config) for settings that the driver refuses.
+/// Returns [`Config`](crate::ErrorKind::Config) if the driver rejects a setting.
 pub fn admin(kafka: &Kafka, op: &'static str) -> Result<(Admin, AdminOptions)> {
     let admin = kafka
         .client_config()

@@ -43,23 +43,23 @@ const TARGET_BYTES: usize = 1 << 20;
 
 /// Executes the batches of a [`BatchQueue`].
 pub trait Executor: Send + Sync + 'static {
-    /// A call that waits for its turn, with the channel for its result.
+    /// A queued call, including the channel for its result.
     type Job: Send + 'static;
 
     /// The maximum number of jobs in a batch.
     const MAX_BATCH: usize;
 
-    /// The maximum number of batches in flight. The default leaves a quarter of the default pool to other
-    /// calls.
+    /// The maximum number of batches in flight. The default leaves a quarter of the default pool's connections
+    /// free for other calls.
     const MAX_IN_FLIGHT: u32 = 12;
 
     /// Identifies the row that a job changes, if any.
     fn key(job: &Self::Job) -> Option<impl Hash>;
 
-    /// The size of the values of a job, in bytes.
+    /// Returns the size of a job's values, in bytes.
     fn size(job: &Self::Job) -> usize;
 
-    /// Executes `jobs`, and replies to their callers. Returns those that need another turn, in their order.
+    /// Executes `jobs`, and replies to their callers. Returns the jobs that must be queued again, in order.
     fn execute(self: Arc<Self>, jobs: Vec<Self::Job>) -> impl Future<Output = Vec<Self::Job>> + Send;
 }
 
@@ -80,7 +80,7 @@ struct Signals {
 }
 
 impl<T: Send + 'static> BatchQueue<T> {
-    /// Creates a queue in which at most `capacity` jobs wait.
+    /// Creates a queue that holds up to `capacity` jobs.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self {
@@ -90,11 +90,12 @@ impl<T: Send + 'static> BatchQueue<T> {
         }
     }
 
-    /// Adds a job. All calls on a queue pass the same executor. If the runtime ends, the job is dropped.
+    /// Adds a job. You must pass the same executor in every call on a queue. If the runtime shuts down, the job
+    /// is dropped.
     ///
     /// # Errors
     ///
-    /// If the queue is full.
+    /// Fails if the queue is full.
     pub fn push(&self, executor: &Arc<impl Executor<Job = T>>, job: T) -> Result<(), Full> {
         let Some(worker) = self.queue.push(job, self.capacity)? else {
             self.signals.pushed.notify_one();
@@ -115,7 +116,7 @@ impl<T: Send + 'static> BatchQueue<T> {
         Ok(())
     }
 
-    /// How long a batch has taken recently; zero before the first.
+    /// Returns how long recent batches took, or zero before the first batch.
     #[must_use]
     pub fn batch_duration(&self) -> Duration {
         self.signals.duration()
@@ -238,7 +239,7 @@ impl<E: Executor> Dispatcher<E> {
     }
 }
 
-/// How many jobs of these `sizes`, in bytes, fit into one batch.
+/// Returns how many jobs fit into one batch, given their `sizes` in bytes.
 pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let fitting = sizes.take_while(|size| {
@@ -249,9 +250,9 @@ pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
     fitting.count()
 }
 
-/// Whether the server has rolled a batch back for a cause that may concern only one of its jobs: a value that it
-/// refuses, or a lock that did not become free. The jobs may then be executed separately. `duration` is that of
-/// the statement.
+/// Returns `true` if a single job may have caused the server to roll back its batch, through a rejected value
+/// or a lock timeout. In that case, you can execute the jobs separately. `duration` is how long the statement
+/// took.
 #[must_use]
 pub fn may_be_caused_by_one_job(error: &Error, duration: Duration) -> bool {
     let driver_error =

@@ -37,7 +37,7 @@ const MIN_FULL_GROUP: usize = 16;
 /// Limits the search for a matching group. A request that would open one more is sent alone.
 const MAX_OPEN_GROUPS: usize = 64;
 
-/// A call to the server that does the same for each of many keys.
+/// A server call that performs the same operation on many keys.
 pub trait SharedCall: Send + 'static {
     /// The result for one key.
     type Output: Send + 'static;
@@ -45,8 +45,8 @@ pub trait SharedCall: Send + 'static {
     /// The maximum number of keys, which keeps a call from occupying the server for long.
     const MAX_KEYS: usize;
 
-    /// Makes the call, and returns one result for each key, in order. The future is dropped once no caller
-    /// waits for a result.
+    /// Makes the call, and returns one result for each key, in order. The future is dropped once no caller is
+    /// waiting for a result.
     fn send(self, keys: &[&[u8]]) -> impl Future<Output = Vec<Self::Output>> + Send;
 }
 
@@ -93,7 +93,7 @@ struct GroupOwner<C: SharedCall> {
 }
 
 impl<C: SharedCall> Coalescer<C> {
-    /// Begins a request. Keep the guard until the request has its result.
+    /// Starts a request. Keep the guard until the request has its result.
     #[must_use]
     pub fn begin_request(&self) -> RequestGuard<'_, C> {
         RequestGuard {
@@ -118,22 +118,22 @@ impl<C: SharedCall> Default for Coalescer<C> {
 }
 
 impl<C: SharedCall> RequestGuard<'_, C> {
-    /// Whether this request on `key` should share a call. If not, the caller sends it itself.
+    /// Returns `true` if this request for `key` should be combined with others. If not, send it yourself.
     #[must_use]
     pub fn should_share(&self, key: &[u8]) -> bool {
         let is_busy = (MIN_CONCURRENCY..MAX_CONCURRENCY).contains(&self.concurrency);
         is_busy && key.len() <= MAX_KEY_LEN
     }
 
-    /// Adds `key` to an open group whose call `matches`, or else to a new group with `new_call`. Both
-    /// functions run under a lock.
+    /// Adds `key` to a pending call for which `matches` returns `true`, or starts a new one with `new_call`.
+    /// Both functions run under a lock.
     ///
     /// Returns the channel for the result, which closes without one if the runtime shuts down. Dropping the
     /// channel withdraws the request unless it was sent already, and affects no other caller.
     ///
     /// # Panics
     ///
-    /// Outside of a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn join(
         &self,
         key: &[u8],

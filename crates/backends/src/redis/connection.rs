@@ -44,12 +44,12 @@ impl RedisConnection {
         &self.server
     }
 
-    /// Sends commands with one key each, and returns one result per command, in their order.
+    /// Sends several single-key commands, and returns one result per command, in the same order.
     ///
     /// The commands are pipelined to each node, and executed independently. On a cluster, commands that are
     /// rejected because their slot is moving are resent, so they run later than the others. Commands that may
-    /// have been executed are never resent. `op` is used in errors. The request timeout applies to each chunk
-    /// of 16,384 commands.
+    /// have been executed are never resent. `op` names the operation in errors. The request timeout applies to
+    /// each chunk of 16,384 commands.
     ///
     /// Cancel safe: the connection stays usable, but commands that were sent are executed.
     ///
@@ -69,8 +69,8 @@ impl RedisConnection {
             .collect()
     }
 
-    /// Sends commands that are already encoded, as [`send_each`](Self::send_each) does, and returns replies
-    /// in a compact form. Use it for frequent calls, to reduce the CPU time.
+    /// Like [`send_each`](Self::send_each), but takes commands that are already encoded and returns compact
+    /// replies. Use this on hot paths to save CPU time.
     ///
     /// Cancel safe: the connection stays usable, but commands that were sent are executed.
     ///

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{Ack, BoxFuture, Error, ErrorKind, Retry, config::MAX_TIMEOUT};
 
-/// The condition that a durable write waits for.
+/// What a durable write waits for: replicas that receive it, or disks that store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
     replicas: u32,
@@ -61,7 +61,7 @@ pub struct Acknowledged<T = Value> {
 }
 
 impl Wait {
-    /// Waits until `replicas` replicas have received the write, for up to `timeout`, which is rounded up to
+    /// Waits until `replicas` replicas have received the write. `timeout` limits the wait, and is rounded up to
     /// milliseconds.
     #[must_use]
     pub const fn for_replicas(replicas: u32, timeout: Duration) -> Self {
@@ -87,7 +87,7 @@ impl Wait {
         }
     }
 
-    /// The condition for `ack`; `None` if it requires nothing.
+    /// Returns the wait that `ack` requires, or `None` if it requires no waiting.
     #[must_use]
     pub const fn for_ack(ack: Ack, timeout: Duration) -> Option<Self> {
         match ack {
@@ -97,19 +97,19 @@ impl Wait {
         }
     }
 
-    /// The required number of replicas.
+    /// Returns the number of replicas to wait for.
     #[must_use]
     pub const fn replicas(self) -> u32 {
         self.replicas
     }
 
-    /// The maximum waiting time.
+    /// Returns the maximum time to wait.
     #[must_use]
     pub const fn timeout(self) -> Duration {
         self.timeout
     }
 
-    /// Whether the write has to be on the server's own disk.
+    /// Returns `true` if the write must be on the server's own disk.
     #[must_use]
     pub const fn local(self) -> bool {
         matches!(self.kind, WaitKind::Fsync { local: true })

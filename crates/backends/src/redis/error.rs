@@ -42,14 +42,14 @@ pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -
         .with_source(error)
 }
 
-/// Whether the server did not know the script of an `EVALSHA`, and therefore executed nothing.
+/// Returns `true` if an `EVALSHA` failed because the script is not in the server's cache. Nothing was executed.
 pub fn is_unknown_script(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::NoScript)
 }
 
-/// Returns `true` if a cluster rejected a multi-key request because its slot is moving. Nothing was executed,
-/// and the request is accepted again once the slot has moved. A connection waits up to its request timeout for
-/// that.
+/// Returns `true` if a cluster rejected a multi-key request because its slot is being migrated. Nothing was
+/// executed, and you can retry once the migration is complete. The connection itself waits for that for up to
+/// its request timeout.
 pub fn is_slot_moving(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::TryAgain)
 }

@@ -7,17 +7,17 @@
 use super::{Batch, RedisConnection, Reply, is_unknown_script};
 use crate::Result;
 
-/// How a call names its script.
+/// Whether a script call sends the script's hash or its source.
 #[derive(Clone, Copy, Debug)]
 pub enum Eval {
-    /// `EVALSHA`, which fails on a server that does not know the script.
+    /// Sends the hash with `EVALSHA`, which fails if the server has not cached the script.
     ByHash,
-    /// `EVAL`.
+    /// Sends the source with `EVAL`.
     ByText,
 }
 
 impl Eval {
-    /// The first two words of a call of the script with this `hash` and `text`.
+    /// Returns the command name and its first argument, for the script with this `hash` and source `text`.
     #[inline]
     #[must_use]
     pub const fn words<'a>(self, hash: &'a str, text: &'a str) -> [&'a str; 2] {
@@ -28,15 +28,15 @@ impl Eval {
     }
 }
 
-/// Makes `call` by hash, and again by text if the server does not know the script.
+/// Runs `call` with the script's hash, and again with its source if the server has not cached the script.
 ///
 /// # Errors
 ///
-/// The error of the last call.
+/// Returns the error from the last call.
 ///
 /// # Cancel safety
 ///
-/// That of `call`.
+/// Cancel safe if `call` is.
 pub async fn by_hash_then_text<T, F>(call: impl Fn(Eval) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -49,7 +49,7 @@ where
     call(Eval::ByText).await
 }
 
-/// The indices of the replies by which a server says that it does not know the script.
+/// Returns the indices of the replies that failed because the server has not cached the script.
 #[must_use]
 pub fn unknown_script_indices(replies: &[Result<Reply>]) -> Vec<usize> {
     (0..replies.len())

@@ -1,5 +1,5 @@
-//! Helpers for the Redis stores of this workspace: calls that concurrent requests share, scripts in batches,
-//! and parsers of replies. They may change with any release.
+//! Helpers for this workspace's Redis stores, to combine concurrent requests, run scripts in batches and parse
+//! replies. They may change in any release.
 
 use redis::{ToRedisArgs, Value};
 
@@ -11,12 +11,12 @@ pub use super::{
 };
 use crate::Result;
 
-/// Runs a script once for each of `calls`, which are keys and arguments, in one round trip. `op` is used in
-/// errors.
+/// Runs a script once for each entry in `calls`, in one round trip. Each entry holds the keys and arguments for
+/// one run. `op` names the operation in errors.
 ///
 /// # Errors
 ///
-/// The error of the first call that failed.
+/// Returns the error from the first call that failed.
 ///
 /// # Cancel safety
 ///
@@ -45,8 +45,8 @@ pub async fn run_each(
     Ok(values)
 }
 
-/// A number that grows whenever the connection learns that slots have another master. It is 0 on a single
-/// server.
+/// Returns a counter that increases whenever the connection learns that slots have moved to another master. It
+/// is always 0 on a single server.
 #[must_use]
 pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
     match connection.server() {
@@ -55,14 +55,14 @@ pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
     }
 }
 
-/// Parses an integer that is not negative.
+/// Parses a non-negative integer.
 #[must_use]
 pub fn number(reply: &Value) -> Option<u64> {
     let Value::Int(number) = reply else { return None };
     u64::try_from(*number).ok()
 }
 
-/// Parses an array of integers that are not negative.
+/// Parses an array of non-negative integers.
 #[must_use]
 pub fn numbers(reply: &Value) -> Option<Vec<u64>> {
     let Value::Array(numbers) = reply else { return None };

@@ -31,7 +31,14 @@ pub use wire::ChannelKind;
 
 const OP: &str = "subscribe";
 
-/// A channel, or a pattern for channels.
+/// A Redis pub/sub channel to subscribe to, or a pattern that matches channels.
+///
+/// ```
+/// use backends::{Channel, ChannelKind};
+///
+/// assert_eq!(Channel::named("orders").kind, ChannelKind::Named);
+/// assert_eq!(Channel::pattern("orders.*").kind, ChannelKind::Pattern);
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Channel {
     /// The kind of subscription.
@@ -40,13 +47,35 @@ pub struct Channel {
     pub name: Bytes,
 }
 
-/// Receives the messages of channels, and changes of their subscriptions, in order.
+/// Callbacks that receive the messages and state changes of your subscriptions, in order. Pass your
+/// implementation to [`Redis::channels`].
 ///
 /// The task that reads from the servers calls these methods. They must return quickly, because a server
 /// disconnects a client that stops reading.
+///
+/// ```
+/// use backends::{ChannelSink, Error};
+///
+/// struct Printer;
+///
+/// impl ChannelSink for Printer {
+///     fn message(&mut self, number: u64, _channel: &[u8], payload: bytes::Bytes) {
+///         println!("subscription {number} received {payload:?}");
+///     }
+///
+///     fn lost(&mut self, numbers: &[u64], cause: Option<Error>) {
+///         println!("subscriptions {numbers:?} may miss messages: {cause:?}");
+///     }
+///
+///     fn linked(&mut self, numbers: &[u64]) {
+///         println!("subscriptions {numbers:?} are active");
+///     }
+/// }
+/// ```
 pub trait ChannelSink: Send + 'static {
-    /// Receives a message for the subscription with this number. The payload is a slice of a buffer of 32 KiB
-    /// or more, and keeps that buffer allocated.
+    /// Called for each message. `number` is the id that you gave the subscription in [`Channels::subscribe`].
+    /// The payload is a slice of a buffer of 32 KiB or more, which stays allocated for as long as you keep the
+    /// payload.
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes);
 
     /// Called when these subscriptions may start to miss messages. `cause` is `None` if their slots have moved
@@ -57,9 +86,20 @@ pub trait ChannelSink: Send + 'static {
     fn linked(&mut self, numbers: &[u64]);
 }
 
-/// Subscriptions to any number of channels, on dedicated connections: see [`Redis::channels`].
+/// A set of Redis pub/sub subscriptions that you can change at any time. It is created by [`Redis::channels`],
+/// and uses dedicated connections.
 ///
 /// Dropping this cancels all subscriptions.
+///
+/// ```no_run
+/// use backends::{Channel, ChannelSink, Redis};
+///
+/// async fn listen(redis: &Redis, sink: impl ChannelSink) -> backends::Result<backends::Channels> {
+///     let channels = redis.channels(sink)?;
+///     channels.subscribe(vec![(Channel::named("orders"), 1)]).await?;
+///     Ok(channels)
+/// }
+/// ```
 pub struct Channels {
     commands: Arc<CommandQueue>,
     task: AbortHandle,
@@ -100,7 +140,7 @@ impl Redis {
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Panics
     ///
@@ -134,9 +174,12 @@ impl Redis {
 }
 
 impl Channels {
-    /// Subscribes to channels. Returns once all subscriptions are active and messages from before the call
-    /// have passed. Each subscription has a number, which the sink receives. If you subscribe twice to the
-    /// same channel, use the same number; there is only one subscription.
+    /// Subscribes to channels. Returns once all subscriptions are active, and no message published before the
+    /// call can still arrive.
+    ///
+    /// Pair each channel with a number of your choice, which identifies the subscription to the sink. If you
+    /// subscribe to the same channel twice, use the same number, because there is only one subscription per
+    /// channel.
     ///
     /// Failed subscriptions are retried until they succeed or [`unsubscribe`](Self::unsubscribe) is called.
     ///
@@ -211,7 +254,7 @@ impl Drop for CommandReceiver {
 }
 
 impl Channel {
-    /// One channel.
+    /// Creates a `Channel` for the channel with exactly this name (`SUBSCRIBE`).
     pub fn named(name: impl Into<Bytes>) -> Self {
         Self {
             kind: ChannelKind::Named,
@@ -219,7 +262,7 @@ impl Channel {
         }
     }
 
-    /// All channels that match a pattern.
+    /// Creates a `Channel` for all channels that match a glob pattern (`PSUBSCRIBE`).
     pub fn pattern(glob: impl Into<Bytes>) -> Self {
         Self {
             kind: ChannelKind::Pattern,
@@ -227,7 +270,7 @@ impl Channel {
         }
     }
 
-    /// One sharded channel.
+    /// Creates a `Channel` for the sharded channel with this name (`SSUBSCRIBE`).
     pub fn sharded(name: impl Into<Bytes>) -> Self {
         Self {
             kind: ChannelKind::Sharded,

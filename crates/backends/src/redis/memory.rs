@@ -5,15 +5,15 @@ use redis::{RedisResult, cmd};
 use super::{Redis, redis_error};
 use crate::{Error, ErrorKind, Result, Scheme};
 
-/// The memory usage of a server in bytes, as it reports it.
+/// The memory usage that a Redis server reports, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeMemory {
-    /// `host:port`.
+    /// The server's address, as `host:port`.
     pub node: String,
-    /// Data, buffers and overhead, from `used_memory`.
+    /// The bytes used for data, buffers and overhead (`used_memory`).
     pub used: u64,
-    /// Memory allocated by the operating system, from `used_memory_rss`.
+    /// The server's resident set size in bytes (`used_memory_rss`).
     pub resident: u64,
 }
 

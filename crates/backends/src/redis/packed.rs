@@ -14,7 +14,7 @@ const TYPICAL_COMMAND_BYTES: usize = 192;
 /// The number of decimal digits of `u64::MAX`.
 const MAX_DIGITS: usize = 20;
 
-/// Encoded commands with one key each.
+/// A batch of encoded Redis commands, each with a single key.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
@@ -43,7 +43,7 @@ pub struct KeyedCommand {
 }
 
 impl Batch {
-    /// An empty batch with capacity for this many commands.
+    /// Creates an empty batch with capacity for this many commands.
     #[must_use]
     pub fn with_capacity(commands: usize) -> Self {
         Self {
@@ -52,14 +52,14 @@ impl Batch {
         }
     }
 
-    /// Adds a command of the `redis` crate.
+    /// Adds a command that you built with the `redis` crate.
     pub fn push(&mut self, command: &Cmd) -> &mut Self {
         command.write_packed_command(&mut self.bytes);
         self.ends.push(self.bytes.len());
         self
     }
 
-    /// Adds the command with this key.
+    /// Adds `command` to the batch, with `key` as its key.
     pub fn push_keyed(&mut self, command: &KeyedCommand, key: &[u8]) -> &mut Self {
         let (before_key, after_key) = command.bytes.split_at(command.key_offset);
         let Self { bytes, ends } = self;
@@ -112,23 +112,23 @@ impl Batch {
         self
     }
 
-    /// Number of commands.
+    /// Returns the number of commands in the batch.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether the batch is empty.
+    /// Returns `true` if the batch has no commands.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// A batch of the commands at these indices, in that order.
+    /// Returns a new batch with the commands at these indices, in the given order.
     ///
     /// # Panics
     ///
-    /// If an index is not below [`len`](Self::len).
+    /// Panics if an index is not less than [`len`](Self::len).
     #[must_use]
     pub fn select(&self, indices: &[usize]) -> Self {
         let mut selected = Self::with_capacity(indices.len());
@@ -156,7 +156,7 @@ impl Batch {
 }
 
 impl KeyedCommand {
-    /// A command that begins with these words, followed by the key.
+    /// Creates a command from the words that come before the key, starting with the command's name.
     #[must_use]
     pub fn new<W: AsRef<[u8]>>(before: impl IntoIterator<Item = W>) -> Self {
         let mut command = Self {
@@ -180,7 +180,7 @@ impl KeyedCommand {
         self
     }
 
-    /// Adds a number after the key, in decimal digits.
+    /// Adds a numeric argument after the key, encoded in decimal.
     pub fn number(&mut self, number: u64) -> &mut Self {
         self.arg(format_decimal(number, &mut [0; MAX_DIGITS]))
     }

@@ -45,20 +45,21 @@ const MAX_FAST_WAITS: usize = 1;
 const CANDIDATE_KEYS: u16 = SLOTS;
 
 /// Whether you can trust a server that reports a write as on disk, as determined by [`Redis::probe_fsync`]. The
-/// variants are ordered from best to worst, and the worst one applies to a cluster.
+/// variants are ordered from best to worst, and a cluster gets the worst result of its masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum FsyncSupport {
-    /// The server waits for its disk, either always or about as long as `appendfsync everysec` requires.
+    /// The server syncs to disk before it replies. It uses `appendfsync always`, or its replies take about as
+    /// long as `appendfsync everysec` requires.
     Honest,
-    /// The result is unclear: there were too few replies, or the policy is unknown.
+    /// The probe was inconclusive, because it got too few replies or could not read the `appendfsync` policy.
     Unknown,
     /// The server writes an append-only file but never syncs it (`appendfsync no`), so it never reports a write
     /// as on disk.
     NoFsync,
     /// The server has no append-only file, and rejects requests to wait for one.
     NoAof,
-    /// The server replies more often than it can have synced its disk, so you cannot trust its reports.
+    /// The server replies faster than it can have synced to disk, so you cannot trust its reports.
     AnswersEarly,
 }
 
@@ -82,18 +83,18 @@ struct Sample {
 }
 
 impl Redis {
-    /// Returns an error unless every master waits for its disk before it reports a write as on disk,
-    /// according to [`probe_fsync`](Self::probe_fsync). `trust` is the name of the method that skips this
-    /// check, for the error message.
+    /// Checks with [`probe_fsync`](Self::probe_fsync) that every master syncs a write before reporting it as on
+    /// disk. `trust` is the name of the method that lets users skip this check, which the error message
+    /// suggests.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported), for the operation `op`, with the name of the server
-    /// and the problem; otherwise the errors of the probe.
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a master fails the check, with the server's
+    /// name and the problem. Also returns the same errors as the probe. `op` names the operation in errors.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the keys of the probe expire.
+    /// Cancel safe: the keys that the probe writes expire on their own.
     pub async fn require_fsync(&self, op: &'static str, trust: &str) -> Result<()> {
         let problem = match self.probe_fsync().await? {
             FsyncSupport::Honest => return Ok(()),
@@ -141,25 +142,26 @@ impl Redis {
     }
 
     /// Checks whether the server waits for its disk before it reports a write as on disk, as `Wait::fsync`
-    /// requires. On a cluster, it checks every master and returns the worst result. A service that depends on
-    /// this should call it once when it starts.
+    /// requires. On a cluster, it checks every master and returns the worst result. If your service depends on
+    /// that, call this once at startup.
     ///
     /// The probe writes a small key, which expires after a minute, and waits for the disk, several times in a
-    /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can reply about once per
-    /// second; one that replies five times within a second replies early. The probe takes about 3 s for a
-    /// correct server and less than a second for others, with a maximum of 5 s plus the request timeout.
-    /// Under `appendfsync always`, one reply within that time is sufficient, because the server cannot reply
-    /// at all before its disk has the data. Disks that report too early are not detected.
+    /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can reply only about once
+    /// per second, so five replies within a second show that it replies before syncing. The probe takes about 3
+    /// s for a correct server and less than a second for others, with a maximum of 5 s plus the request
+    /// timeout. Under `appendfsync always`, one reply within that time is sufficient, because the server cannot
+    /// reply at all before its disk has the data. The probe cannot detect a disk that itself acknowledges
+    /// writes too early.
     ///
     /// The probe reads the policy with `CONFIG GET`. If that is not permitted, a server that replies
     /// immediately is `Unknown`, because its policy may be `always`.
     ///
-    /// Cancel safe: the keys expire.
+    /// Cancel safe: the keys that the probe writes expire on their own.
     ///
     /// # Errors
     ///
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) for a server older than 7.2, otherwise the errors of a
-    /// write. None is ambiguous.
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the server is older than 7.2. Otherwise, it
+    /// fails like any write, except that no error is ambiguous.
     pub async fn probe_fsync(&self) -> Result<FsyncSupport> {
         let backend = self.backend();
         let connection = self.open(OP)?;

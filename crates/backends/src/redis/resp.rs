@@ -28,7 +28,7 @@ pub(super) struct ProtocolError;
 pub enum Reply {
     /// A list of one to eight integers, as scripts often return. Parsing it allocates nothing.
     Integers(Integers),
-    /// Anything else.
+    /// Any other reply.
     Value(Value),
 }
 
@@ -40,7 +40,7 @@ pub struct Integers {
 }
 
 impl Reply {
-    /// The reply as a value of the `redis` crate.
+    /// Converts the reply to the `redis` crate's `Value`.
     #[must_use]
     pub fn into_value(self) -> Value {
         match self {

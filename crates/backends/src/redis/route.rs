@@ -114,8 +114,9 @@ fn is_one_of(name: &[u8], names: &[&str]) -> bool {
         .any(|candidate| name.eq_ignore_ascii_case(candidate.as_bytes()))
 }
 
-/// The slot of a key or a sharded channel on a Redis Cluster, from 0 to 16,383: the CRC16 of the name, or of
-/// the part in the first pair of braces unless that is empty.
+/// Returns the Redis Cluster slot of a key or a sharded channel, from 0 to 16,383. The slot is computed from
+/// the CRC16 of the key. If the key has a non-empty hash tag (the part in its first pair of braces), only the
+/// tag is hashed.
 #[must_use]
 pub fn hash_slot(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % SLOTS

@@ -13,7 +13,17 @@ const OP: &str = "scan";
 /// Number of keys that a server examines before it serves other clients.
 const SCAN_COUNT: usize = 1_000;
 
-/// An iterator over the keys of all masters: see [`Redis::scan`].
+/// An async iterator over the matching keys on all masters, created by [`Redis::scan`].
+///
+/// ```no_run
+/// # async fn f(redis: backends::Redis) -> backends::Result<()> {
+/// let mut scan = redis.scan(b"session:").await?;
+/// while let Some(keys) = scan.next().await? {
+///     println!("found {} keys", keys.len());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 pub struct Scan {
     backend: &'static str,
     /// The masters that are not finished. The last one is being scanned.
@@ -25,15 +35,16 @@ pub struct Scan {
 }
 
 impl Redis {
-    /// Lists the keys that begin with `prefix` on all masters, without blocking the servers. A key that
-    /// exists during the whole scan appears at least once. On a cluster, keys of a slot that moves during the
-    /// scan may be missing.
+    /// Lists the keys that start with `prefix` on all masters, without blocking the servers. A key that exists
+    /// during the whole scan appears at least once. On a cluster, keys of a slot that moves during the scan may
+    /// be missing.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Closed`](crate::ErrorKind::Closed), or the reason why the slot map of a cluster is not available.
+    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close). On a cluster, it also fails
+    /// if the slot map cannot be loaded.
     pub async fn scan(&self, prefix: &[u8]) -> Result<Scan> {
         let connection = self.open(OP)?;
         let nodes = match connection.server() {
@@ -58,15 +69,15 @@ impl Redis {
 }
 
 impl Scan {
-    /// The next keys, at least one; `None` at the end.
+    /// Returns the next non-empty batch of keys, or `None` when the scan is complete.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout), or
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for an unexpected reply. After an error, call this again to
-    /// continue.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// request fails, and [`Corrupt`](crate::ErrorKind::Corrupt) for an unexpected reply. After an error, call
+    /// this again to continue the scan.
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         while let Some(node) = self.nodes.last() {
             let mut scan = cmd("SCAN");

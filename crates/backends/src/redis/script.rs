@@ -9,9 +9,9 @@ use super::{
 };
 use crate::Result;
 
-/// A Lua script that a server runs as one atomic step.
+/// A Lua script that the server runs atomically.
 ///
-/// It is called by its hash. The source is sent only to servers that do not know the script.
+/// Calls send only the script's hash. The source is sent only if the server has not cached the script.
 #[derive(Clone, Debug)]
 pub struct Script {
     op: &'static str,
@@ -20,7 +20,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// A script with this text. `op` is used in errors.
+    /// Creates a script from its Lua source. `op` names the operation in errors.
     #[must_use]
     pub fn new(op: &'static str, text: &'static str) -> Self {
         Self {
@@ -30,8 +30,9 @@ impl Script {
         }
     }
 
-    /// The call by hash, for example for a [`Batch`](super::Batch). If the server does not know the script,
-    /// [`is_unknown_script`](super::is_unknown_script) returns true for the error.
+    /// Builds the `EVALSHA` command for this script, for example to add to a [`Batch`](super::Batch). If the
+    /// server has not cached the script, the command fails with an error for which
+    /// [`is_unknown_script`](super::is_unknown_script) returns `true`.
     #[must_use]
     pub fn by_hash(&self, keys: &[impl ToRedisArgs], arguments: &impl ToRedisArgs) -> Cmd {
         self.command(Eval::ByHash, keys, arguments)
@@ -41,8 +42,9 @@ impl Script {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Invalid`](crate::ErrorKind::Invalid) if the script fails.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Invalid`](crate::ErrorKind::Invalid) if
+    /// the script itself fails.
     ///
     /// # Cancel safety
     ///

@@ -15,9 +15,26 @@ use inbox::{Inbox, InboxWriter};
 
 const OP: &str = "subscribe";
 
-/// The messages of some channels, with a report of every gap: see [`Redis::subscribe`].
+/// A subscription to Redis pub/sub channels, which also tells you when messages may have been missed. It is
+/// created by [`Redis::subscribe`].
 ///
 /// Dropping this closes the connection.
+///
+/// ```no_run
+/// # async fn f(redis: backends::Redis) -> backends::Result<()> {
+/// use backends::SubscriptionEvent;
+///
+/// let mut subscription = redis.subscribe(&["orders"], 1024)?;
+/// while let Some(event) = subscription.next().await {
+///     match event {
+///         SubscriptionEvent::Message { payload, .. } => println!("received {} bytes", payload.len()),
+///         SubscriptionEvent::Lost(error) => println!("messages may be missing: {error}"),
+///         _ => {}
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
 pub struct Subscription {
     inbox: Arc<Inbox>,
     /// Keeps the connection open.
@@ -26,7 +43,7 @@ pub struct Subscription {
 
 impl Redis {
     /// Subscribes to channels on a dedicated connection, and returns immediately. The first event is `Linked`
-    /// once the server has confirmed every channel, or `Lost` if that failed.
+    /// if the server confirms every channel, and `Lost` if subscribing fails.
     ///
     /// The subscription reconnects with a backoff of up to 0.8 s until you drop it, even after
     /// [`close`](Self::close) and after errors with `Retry::Never`, such as a rejected login. A closed

@@ -71,9 +71,9 @@ impl Redis {
     }
 }
 
-/// Asks a single server for its role, and returns whether it is a replica. Later requests then use a new
-/// connection, since the address may lead to the new master by now. This is for clients whose commands a replica
-/// accepts, such as `PUBLISH`. On a cluster, and without a reply, it returns `false`.
+/// Checks whether the server has become a replica. If so, this returns `true`, and later requests use a new
+/// connection, because the address may now point to the new master. Use this if you only send commands that a
+/// replica accepts, such as `PUBLISH`. Returns `false` on a cluster, or if the server does not reply.
 ///
 /// Cancel safe.
 #[cfg_attr(not(feature = "redis-1"), expect(dead_code, reason = "public with `redis-1`"))]

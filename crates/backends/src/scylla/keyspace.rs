@@ -26,8 +26,8 @@ impl Cql {
     /// The replication factor in each datacenter is three, or the number of nodes in the smallest datacenter if
     /// that is lower. Returns this factor, even if the keyspace already exists with a different one.
     ///
-    /// On ScyllaDB, the keyspace has tablets if they are the server's default and support lightweight
-    /// transactions, as they do from version 2025.4.
+    /// On ScyllaDB, the keyspace uses tablets if the server enables them by default and supports lightweight
+    /// transactions on them (version 2025.4 or later).
     ///
     /// ```no_run
     /// # async fn f() -> backends::Result<()> {
@@ -42,8 +42,8 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) for a name with characters other than letters, digits and
-    /// underscores, otherwise the errors of the server.
+    /// Returns [`Invalid`](ErrorKind::Invalid) if the name contains anything other than letters, digits and
+    /// underscores. Also fails if a request to the cluster fails.
     ///
     /// # Cancel safety
     ///
@@ -55,8 +55,8 @@ impl Cql {
         Ok(replicas)
     }
 
-    /// Like [`create_keyspace`](Self::create_keyspace), with this number of replicas in each datacentre. A
-    /// keyspace with more replicas than nodes has no tablets.
+    /// Like [`create_keyspace`](Self::create_keyspace), but with `replicas` replicas in each datacenter. A
+    /// keyspace with more replicas than nodes does not use tablets.
     ///
     /// # Errors
     ///

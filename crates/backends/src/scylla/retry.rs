@@ -5,7 +5,7 @@ use scylla::{
     policies::retry::{RequestInfo, RetryDecision, RetryPolicy, RetrySession},
 };
 
-/// The retry policy for lightweight transactions: tries the next node only if nothing was executed.
+/// A retry policy for lightweight transactions, which tries the next node only if nothing was executed.
 ///
 /// The default policy also retries a statement if too few replicas were available or its read timed out. By
 /// then, a transaction may have been applied, and the retry would be rejected as if another client had won the

@@ -16,13 +16,14 @@ use scylla::{
 use super::{BACKEND, Cql, TransactionRetryPolicy, cql_error};
 use crate::{Error, ErrorKind, Result, Retry};
 
-/// Prepares a statement with `QUORUM` consistency: a majority of the replicas, counted over all datacentres.
-/// A statement with a condition runs as a lightweight transaction, with the [`TransactionRetryPolicy`].
+/// Prepares a statement with `QUORUM` consistency, which needs a majority of the replicas across all
+/// datacenters. A conditional statement runs as a lightweight transaction, with the [`TransactionRetryPolicy`].
 ///
 /// # Errors
 ///
-/// [`Invalid`](crate::ErrorKind::Invalid) for a statement that the node refuses;
-/// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout).
+/// Returns [`Invalid`](crate::ErrorKind::Invalid) if the node rejects the statement, and
+/// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the request
+/// fails.
 ///
 /// # Cancel safety
 ///
@@ -49,13 +50,13 @@ pub async fn prepare(
 /// These methods execute a prepared statement once. `op` names your operation in errors. If you drop the
 /// future, a write may still be applied.
 impl Cql {
-    /// Returns the rows that a statement reads.
+    /// Executes a query, and returns its rows.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if the columns have other
-    /// types.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Corrupt`](crate::ErrorKind::Corrupt) if
+    /// the column types do not match `T`.
     ///
     /// # Cancel safety
     ///
@@ -72,13 +73,13 @@ impl Cql {
         rows(op, self.session()?.execute_unpaged(read, values).await)
     }
 
-    /// Returns the first row that a statement reads, if there is one.
+    /// Executes a query, and returns its first row, if there is one.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Corrupt`](crate::ErrorKind::Corrupt) if the columns have other
-    /// types.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Corrupt`](crate::ErrorKind::Corrupt) if
+    /// the column types do not match `T`.
     ///
     /// # Cancel safety
     ///
@@ -95,13 +96,13 @@ impl Cql {
         Ok(self.rows(op, read, values).await?.into_iter().next())
     }
 
-    /// Writes without a condition.
+    /// Executes an unconditional write, which is one without an `IF` clause.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed); [`Invalid`](crate::ErrorKind::Invalid) if the values do not suit
-    /// the statement.
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Invalid`](crate::ErrorKind::Invalid) if
+    /// the values do not match the statement.
     ///
     /// # Cancel safety
     ///
@@ -120,8 +121,9 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout), after which
-    /// it may have been applied; [`Closed`](crate::ErrorKind::Closed).
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the
+    /// request fails, in which case the transaction may still have been applied. Returns
+    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// # Cancel safety
     ///
@@ -136,12 +138,12 @@ impl Cql {
     }
 }
 
-/// The rows that the read `op` returned.
+/// Deserializes the rows in the result of a query. `op` names the operation in errors.
 ///
 /// # Errors
 ///
-/// The errors of the driver, which are safe to repeat; [`Corrupt`](crate::ErrorKind::Corrupt) if the columns
-/// have other types.
+/// Returns the driver's error, which is never ambiguous because a read is safe to retry. Returns
+/// [`Corrupt`](crate::ErrorKind::Corrupt) if the column types do not match `T`.
 pub fn rows<T>(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<Vec<T>>
 where
     T: for<'frame, 'metadata> DeserializeRow<'frame, 'metadata>,
@@ -163,12 +165,13 @@ fn unexpected_reply(op: &'static str, error: impl std::error::Error + Send + Syn
     Error::unexpected_reply(BACKEND, op).with_source(error)
 }
 
-/// Whether the lightweight transaction `op` was applied, from the reply to a statement or a batch with `IF`.
+/// Returns whether a lightweight transaction was applied, given the result of a statement or batch with `IF`.
+/// `op` names the operation in errors.
 ///
 /// # Errors
 ///
-/// The errors of the driver. They are ambiguous if there were too few replicas for the last phase: the
-/// remaining ones may have applied the transaction.
+/// Returns the driver's error. It is ambiguous if too few replicas were available, because that can happen in
+/// the last phase, when the remaining replicas may already have applied the transaction.
 pub fn was_applied(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<bool> {
     let reply = result.map_err(|error| ambiguous_if_unavailable(cql_error(op, error)))?;
     applied_column(reply).ok_or_else(|| Error::unexpected_reply(BACKEND, op))

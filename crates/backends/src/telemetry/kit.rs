@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-/// A counter whose labels are prepared, for operations that take less time than preparing them.
+/// A counter with prebuilt labels, for operations that are faster than building the labels each time.
 #[derive(Clone, Debug)]
 pub struct Counter {
     key_0_24: metrics::Key,
@@ -14,15 +14,16 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Labels with an empty value are left out. The counter starts at zero, because Prometheus computes an
-    /// increase from two values: it would miss the first event of a counter that starts at one.
+    /// Creates a counter, omitting labels with an empty value. It is registered at zero, because Prometheus
+    /// needs two samples to compute an increase, and would miss the first event of a counter that starts at
+    /// one.
     pub fn new(metric: &'static str, labels: &[(&'static str, &str)]) -> Self {
         let counter = Self::unregistered(metric, copied(labels));
         counter.add(0);
         counter
     }
 
-    /// Adds to the counter of the recorder that is installed now.
+    /// Adds `count` to the counter in the currently installed recorder.
     pub fn add(&self, count: u64) {
         v0_24::add(&self.key_0_24, count);
         #[cfg(feature = "metrics-0_25")]
@@ -38,7 +39,8 @@ impl Counter {
     }
 }
 
-/// Adds to a counter; zero makes it visible. Labels with an empty value are left out.
+/// Adds `count` to a counter. Adding zero registers the counter, so that it is exported. Labels with an empty
+/// value are omitted.
 pub fn count(metric: &'static str, labels: &[(&'static str, &str)], count: u64) {
     Counter::unregistered(metric, copied(labels)).add(count);
 }
@@ -56,14 +58,14 @@ pub fn gauge(metric: &'static str, labels: &[(&'static str, &str)], value: f64) 
     v0_25::set(&v0_25::key(metric, copied(labels)), value);
 }
 
-/// Gives a counter its help text. Call it where the counter is registered at zero.
+/// Sets a counter's help text. Call this where you register the counter at zero.
 pub fn describe_counter(metric: &'static str, help: &'static str) {
     metrics::describe_counter!(metric, help);
     #[cfg(feature = "metrics-0_25")]
     metrics_0_25::describe_counter!(metric, help);
 }
 
-/// Gives a gauge its help text.
+/// Sets a gauge's help text.
 pub fn describe_gauge(metric: &'static str, help: &'static str) {
     metrics::describe_gauge!(metric, help);
     #[cfg(feature = "metrics-0_25")]

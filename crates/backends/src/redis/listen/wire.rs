@@ -16,14 +16,14 @@ use std::ops::Range;
 const MAX_LEN: usize = 512 << 20;
 const CRLF: &[u8] = b"\r\n";
 
-/// The kind of a subscription. On a cluster, messages of sharded channels are sent by `SPUBLISH`.
+/// How a subscription selects its channels. On a cluster, publish to sharded channels with `SPUBLISH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelKind {
-    /// One channel, by its name.
+    /// The channel with exactly this name.
     Named,
-    /// All channels that match a pattern with the special characters `?`, `*`, `[`, `]` and `\`.
+    /// All channels that match a glob pattern, in which `?`, `*`, `[`, `]` and `\` are special characters.
     Pattern,
-    /// One sharded channel, which belongs to a slot like a key.
+    /// A sharded channel, which is assigned to a cluster slot in the same way as a key.
     Sharded,
 }
 

@@ -18,23 +18,23 @@ use crate::{Error, ErrorKind};
 /// Maximum total size of the payloads that wait, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// An event of a subscription. Between `Linked` and `Lost`, no message is missing. Between `Lost` and
-/// `Linked`, any number may be missing.
+/// An event from a subscription. After `Linked`, you receive every message until the next `Lost`. After `Lost`,
+/// you may miss any number of messages until the next `Linked`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SubscriptionEvent {
-    /// From now on, all messages arrive.
+    /// The subscription is active, so every message arrives from now on.
     Linked,
     /// A message was published.
     #[non_exhaustive]
     Message {
-        /// The channel.
+        /// The channel that the message was published to.
         channel: Arc<str>,
-        /// The payload.
+        /// The contents of the message.
         payload: Vec<u8>,
     },
-    /// From now on, messages may be missing: the connection was lost or could not be established, or the
-    /// reader is too slow, which is an [`Overloaded`](crate::ErrorKind::Overloaded) error.
+    /// You may miss messages from now on. Either the connection was lost or could not be established, or you
+    /// are reading too slowly, in which case the error is [`Overloaded`](crate::ErrorKind::Overloaded).
     Lost(Error),
 }
 
