@@ -93,7 +93,7 @@ impl FromStr for Ack {
 
         ack.ok_or_else(|| {
             let message = format!(
-                "{text:?} is not an acknowledgement level: none, replicas:N, fsync:local or fsync:local+N"
+                "{text:?} is not an acknowledgement level: use none, replicas:N, fsync:local or fsync:local+N"
             );
             Error::new(ErrorKind::Invalid, "backends", "parse", message)
         })

@@ -265,7 +265,7 @@ impl Disk {
         }
 
         let message = format!(
-            "{} was written by a newer release: {pattern} has format {applied_steps} there, and {known_steps} here",
+            "{} was written by a newer release: {pattern} has format {applied_steps}, but this version supports up to {known_steps}",
             self.directory().display()
         );
         Err(Error::new(ErrorKind::Unsupported, BACKEND, "migrate", message))
@@ -315,7 +315,7 @@ impl Writer {
             .name("patterns-disk".to_owned())
             .spawn(move || writer::run(connection, queue))
             .map_err(|error| {
-                let message = "no thread can be started";
+                let message = "cannot start a thread";
                 Error::new(ErrorKind::Unavailable, BACKEND, "open", message).with_source(error)
             })?;
 

@@ -187,7 +187,10 @@ impl Progress {
 
         let (lasted, cause) = match attempts.outage() {
             Some(outage) => outage,
-            None if waited >= PERIOD => (waited, "work is waiting, but calls hang, fail or are not made"),
+            None if waited >= PERIOD => (
+                waited,
+                "work is waiting, but calls are hanging, failing or not being made",
+            ),
             None => return Ok(()),
         };
 

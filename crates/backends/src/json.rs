@@ -87,14 +87,14 @@ fn write_counting<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) -> Result
 }
 
 fn check_readable<T: Serialize + DeserializeOwned>(json: &[u8], null_somes: usize) -> Result<(), Error> {
-    let read: T =
-        from_slice(json).map_err(|error| Error::custom(format_args!("it cannot be read back: {error}")))?;
+    let read: T = from_slice(json)
+        .map_err(|error| Error::custom(format_args!("the value cannot be read back: {error}")))?;
 
     // `Some(None)` is not refused outright, since a field with a deserializer of its own may tell it from
     // `None`.
     if null_somes > 0 && write_counting(&mut Vec::new(), &read)? < null_somes {
         return Err(Error::custom(
-            "it has a `Some` whose content is null, which would be read back as `None`",
+            "the value has a `Some` whose content is null, which would be read back as `None`",
         ));
     }
     Ok(())

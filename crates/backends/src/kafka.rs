@@ -129,7 +129,7 @@ impl Kafka {
         let producer_config = producer_config(config);
         if skips_host_names(&producer_config) {
             let text = "ssl.endpoint.identification.algorithm=none turns off the check of host names, so any \
-                        certificate of a trusted authority passes as that of a broker";
+                        certificate of a trusted authority is accepted for any broker";
             warn(config, text);
         }
 

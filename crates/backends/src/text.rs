@@ -191,7 +191,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     }
 
     Err(format!(
-        "{name:?} is not a valid name of {what}: 1 to 200 letters, digits, dots, dashes, colons or _"
+        "{name:?} is not a valid name of {what}: use 1 to 200 letters, digits, dots, dashes, colons or _"
     ))
 }
 

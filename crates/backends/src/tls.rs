@@ -148,7 +148,7 @@ fn trusted_roots(tls: &TlsFiles) -> Result<RootCertStore, String> {
     }
 
     if roots.is_empty() {
-        return Err("there are no trusted certificates: name a file with ?ca=".into());
+        return Err("there are no trusted certificates: add ?ca=FILE to the url".into());
     }
     Ok(roots)
 }

@@ -150,7 +150,9 @@ fn check_relative_path(word: &str) -> Result<()> {
     }
 
     if prefix == "~" {
-        return Err(config_error("only a shell expands ~: write the absolute path"));
+        return Err(config_error(
+            "only a shell expands ~: use an absolute path instead",
+        ));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ const RESERVED: [(&[&str], &str); 10] = [
             "queuing.strategy",
             "partitioner",
         ],
-        "the records of a key have to be stored once, and in their order",
+        "records with the same key must be stored once and in their order",
     ),
     (
         &["transactional.id", "transaction.timeout.ms", "isolation.level"],
@@ -49,7 +49,7 @@ const RESERVED: [(&[&str], &str); 10] = [
     ),
     (
         &["allow.auto.create.topics", "topic.blacklist"],
-        "patterns find their topics, and create them with the settings that keep their records",
+        "patterns look up and create their own topics, with settings that prevent data loss",
     ),
     (
         &[
@@ -103,7 +103,7 @@ pub(super) fn check_setting(name: &str, has_tls: bool) -> Result<&str, String> {
     }
 
     if name.starts_with("ssl.") && !has_tls {
-        return Err(format!("the setting {name} is for tls: kafka+ssl://"));
+        return Err(format!("the setting {name} is for tls: use kafka+ssl://"));
     }
 
     let alias = ALIASES.iter().find(|(alias, _)| *alias == name);

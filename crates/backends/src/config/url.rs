@@ -149,7 +149,7 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
         ("key", Some(tls), _) => tls.key = Some(value.into()),
         ("ca" | "cert" | "key" | "server_name", None, _) => {
             let schemes = "rediss://, rediss-cluster:// or kafka+ssl://";
-            return Err(format!("the option {name} is for tls: {schemes}"));
+            return Err(format!("the option {name} is for tls: use {schemes}"));
         }
         (_, tls, _) if scheme == Scheme::Kafka && kafka::is_setting(name) => {
             let name = kafka::check_setting(name, tls.is_some())?;
@@ -276,9 +276,9 @@ fn set_nodes_and_path(config: &mut Config, location: &str) -> Result<(), String>
 fn invalid_node_message(node: &str, has_login: bool) -> String {
     match node.split_once(':') {
         Some((host, _)) if !has_login => {
-            format!("no host and port: \"{host}:..\"; in a password, write a space as %20")
+            format!("invalid host or port: \"{host}:..\"; in a password, write a space as %20")
         }
-        _ => format!("no host and port: {node:?}"),
+        _ => format!("invalid host or port: {node:?}"),
     }
 }
 

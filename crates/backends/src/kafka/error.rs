@@ -46,8 +46,16 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         ),
         Code::QueueFull => (Kind::Overloaded, Retry::Safe, "the queue of the producer is full"),
         Code::ThrottlingQuotaExceeded => (Kind::Overloaded, Retry::Safe, "the quota is used up"),
-        Code::PurgeQueue => (Kind::Closed, Retry::Safe, "closed before it was sent"),
-        Code::PurgeInflight => (Kind::Closed, Retry::Ambiguous, "closed before the reply"),
+        Code::PurgeQueue => (
+            Kind::Closed,
+            Retry::Safe,
+            "the connection was closed before the request was sent",
+        ),
+        Code::PurgeInflight => (
+            Kind::Closed,
+            Retry::Ambiguous,
+            "the connection was closed before the reply arrived",
+        ),
         Code::MessageTimedOut | Code::OperationTimedOut | Code::TimedOutQueue | Code::RequestTimedOut => {
             (Kind::Timeout, Retry::Ambiguous, "no reply in time")
         }
@@ -74,11 +82,11 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
                 "the topic or partition is unknown",
             )
         }
-        Code::TopicAlreadyExists => (Kind::Conflict, Retry::Never, "the topic exists"),
+        Code::TopicAlreadyExists => (Kind::Conflict, Retry::Never, "the topic already exists"),
         Code::InconsistentGroupProtocol => (
             Kind::Conflict,
             Retry::Never,
-            "the group has consumers with another assignor: stop them",
+            "the group has consumers with another assignor (partition assignment strategy): stop them",
         ),
         Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => {
             (Kind::Conflict, Retry::Never, "a newer producer took over")

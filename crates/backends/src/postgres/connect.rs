@@ -91,7 +91,7 @@ impl Connector {
         let tls = tls::from_config(config)?;
         if tls.is_none() && is_exposed(config, &hosts) {
             let text = "the connection is not encrypted, since the feature postgres-tls is not compiled in; \
-                        enable it, or confirm this by sslmode=disable";
+                        enable it, or set sslmode=disable to accept this";
             warn(config, text);
         }
 
@@ -364,7 +364,7 @@ impl Search {
 pub(super) fn target_mismatch(target: Target, status: Status) -> Option<&'static str> {
     match target {
         Target::PreferReadWrite | Target::ReadWrite if status.is_read_only => {
-            Some("the server is read-only; a service that only reads sets target_session_attrs=any")
+            Some("the server is read-only; if your service only reads, set target_session_attrs=any")
         }
         Target::ReadOnly if !status.is_read_only => Some("the server is not read-only"),
         Target::Primary if status.is_standby => Some("the server is a standby"),

@@ -115,7 +115,7 @@ fn remedy(cause: &str) -> &'static str {
     } else if cause.contains("not valid for name") || cause.contains("notvalidforname") {
         "; set server_name=NAME to the certificate's name, or check only its issuer with sslmode=verify-ca&sslrootcert=FILE"
     } else {
-        "; sslrootcert=FILE trusts its authority or the certificate itself, and sslmode=prefer encrypts without a check"
+        "; set sslrootcert=FILE to trust the certificate or its issuer, or sslmode=prefer to encrypt without verifying it"
     }
 }
 
@@ -164,7 +164,11 @@ fn classify_by_code(error: &DbError) -> (Kind, Retry, &'static str) {
             "conflict with a concurrent transaction",
         ),
         SqlState::LOCK_NOT_AVAILABLE => (Kind::Overloaded, Retry::Safe, "timed out waiting for a lock"),
-        SqlState::QUERY_CANCELED => (Kind::Timeout, Retry::Safe, "cancelled, without an effect"),
+        SqlState::QUERY_CANCELED => (
+            Kind::Timeout,
+            Retry::Safe,
+            "the statement was cancelled and had no effect",
+        ),
         SqlState::CANNOT_CONNECT_NOW => (Kind::Unavailable, Retry::Safe, "the server is not ready"),
         // After a failover, a connection may lead to a replica.
         _ if needs_primary(error) => (Kind::Unavailable, Retry::Safe, "the server is read-only"),
@@ -173,8 +177,8 @@ fn classify_by_code(error: &DbError) -> (Kind, Retry, &'static str) {
             Retry::Safe,
             "the server has too many connections",
         ),
-        SqlState::UNIQUE_VIOLATION => (Kind::Conflict, Retry::Never, "the row exists"),
-        SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user lacks the permission"),
+        SqlState::UNIQUE_VIOLATION => (Kind::Conflict, Retry::Never, "the row already exists"),
+        SqlState::INSUFFICIENT_PRIVILEGE => (Kind::Config, Retry::Never, "the user does not have permission"),
         // The first two characters of an SQLSTATE are its class: 08 connection, 57 operator intervention, 58
         // system, 53 resources, 28 authorization, 3D unknown database, XX internal.
         _ => match code.code().get(..2).unwrap_or_default() {

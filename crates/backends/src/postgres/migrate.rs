@@ -215,8 +215,9 @@ async fn applied_steps(
 
 fn migration_error(pattern: &str, error: DriverError) -> Error {
     if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        let advice =
-            format!("the tables of {pattern} need the SQL of `patterns migration`, or the documented rights");
+        let advice = format!(
+            "to create the tables of {pattern}, run the SQL from `patterns migration` or grant the documented privileges"
+        );
         return postgres_error("migrate", error).about(&advice);
     }
     postgres_error("migrate", error).mark_idempotent()

@@ -167,7 +167,7 @@ pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisEr
     } else if detail.contains("unknown command") {
         (
             ErrorKind::Unsupported,
-            "the write happened, but the server is too old to wait for a disk",
+            "the write happened, but the server is too old to confirm that it is on disk",
         )
     } else if is_refusal_of_replica(&error) {
         (

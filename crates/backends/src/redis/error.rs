@@ -270,11 +270,11 @@ fn classify_server(error: ServerErrorKind) -> Class {
             Class::safe(ErrorKind::Unavailable, "the slot is moving")
         }
         ServerErrorKind::NoScript => {
-            Class::safe(ErrorKind::Unavailable, "the server does not know the script")
+            Class::safe(ErrorKind::Unavailable, "the script is not in the server's cache")
         }
         ServerErrorKind::ExecAbort => Class::never(ErrorKind::Invalid, "the transaction was aborted"),
         ServerErrorKind::CrossSlot => Class::never(ErrorKind::Invalid, "the keys are in different slots"),
-        ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user lacks the permission"),
+        ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user does not have permission"),
         _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
     }
 }
@@ -285,7 +285,7 @@ fn classify_code(code: &str) -> Class {
         "OOM" => Class::safe(ErrorKind::Overloaded, "the server is out of memory"),
         "BUSY" => Class::safe(ErrorKind::Unavailable, "the server is busy with a script"),
         "NOREPLICAS" => Class::safe(ErrorKind::Unavailable, "the master has too few replicas"),
-        "MISCONF" => Class::safe(ErrorKind::Unavailable, "the server cannot persist"),
+        "MISCONF" => Class::safe(ErrorKind::Unavailable, "the server cannot persist writes to disk"),
         "WRONGTYPE" => Class::never(ErrorKind::Corrupt, "the key holds a value of another type"),
         "NOAUTH" | "WRONGPASS" => Class::never(ErrorKind::Config, "the login was refused"),
         _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),

@@ -99,7 +99,7 @@ impl Redis {
         let problem = match self.probe_fsync().await? {
             FsyncSupport::Honest => return Ok(()),
             FsyncSupport::AnswersEarly => {
-                "says that writes are on disk before they are (WAITAOF replies more often than it calls fsync)"
+                "reports writes as on disk before they are (WAITAOF replies more often than it calls fsync)"
             }
             FsyncSupport::NoAof => "keeps no append-only file (appendonly no)",
             FsyncSupport::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",

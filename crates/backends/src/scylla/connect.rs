@@ -203,7 +203,7 @@ impl Connector {
 
         let text = format!(
             "no node can be used at the address that it reports: {addresses}: {cause}; \
-             behind a published port or a tunnel, add translate=REPORTED_IP=HOST:PORT"
+             if you connect through a published port or a tunnel, add translate=REPORTED_IP=HOST:PORT"
         );
         Err(ConnectFailure::new(kind, text))
     }

@@ -123,7 +123,7 @@ pub(super) fn classify_connection(error: &ConnectionError) -> (Kind, String) {
         }
         Some(SetupError::BrokenConnection(_)) => (
             Kind::Unavailable,
-            "the node closed the connection, as it does if it wants tls (scylla+ssl://) or a client certificate",
+            "the node closed the connection, so it may require tls (scylla+ssl://) or a client certificate",
         ),
         _ => (Kind::Unavailable, &*text),
     };
@@ -135,7 +135,7 @@ fn classify(error: &ExecutionError) -> (Kind, Retry, &'static str) {
         ExecutionError::BadQuery(_) => (
             Kind::Invalid,
             Retry::Never,
-            "the statement or its values are wrong",
+            "the statement or its values are invalid",
         ),
         ExecutionError::EmptyPlan | ExecutionError::ConnectionPoolError(_) => {
             (Kind::Unavailable, Retry::Safe, "no node can be reached")
@@ -176,7 +176,7 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
         }
-        _ => (Kind::Corrupt, Retry::Ambiguous, "the reply cannot be understood"),
+        _ => (Kind::Corrupt, Retry::Ambiguous, "the reply cannot be parsed"),
     }
 }
 
@@ -187,7 +187,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
         DbError::Unprepared { .. } => (
             Kind::Unavailable,
             Retry::Safe,
-            "the node does not know the statement",
+            "the statement is not prepared on the node",
         ),
         DbError::Overloaded | DbError::RateLimitReached { .. } => {
             (Kind::Overloaded, Retry::Safe, "the node is overloaded")
@@ -200,9 +200,13 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
                 "the replicas did not reply in time",
             )
         }
-        DbError::AlreadyExists { .. } => (Kind::Conflict, Retry::Never, "the keyspace or table exists"),
+        DbError::AlreadyExists { .. } => (
+            Kind::Conflict,
+            Retry::Never,
+            "the keyspace or table already exists",
+        ),
         DbError::AuthenticationError | DbError::Unauthorized => {
-            (Kind::Config, Retry::Never, "the user lacks the permission")
+            (Kind::Config, Retry::Never, "the user does not have permission")
         }
         DbError::SyntaxError | DbError::Invalid | DbError::ConfigError | DbError::FunctionFailure { .. } => {
             (Kind::Invalid, Retry::Never, "the statement was rejected")

@@ -100,7 +100,8 @@ impl LazySession {
 
         self.connect_in_background();
         let last_error = self.connect_state.borrow().last_error.clone();
-        let failure = last_error.unwrap_or_else(|| ConnectFailure::unavailable("no node was reached yet"));
+        let failure =
+            last_error.unwrap_or_else(|| ConnectFailure::unavailable("no node has been reached yet"));
         Err(failure.to_error(op))
     }
 

@@ -190,7 +190,7 @@ fn trusted_roots(files: &TlsFiles) -> Result<X509Store, String> {
             .collect(),
     };
     if roots.is_empty() {
-        return Err("there are no trusted certificates: name a file with ?ca=".into());
+        return Err("there are no trusted certificates: add ?ca=FILE to the url".into());
     }
 
     let mut store = X509StoreBuilder::new().map_err(setup_failure)?;

@@ -26,7 +26,7 @@ pub(super) fn parse_keyword_string(text: &str) -> Result<Pairs, String> {
 
         let (name, after_name) = rest.split_at(end);
         let Some(after_equals) = skip_spaces(after_name).strip_prefix('=') else {
-            return Err("a word is not keyword=value: put a value with spaces in single quotes".into());
+            return Err("expected keyword=value: put a value with spaces in single quotes".into());
         };
 
         let keyword = find_keyword(name, follows_password(&pairs))?;
@@ -164,7 +164,7 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
 /// Looks up a keyword. If it is unknown, the error quotes `name`, unless that may be a part of a password.
 fn find_keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
     keywords::find(name).ok_or_else(|| {
-        let known = "the options are those of libpq, timeout, schema, max_connections and server_name";
+        let known = "you can use the libpq options, plus timeout, schema, max_connections and server_name";
         if may_be_secret {
             format!("an option is unknown, or a password is not percent-encoded or quoted: {known}")
         } else {

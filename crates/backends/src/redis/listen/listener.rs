@@ -302,7 +302,7 @@ impl Listener {
             .and_then(|channel| self.router.server_for(&channel));
 
         if owner.is_some_and(|owner| owner != connection.address) {
-            return Err(Failure::down("the slot has another master"));
+            return Err(Failure::down("the slot has moved to another master"));
         }
 
         // Channels that are not sharded are all read from one node, the home node. If it reports a broken

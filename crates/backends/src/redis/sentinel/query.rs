@@ -135,7 +135,7 @@ impl Poller {
             Value::Array(fields) => parse_address(&fields),
             Value::Nil => {
                 let text = format!(
-                    "the sentinel at {address} knows no master {:?}",
+                    "the sentinel at {address} has no master named {:?}",
                     self.sentinels.master
                 );
                 return Err(Failure::new(ErrorKind::Config, Retry::Never, text));
