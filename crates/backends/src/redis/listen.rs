@@ -174,8 +174,8 @@ impl Redis {
 }
 
 impl Channels {
-    /// Subscribes to channels. Returns once all subscriptions are active, and no message published before the
-    /// call can still arrive.
+    /// Subscribes to channels. Returns once all subscriptions are active, and any messages that were already
+    /// in transit have reached the sink.
     ///
     /// Pair each channel with a number of your choice, which identifies the subscription to the sink. If you
     /// subscribe to the same channel twice, use the same number, because there is only one subscription per

@@ -147,8 +147,8 @@ impl Redis {
     ///
     /// The probe writes a small key, which expires after a minute, and waits for the disk, several times in a
     /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can reply only about once
-    /// per second, so five replies within a second show that it replies before syncing. The probe takes about 3
-    /// s for a correct server and less than a second for others, with a maximum of 5 s plus the request
+    /// per second, so five replies within a second show that it replies before syncing. The probe takes about
+    /// 3 s for a correct server and less than a second for others, with a maximum of 5 s plus the request
     /// timeout. Under `appendfsync always`, one reply within that time is sufficient, because the server cannot
     /// reply at all before its disk has the data. The probe cannot detect a disk that itself acknowledges
     /// writes too early.
