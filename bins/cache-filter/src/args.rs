@@ -248,7 +248,10 @@ impl crate::Args {
         }
 
         if !matches!(self.filter.filter, FilterName::Local(_)) {
-            return Err("--hgrm holds the latencies of one kind; name it, like --filter bloom".to_owned());
+            return Err(
+                "--hgrm records the latencies of one kind of filter; choose one, like --filter bloom"
+                    .to_owned(),
+            );
         }
         if [&output.json, &output.report]
             .into_iter()
@@ -256,7 +259,7 @@ impl crate::Args {
             .any(|path| bench::is_stdout(path))
         {
             return Err(
-                "with --compare-filters, --hgrm prints a report; send the others to files".to_owned(),
+                "with --compare-filters, --hgrm already prints to standard output; send the other reports to files".to_owned(),
             );
         }
         Ok(())
