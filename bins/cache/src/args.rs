@@ -246,8 +246,8 @@ impl crate::Args {
 
         if self.starts_server() && self.url.is_some() {
             return Err(
-                "--url: faults act only on a server that this binary starts itself; leave the url out, \
-                or --spawn-store, --spawn-replica, --redis-server, --kill-store, --freeze-store, --fail-over \
+                "--url: faults act only on a server that this binary starts itself; remove either --url, or \
+                all of --spawn-store, --spawn-replica, --redis-server, --kill-store, --freeze-store, --fail-over \
                 and --cut-off"
                     .to_owned(),
             );

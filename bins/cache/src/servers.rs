@@ -142,7 +142,7 @@ fn start_replica(server: RedisBuilder, master: &RedisServer) -> anyhow::Result<R
 fn find_program(given: Option<&Path>) -> Result<PathBuf, String> {
     let Some(given) = given else {
         return launcher::find("redis-server").or_else(|| launcher::find("valkey-server")).ok_or_else(|| {
-            "no redis-server or valkey-server of 7.2 or later on the path; name one by --redis-server, or run: \
+            "no redis-server or valkey-server of 7.2 or later on the path; set its path with --redis-server, or run: \
              scripts/backends up redis"
                 .to_owned()
         });
@@ -264,7 +264,7 @@ fn explain_unverified_fsync(args: &Args, url: &str, error: cache::Error) -> anyh
 
     let ack = args.cache.ack;
     Usage(format!(
-        "--ack {ack}: {url}: {error}; here: --ack replicas:N, --spawn-store, or --trust-fsync"
+        "--ack {ack}: {url}: {error}; use --ack replicas:N, --spawn-store, or --trust-fsync"
     ))
     .into()
 }
