@@ -121,7 +121,8 @@ impl Args {
 
         if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
             return Err(
-                "--targets takes up to 1,000 and no more than --keys, --outages up to 1,000".to_owned(),
+                "--targets must be at most 1,000 and no more than --keys, and --outages at most 1,000"
+                    .to_owned(),
             );
         }
 
@@ -134,7 +135,7 @@ impl Args {
         if !(messages::HEADER_LENGTH as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
             let min = messages::HEADER_LENGTH;
             return Err(format!(
-                "--payload takes from {min} bytes, which the check needs, to 1 MiB"
+                "--payload must be from {min} bytes (needed to verify delivery) to 1 MiB"
             ));
         }
 
