@@ -138,7 +138,7 @@ impl Args {
 
         if !(payload::HEADER_BYTES as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
             return Err(format!(
-                "--payload takes from {} bytes, which the check needs, to 1 MiB",
+                "--payload must be from {} bytes (needed to verify delivery) to 1 MiB",
                 payload::HEADER_BYTES
             ));
         }
