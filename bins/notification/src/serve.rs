@@ -394,12 +394,12 @@ impl ServeArgs {
             .collect();
         if !recorded.is_empty() {
             let recorded = recorded.join(", ");
-            tracing::info!(target: servicekit::LOG, "recorded, not sent: messages over {recorded}");
+            tracing::info!(target: servicekit::LOG, "messages on these channels are recorded, not sent: {recorded}");
         }
 
         if public.is_local() && self.channels.sends_mail() {
             tracing::warn!(
-                "e-mails have links to {public}, which recipients cannot open; set the address of this service by --public-url"
+                "e-mails have links to {public}, which recipients cannot open; set the address of this service with --public-url"
             );
         }
     }
