@@ -91,8 +91,8 @@ async fn serve(backend: &Backend, client: &str) -> Result<()> {
         tokio::join!(records, events, transactions, recovery);
     };
     tokio::select! {
-        () = work => bail!("the recovery of sagas has ended"),
-        result = consumer.process(handle) => bail!("the consumer has ended: {result:?}"),
+        () = work => bail!("the recovery of sagas has stopped"),
+        result = consumer.process(handle) => bail!("the consumer has stopped: {result:?}"),
         result = spawn_blocking(follow_input) => Ok(result?),
     }
 }
