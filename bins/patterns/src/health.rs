@@ -38,7 +38,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     let url = matches.get_one::<String>("url").map_or("", String::as_str);
     let host_and_path = url
         .strip_prefix("http://")
-        .with_context(|| format!("{url}: a URL begins with http://"))?;
+        .with_context(|| format!("{url}: the URL must start with http://"))?;
     let (host, path) = match host_and_path.find('/') {
         Some(slash) => host_and_path.split_at(slash),
         None => (host_and_path, "/healthz"),

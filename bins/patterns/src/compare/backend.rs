@@ -144,7 +144,7 @@ impl FromStr for BackendList {
                 Err(_) if entry.contains("://") && may_split_password(list) => {
                     let number = index + 1;
                     return Err(format!(
-                        "entry {number} is not a valid URL; give it alone to see why, and write a comma in a password as %2C"
+                        "entry {number} is not a valid URL; pass it on its own to see why, and write a comma in a password as %2C"
                     ));
                 }
                 Err(error) => return Err(error),

@@ -138,7 +138,7 @@ impl Plan {
         for name in args.flag_names() {
             if plans.iter().any(|plan| plan.every_variant_sets(name)) {
                 return Err(Usage(format!(
-                    "each variant sets --{name}; choose variants by --only"
+                    "each variant sets --{name}; choose variants with --only"
                 )));
             }
         }
@@ -382,7 +382,7 @@ fn find_pattern(typed: &str) -> Result<&'static Pattern, Usage> {
         .ok_or_else(|| {
             let names: Vec<_> = PATTERNS.iter().map(|pattern| pattern.name).collect();
             Usage(format!(
-                "no pattern {:?}; write all alone, or any of {}",
+                "no pattern {:?}; use `all` on its own, or any of {}",
                 command_line(&[typed]),
                 names.join(", ")
             ))

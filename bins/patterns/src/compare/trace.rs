@@ -38,7 +38,7 @@ fn arguments(args: &Args) -> Result<Vec<OsString>, String> {
     };
     let Some((pattern, choice_flag)) = REPLAYING.into_iter().find(|(pattern, _)| *pattern == name) else {
         let names = REPLAYING.map(|(pattern, _)| pattern).join(", ");
-        return Err(format!("--trace goes with one of {names}"));
+        return Err(format!("--trace works only with one of {names}"));
     };
 
     if args
@@ -46,7 +46,7 @@ fn arguments(args: &Args) -> Result<Vec<OsString>, String> {
         .as_deref()
         .is_some_and(|backend| !backend.eq_ignore_ascii_case("memory"))
     {
-        return Err("--trace replays in memory, by the clock of the file; leave out --backend".to_owned());
+        return Err("--trace replays in memory, using the file's timestamps; leave out --backend".to_owned());
     }
     args.check_flags()?;
 
