@@ -85,7 +85,7 @@ impl crate::Args {
         if !(payload::HEADER_LENGTH as u64..=MAX_PAYLOAD).contains(&self.bus.payload) {
             let min = payload::HEADER_LENGTH;
             return Err(format!(
-                "--payload takes from {min} bytes, which the check needs, to 64 MiB"
+                "--payload must be from {min} bytes (needed to verify delivery) to 64 MiB"
             ));
         }
 

@@ -83,8 +83,8 @@ impl<B: Bus> RunState<B> {
         if self.drained.lock().is_none() {
             if run.interrupted && may_be_in_flight {
                 notify(&format!(
-                    "waiting for the last messages, until none has come for {DELIVERY_TIMEOUT:?}; a second \
-                     Ctrl-C ends the process at once"
+                    "waiting for the last messages, until none has arrived for {DELIVERY_TIMEOUT:?}; a second \
+                     Ctrl-C exits immediately"
                 ));
             }
             self.drain_backlog().await;
