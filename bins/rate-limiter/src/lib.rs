@@ -118,7 +118,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         && args.given.contains("algorithm")
     {
         bail!(Usage(format!(
-            "--quota '{text}' settles the algorithm; leave --algorithm out"
+            "--quota '{text}' already determines the algorithm; leave --algorithm out"
         )));
     }
 
