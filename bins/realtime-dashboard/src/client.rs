@@ -58,7 +58,7 @@ impl Target {
             .await;
         let (status, response_body) = response.with_context(|| {
             format!(
-                "--url: {} does not answer; start a service there by `realtime-dashboard serve`",
+                "--url: {} does not answer; start a service there with `realtime-dashboard serve`",
                 self.address
             )
         })?;

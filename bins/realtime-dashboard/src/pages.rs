@@ -28,7 +28,7 @@ pub(crate) async fn read(address: SocketAddr, times: Arc<PageTimes>) -> anyhow::
     loop {
         let has_last_board = |last: &Option<u64>| last.is_some() && board_number >= *last;
         let line = tokio::select! {
-            line = lines.next_line() => line?.context("the feed ended")?,
+            line = lines.next_line() => line?.context("the feed was closed")?,
             result = last_board.wait_for(has_last_board) => {
                 result?;
                 return Ok(leaders);

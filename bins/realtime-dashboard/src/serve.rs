@@ -93,7 +93,7 @@ async fn open(
         Ok(boards) => boards,
         Err(_) => {
             // Until the boards are open, requests get 503 with this reason.
-            server.wait_for("standing by: another process has the boards, or they are still being read");
+            server.wait_for("standing by: another process has the boards, or they are still being loaded");
             opening.await
         }
     };
