@@ -102,7 +102,7 @@ impl Args {
         self.run.require_real_time("orders are sent on a real clock")?;
 
         if self.run.concurrency.is_some() {
-            return Err("--concurrency: it is the number of traders; use --traders".to_owned());
+            return Err("--concurrency: the concurrency is the number of traders; use --traders".to_owned());
         }
         self.run.check()
     }

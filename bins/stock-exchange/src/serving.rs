@@ -102,7 +102,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
             exchange.close().await;
             ended
         }
-        error = exchange.failed() => Err(error).context("the exchange has ended; start it again when its journal can be written, and it continues"),
+        error = exchange.failed() => Err(error).context("the exchange has stopped; restart it once its journal can be written, and it will resume"),
     }
 }
 

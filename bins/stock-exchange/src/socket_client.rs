@@ -120,7 +120,7 @@ impl SocketClient {
         self.orders
             .send(order)
             .await
-            .context("the connection has ended")?;
+            .context("the connection was closed")?;
         response.await.context("the service has closed the connection")
     }
 }
@@ -142,7 +142,7 @@ pub(crate) async fn symbols(service: &Url, name: &str, token: Option<&str>) -> a
 
     timeout(CONNECT_TIMEOUT, first_books)
         .await
-        .context("the service sends no books")?
+        .context("the service sent no order books in time")?
 }
 
 /// Opens a WebSocket that gets the books of `symbols`, separated by commas; `None` stands for all.
