@@ -55,7 +55,7 @@ impl Db {
                 "scylla is not built in; {suggestion} --features scylla -- --db {self}"
             )),
             Self::Postgres if has_postgres.is_none() => Err(format!(
-                "{binary} has no rows in postgres; {suggestion} -- --db memory"
+                "{binary} cannot use postgres as its database; {suggestion} -- --db memory"
             )),
             Self::Postgres if has_postgres == Some(false) => Err(format!(
                 "postgres is not built in; {suggestion} --features postgres -- --db postgres"
