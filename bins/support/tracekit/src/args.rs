@@ -86,7 +86,7 @@ impl TraceArgs {
     pub fn check(&self, run: &RunArgs, uses_server: bool) -> Result<(), String> {
         if uses_server {
             return Err(
-                "--trace replays in memory, by the clock of the file; leave the server out".to_owned(),
+                "--trace replays in memory, using the file's timestamps; leave the server out".to_owned(),
             );
         }
         if run.output.hgrm.is_some() || !run.fail_on.is_empty() {

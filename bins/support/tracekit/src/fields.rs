@@ -239,7 +239,7 @@ impl Sample<'_> {
             KeyKind::Objects => self.has_mostly(index, has_url),
         });
         let reason = format!(
-            "read as {}, but the field of the {what} is in doubt",
+            "read as {}, but it is unclear which field holds the {what}",
             layout.describe()
         );
         let doubt = self.doubt(&reason, "--trace-key", &offered);
@@ -301,7 +301,11 @@ impl Sample<'_> {
         }
 
         let others = self.possible_times(key);
-        let doubt = self.doubt("the field of the time is in doubt", "--trace-time", &others);
+        let doubt = self.doubt(
+            "it is unclear which field holds the time",
+            "--trace-time",
+            &others,
+        );
         match times {
             Times::Required(advice) if others.is_empty() => bail!("the file has no times; {advice}"),
             Times::Required(advice) => bail!("{doubt}\nor {advice}"),
@@ -323,7 +327,7 @@ impl Sample<'_> {
         for index in TIME_NAMES.iter().flat_map(|name| self.find_of_request(name)) {
             let same = self.positions(|other| normalised(other) == normalised(&self.names[index]));
             if same.len() > 1 {
-                return Err(self.doubt("the field of the time is in doubt", "--trace-time", &same));
+                return Err(self.doubt("it is unclear which field holds the time", "--trace-time", &same));
             }
             candidates.extend((!key.contains(&index)).then_some(same));
         }
@@ -451,7 +455,7 @@ impl Sample<'_> {
                 let reason = format!("no field {given:?} is in the first lines");
                 Err(self.doubt(&reason, flag, &self.indexes(|_| true)))
             }
-            (several, _) => Err(self.doubt("several fields fit", flag, several)),
+            (several, _) => Err(self.doubt("several fields match", flag, several)),
         }
     }
 

@@ -84,7 +84,7 @@ impl Lines {
         if head.starts_with(GZIP_SIGNATURE) {
             wrappers.push("gzip");
             let unpacked = Box::new(MultiGzDecoder::new(input));
-            (head, input) = peek(unpacked).context("the gzip data is damaged or cut off")?;
+            (head, input) = peek(unpacked).context("the gzip data is corrupt or cut off")?;
         }
         if let Some((_, advice)) = OTHER_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
             bail!("the file is {advice}");
@@ -136,7 +136,7 @@ impl Lines {
         self.read_line().with_context(|| {
             let lines = counted(self.count, "line");
             if self.wrappers.contains(&"gzip") {
-                format!("the gzip data is damaged or cut off after {lines}")
+                format!("the gzip data is corrupt or cut off after {lines}")
             } else {
                 format!("cannot be read after {lines}")
             }
