@@ -106,7 +106,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn store_clicks(shortener: Shortener) {
-    let log = |error| tracing::warn!("clicks are waiting: {error}");
+    let log = |error| tracing::warn!("clicks are still queued because they could not be stored: {error}");
     shortener.flush_every(FLUSH_INTERVAL, log).await;
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn open_for_service(
     let builder = match (store.identity(), clicks) {
         (None, None) => Shortener::builder(store),
         (None, Some(_)) => {
-            let text = "--clicks: links have to be on a server, as --backend redis://..";
+            let text = "--clicks: the links must be stored on a server, such as --backend redis://..";
             return Err(Usage(text.to_owned()).into());
         }
         (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),

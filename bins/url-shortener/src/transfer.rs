@@ -187,7 +187,7 @@ async fn require_links(shortener: &Shortener, owner: &str) -> anyhow::Result<()>
     let mut owners = shortener.owners().await?;
     owners.truncate(MAX_LISTED_OWNERS);
     if !owners.is_empty() {
-        bail!("the owner {owner:?} has no links; among those that have are {owners:?}");
+        bail!("the owner {owner:?} has no links; owners with links include {owners:?}");
     }
     Ok(())
 }
