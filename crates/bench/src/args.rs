@@ -101,7 +101,9 @@ impl RunArgs {
     pub fn check(&self) -> Result<(), String> {
         let is_open_loop = self.rate.is_some() && !self.virtual_time;
         if !is_open_loop && self.fail_on.iter().any(Threshold::is_rate) {
-            return Err("--fail-on rate: only an open loop has a rate to hold; add --rate".to_owned());
+            return Err(
+                "--fail-on rate: only an open loop has a target rate to sustain; add --rate".to_owned(),
+            );
         }
         self.output.check()
     }

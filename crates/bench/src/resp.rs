@@ -136,7 +136,7 @@ fn refusal(reply: &str) -> io::Error {
     let code = reply.trim_start_matches('-').split_whitespace().next();
     let code = code.unwrap_or_default();
     io::Error::other(format!(
-        "the server refuses requests for {NAME_PREFIX}:* with {code}"
+        "the server rejects requests for {NAME_PREFIX}:* with {code}"
     ))
 }
 
@@ -161,7 +161,7 @@ impl Connection {
             None => return Ok(connection),
         };
         if connection.call(&request)?.starts_with('-') {
-            return Err(io::Error::other("the login was refused"));
+            return Err(io::Error::other("the login was rejected"));
         }
         Ok(connection)
     }

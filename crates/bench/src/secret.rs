@@ -37,7 +37,7 @@ pub fn parse_backend(value: &str) -> Result<String, String> {
     if is_url || is_path {
         Ok(text.to_owned())
     } else {
-        Err("it has no URL like redis://:password@10.0.0.1, and no path like ./data".to_owned())
+        Err("it contains neither a URL like redis://:password@10.0.0.1 nor a path like ./data".to_owned())
     }
 }
 
