@@ -130,7 +130,7 @@ impl Replay {
                     self.snapshot_len = state.len() as u64;
                     self.part = Part::Frames;
                 }
-                (Part::Snapshot(_), _) => return Err(corrupt("the journal is damaged")),
+                (Part::Snapshot(_), _) => return Err(corrupt("the journal is corrupt")),
                 _ => read_entries(&frame, |entry| market.replay(entry, &mut on_event))?,
             }
 
@@ -191,7 +191,7 @@ fn replay_plain_commands(
             Err(DecodeError::Truncated) => return Ok(None),
             // A marker that is cut off is no valid command either, but more bytes will complete it.
             Err(DecodeError::Malformed) if is_partial_marker(input) => return Ok(None),
-            Err(DecodeError::Malformed) => return Err(corrupt("the journal is damaged")),
+            Err(DecodeError::Malformed) => return Err(corrupt("the journal is corrupt")),
         }
 
         *input = after_command;

@@ -69,14 +69,14 @@ impl JournalWriter {
                 ErrorKind::Unavailable,
                 "disk",
                 "compact",
-                "the thread that writes it has failed",
+                "the thread that writes the snapshot has failed",
             ))
         });
 
         if let Err(error) = written.and_then(|snapshot| self.journal.replace(snapshot)) {
             // The journal stays as it is. The next attempt follows when it has grown further.
             #[cfg(feature = "tracing")]
-            tracing::warn!(target: "patterns.exchange", %error, "the journal of the exchange cannot be shortened");
+            tracing::warn!(target: "patterns.exchange", %error, "cannot compact the exchange's journal");
             // Without the feature `tracing`, `error` would be unused.
             let _ = error;
         }

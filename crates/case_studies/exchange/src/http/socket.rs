@@ -318,7 +318,7 @@ impl Socket {
         let (items, _) = self.outbox.take().now_or_never().unwrap_or_default();
         let mut messages = self.order_messages(&items);
 
-        let reason = Utf8Bytes::from_static("the service ends");
+        let reason = Utf8Bytes::from_static("the service is shutting down");
         messages.push(Message::Close(Some(CloseFrame {
             code: close_code::RESTART,
             reason,

@@ -142,7 +142,9 @@ impl JournalFile {
         let (replay, incomplete_len) = self.replay_from_start(on_event)?;
         let has_frames = matches!(replay.part, Part::Frames);
         let Some(market) = replay.into_market() else {
-            return Err(corrupt("the journal ends within its setup or its snapshot"));
+            return Err(corrupt(
+                "the journal is truncated in the middle of its setup or its snapshot",
+            ));
         };
 
         self.truncated_bytes = incomplete_len;
@@ -222,7 +224,7 @@ impl JournalFile {
 
         match replay.into_market() {
             Some(market) if incomplete_len == 0 => Ok(market),
-            _ => Err(corrupt("the journal ends within a record")),
+            _ => Err(corrupt("the journal is truncated in the middle of a record")),
         }
     }
 

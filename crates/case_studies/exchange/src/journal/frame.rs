@@ -43,7 +43,7 @@ const CONTENTS: [Content; 4] = [
     Content::Snapshot,
     Content::EndOfSnapshot,
 ];
-const LATER_RELEASE: &str = "the journal has entries of a later release";
+const LATER_RELEASE: &str = "the journal has entries from a newer version";
 
 /// The bytes before the payload of a frame.
 const HEADER_LEN: usize = 12;
@@ -113,7 +113,7 @@ fn incomplete_or_corrupt<T>(following: &[u8]) -> Result<Option<T>> {
     if following.iter().all(|byte| *byte == 0) {
         Ok(None)
     } else {
-        Err(corrupt("the journal is damaged"))
+        Err(corrupt("the journal is corrupt"))
     }
 }
 

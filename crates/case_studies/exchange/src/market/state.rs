@@ -96,7 +96,7 @@ impl Market {
 }
 
 fn damaged_snapshot() -> Error {
-    corrupt("the snapshot in the journal is damaged")
+    corrupt("the snapshot in the journal is corrupt")
 }
 
 impl Wire for SymbolHistory {
