@@ -262,7 +262,7 @@ impl Inner {
 
             let next_change = timeout(self.kafka.request_timeout(), progress.changed());
             if next_change.await.is_err() {
-                let error = Error::new(ErrorKind::Timeout, BACKEND, op, "no record arrives");
+                let error = Error::new(ErrorKind::Timeout, BACKEND, op, "timed out waiting for a record");
                 return Err(error.mark_idempotent());
             }
         }
@@ -353,7 +353,7 @@ impl Inner {
             match record.error() {
                 None => {}
                 Some(Code::BadMessage) => {
-                    self.fail(format!("the topic {} is damaged", self.topic));
+                    self.fail(format!("the topic {} is corrupt", self.topic));
                     return false;
                 }
                 // The driver tries again by itself.

@@ -349,6 +349,6 @@ fn unsupported(capability: Capability, op: &'static str) -> Error {
         ErrorKind::Unsupported,
         capability.backend,
         op,
-        "this store lacks the operation",
+        "this store does not support the operation",
     )
 }

@@ -120,7 +120,7 @@ impl RedisBoard {
             ErrorKind::Corrupt,
             self.redis.backend(),
             op,
-            "this release cannot read the stored board",
+            "this version cannot read the stored board",
         )
     }
 }

@@ -57,7 +57,7 @@ impl<B: Bus> BusBoard<B> {
         // With back pressure, publishers wait for a slow subscriber. Without it, that subscriber
         // loses messages.
         if !capability.back_pressure {
-            let text = "a board needs a bus that loses no report; this one may";
+            let text = "a board needs a bus that loses no report, but this bus may drop messages";
             return Err(Error::new(ErrorKind::Unsupported, backend, "join", text));
         }
 

@@ -318,8 +318,8 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
         // client must not get the usual advice to try again.
         Err(error) if error.retry() == Retry::Ambiguous && upload.idempotency_key.is_none() => {
             return Err(Problem::unavailable(
-                "the store does not answer, and the points may or may not have been counted; a report with an \
-                 Idempotency-Key can be repeated",
+                "the store does not answer, and the points may or may not have been counted; only a request \
+                 with an Idempotency-Key is safe to retry",
             ));
         }
         Err(error) => return Err(from_store(error)),

@@ -112,7 +112,7 @@ pub(super) struct Progress {
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 /// The approximate overhead of a record in the topic.
 const RECORD_OVERHEAD_BYTES: u64 = 40;
-const UNREADABLE: &str = "is damaged, or from a later release";
+const UNREADABLE: &str = "is corrupt, or from a newer version";
 
 impl Log {
     pub(super) fn progress(&self) -> Progress {
