@@ -21,7 +21,7 @@ impl Address {
         let text = match channel {
             Channel::Email => parse_email(text)?,
             Channel::Sms => parse_phone(text)?,
-            Channel::Push => return Err("a push subscription cannot be typed"),
+            Channel::Push => return Err("a push subscription cannot be given as a plain address"),
         };
         Ok(Self { channel, text })
     }
@@ -165,7 +165,7 @@ fn parse_phone(text: &str) -> Result<String, &'static str> {
         return Err("it needs 6 to 15 digits");
     }
     if international.is_none() || digits.starts_with('0') {
-        return Err("it does not begin with + and the code of its country");
+        return Err("it does not start with + and a country code");
     }
     Ok(format!("+{digits}"))
 }

@@ -160,7 +160,7 @@ impl Center {
         if template != Some(Content::MESSAGE) {
             return Err(invalid(
                 "send",
-                "a digest takes subjects and texts, and no templates",
+                "a digest accepts only notifications with a subject and text, not templates",
             ));
         }
 

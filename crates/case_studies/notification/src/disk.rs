@@ -95,7 +95,7 @@ impl Disk {
             .directory()
             .write("secret", move |connection| rows::secret(connection, new))
             .await?;
-        secret.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "secret", "the secret is damaged"))
+        secret.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "secret", "the secret is corrupt"))
     }
 
     fn directory(&self) -> &backends::Disk {

@@ -196,7 +196,7 @@ impl<J: Journal> JournaledQueue<J> {
                     ErrorKind::Closed,
                     self.journal.backend(),
                     "run",
-                    "the runtime ended",
+                    "the runtime has shut down",
                 )),
             })
         })

@@ -48,7 +48,7 @@ impl Quiet {
         if quiet.from == quiet.to {
             return Err(invalid(
                 "parse",
-                format!("quiet hours from {from} to {to} have no end"),
+                format!("quiet hours from {from} to {to} must start and end at different times"),
             ));
         }
 

@@ -57,6 +57,6 @@ pub trait RecipientStore: fmt::Debug + Send + Sync + 'static {
 }
 
 fn keeps_no_names() -> Error {
-    let text = "this store of recipients keeps no names of categories";
+    let text = "this recipient store does not support category names";
     Error::new(ErrorKind::Unsupported, "notification", "open", text)
 }

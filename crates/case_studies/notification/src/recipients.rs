@@ -116,7 +116,7 @@ impl Recipients {
         if categories.is_empty() || categories.len() > usize::from(MAX_CATEGORIES) {
             return Err(invalid(
                 "configure",
-                format!("from 1 to {MAX_CATEGORIES} categories are possible"),
+                format!("there must be from 1 to {MAX_CATEGORIES} categories"),
             ));
         }
 

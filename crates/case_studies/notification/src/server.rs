@@ -181,7 +181,7 @@ impl ServerQueue {
         let backend = self.journal().backend();
         (*secret)
             .try_into()
-            .map_err(|_| Error::new(ErrorKind::Corrupt, backend, "secret", "the secret is damaged"))
+            .map_err(|_| Error::new(ErrorKind::Corrupt, backend, "secret", "the secret is corrupt"))
     }
 
     /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for
@@ -453,7 +453,7 @@ impl RecipientStore for ServerQueue {
             let recipients = journal.recipients.lock();
             let records = recipients.range(from.0..).take(max).map(|(number, bytes)| {
                 record::decode_recipient(RecipientId(*number), bytes).ok_or_else(|| {
-                    let text = format!("the recipient {number} is damaged");
+                    let text = format!("the recipient {number} is corrupt");
                     Error::new(ErrorKind::Corrupt, journal.backend(), "load", text)
                 })
             });
@@ -490,7 +490,7 @@ impl RecipientStore for ServerQueue {
             let bytes = journal.secrets.lock().get(CATEGORY_NAMES).cloned();
             let names = bytes.map(|bytes| String::from_utf8(bytes.into())).transpose();
             names.map_err(|_| {
-                let text = "the names of the categories are damaged";
+                let text = "the names of the categories are corrupt";
                 Error::new(ErrorKind::Corrupt, journal.backend(), "load", text)
             })
         })

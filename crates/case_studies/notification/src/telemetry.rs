@@ -111,7 +111,7 @@ pub(super) fn message_dead(recipients: &Recipients, message: &OutgoingMessage, r
             id, channel, attempt, ..
         } = message;
         let redacted = || redact::reason(recipients, message, reason);
-        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "a message is given up and kept as a dead letter");
+        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "gave up on a message and kept it as a dead letter");
     }
 
     let _ = (recipients, message, reason);
@@ -143,14 +143,14 @@ pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
 /// The default category is not the first of the configuration.
 pub(super) fn default_category_kept(category: &str) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, category, "notifications that name no category keep their former one, with its opt-outs");
+    tracing::warn!(target: TARGET, category, "notifications without a category keep the previous default category and its opt-outs");
     let _ = category;
 }
 
 /// The queue or the store has failed.
 pub(super) fn storage_failed(consequence: &'static str, channel: Channel, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, %channel, %error, "notifications have trouble: {consequence}");
+    tracing::warn!(target: TARGET, %channel, %error, "notification storage failed: {consequence}");
     let _ = (consequence, channel, error);
 }
 
@@ -169,7 +169,7 @@ pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
 pub(super) fn server_unreachable(queue: &str, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, queue, %error, "standing by: the server of the notifications does not answer");
+    tracing::warn!(target: TARGET, queue, %error, "standing by: the server that stores the notifications does not answer");
     let _ = (queue, error);
 }
 

@@ -276,7 +276,11 @@ impl Dispatcher {
             .mark_unreachable(message.to, message.channel)
             .await
         {
-            telemetry::storage_failed("an address could not be marked as gone", message.channel, &error);
+            telemetry::storage_failed(
+                "an address could not be marked as unreachable",
+                message.channel,
+                &error,
+            );
         }
     }
 

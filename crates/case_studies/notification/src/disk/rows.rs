@@ -481,7 +481,7 @@ fn variant_at<T: Copy>(all: &[T], index: u8) -> Option<T> {
 /// The error for a value of `column` that cannot be decoded.
 fn damaged(row: &Row<'_>, column: &str) -> Error {
     let index = row.as_ref().column_index(column).unwrap_or_default();
-    Error::FromSqlConversionFailure(index, Type::Blob, "this release cannot read the value".into())
+    Error::FromSqlConversionFailure(index, Type::Blob, "this version cannot read the value".into())
 }
 
 /// SQLite has no unsigned integers; the bits stay the same.

@@ -102,7 +102,7 @@ impl CategoryNames {
         match lines.map(Slot::decode).collect() {
             Some(slots) if has_header => Ok(Self { slots, default }),
             _ => {
-                let text = "the names of the categories are damaged, or from a later release";
+                let text = "the names of the categories are corrupt, or from a newer version";
                 Err(Error::new(ErrorKind::Corrupt, "notification", "open", text))
             }
         }

@@ -77,7 +77,7 @@ impl PostgresStorage {
 
         loaded.add(kind, full_key, Some(value)).ok_or_else(|| {
             let text = format!(
-                "the queue {} has a value that this release cannot read",
+                "the queue {} has a value that this version cannot read",
                 self.name
             );
             Error::new(ErrorKind::Corrupt, BACKEND, "open", text)

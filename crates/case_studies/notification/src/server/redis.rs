@@ -86,7 +86,7 @@ impl RedisStorage {
                 };
 
                 loaded.add(kind, field, Some(value)).ok_or_else(|| {
-                    let text = format!("{hash} has a value that this release cannot read");
+                    let text = format!("{hash} has a value that this version cannot read");
                     Error::new(ErrorKind::Corrupt, self.backend(), "open", text)
                 })?;
             }

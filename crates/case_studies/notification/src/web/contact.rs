@@ -208,7 +208,7 @@ impl PushSubscription {
         } = self;
 
         if *p256dh == *HIDDEN || *auth == *HIDDEN {
-            let text = "\"..\" stands for keys that are known here, and those of this subscription are not";
+            let text = "\"..\" stands for the stored keys, but no keys are stored for this subscription";
             let known = stored.push.clone().filter(|push| push.endpoint == endpoint);
             return known.ok_or_else(|| invalid("read", text));
         }

@@ -420,7 +420,7 @@ fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
             _ => {
                 return Err(invalid(
                     "read",
-                    format!("the field {} takes a text, a number or a boolean", quote(&name)),
+                    format!("the field {} takes a string, a number or a boolean", quote(&name)),
                 ));
             }
         };
