@@ -169,7 +169,7 @@ impl<S: ClickStore> ClickWorker<S> {
         }
 
         if has_newer_format(payload) {
-            let text = "a newer release has sent clicks, and has to count them";
+            let text = "these clicks were sent by a newer version, and only a newer version can count them";
             return Err(self.error(ErrorKind::Unsupported, text));
         }
 

@@ -642,7 +642,9 @@ impl fmt::Display for CreateError {
             Self::BadAlias => f.write_str("an alias has 1 to 31 letters, digits, - and _"),
             Self::ReservedAlias => f.write_str("this alias is the name of a page here"),
             Self::AliasTaken => f.write_str("this alias is taken, or was taken before"),
-            Self::RequestDiffers => f.write_str("another request had this idempotency key"),
+            Self::RequestDiffers => {
+                f.write_str("this idempotency key was already used for a different request")
+            }
             Self::Store(error) => error.fmt(f),
         }
     }

@@ -235,7 +235,7 @@ impl fmt::Display for InvalidUrl {
         match self {
             Self::Malformed(reason) => write!(f, "this is not a URL that a browser can open: {reason}"),
             Self::Scheme(scheme) => write!(f, "a link leads to http or https, not to {scheme}"),
-            Self::Credentials => f.write_str("a URL with a name or password before its host is refused"),
+            Self::Credentials => f.write_str("a URL with a name or password before its host is not allowed"),
             Self::TooLong => write!(f, "a URL has at most {} bytes", Target::MAX_LEN),
         }
     }

@@ -91,7 +91,7 @@ impl Service {
             Decision::Denied { retry_after } => Err(Problem::too_many("too many new links", retry_after)),
             // The request has more links than the whole quota, so waiting would not help.
             Decision::NeverFits { burst } => {
-                let detail = format!("without tokens, at most {burst} links can be created at once");
+                let detail = format!("without tokens, at most {burst} links can be created in one request");
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
             }
             Decision::Allowed { .. } => Ok(()),
@@ -221,7 +221,7 @@ impl Service {
         let is_valid_name = to.len() <= 255 && !has_separator;
 
         if !is_valid_name || from == to {
-            let detail = "the new owner must be another name, as the file of tokens has it";
+            let detail = "the new owner must be a different name, spelled as in the tokens file";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }
 

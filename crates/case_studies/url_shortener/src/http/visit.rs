@@ -102,7 +102,7 @@ impl Service {
         let Ok(location) = HeaderValue::from_bytes(url.as_deref().unwrap_or(&link.url).as_bytes()) else {
             return self.problem_page(&Problem::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "the stored URL is damaged",
+                "the stored URL is corrupt",
             ));
         };
 

@@ -203,7 +203,7 @@ impl RowReader<'_> {
         } else if row.integer(MAX_CLICKS)?.is_some_and(|limit| limit > 0) {
             "has a limit of clicks, which would no longer apply"
         } else if starts_later {
-            "starts in the future, and would work at once"
+            "starts in the future, and would work immediately"
         } else {
             return Ok(());
         };
