@@ -2,7 +2,7 @@
 //!
 //! Such a flag has one dash: `-requests=1000` or `-requests 1000`. Load tests that are written in Go also
 //! have other names for some flags, such as `-numOfRequest` and `-semaphore`, and other units: `-durations`
-//! is in seconds, and `-bits` is the size of a whole filter. docs/running.md has the table.
+//! is in seconds, and `-bits` is the size of a whole filter. docs/go-flags.md has the table.
 
 use std::{ffi::OsString, ops::Range};
 

@@ -164,7 +164,8 @@ backends::contract! {
         /// are being kept for a group that has no consumers. The error message names that group.
         ///
         /// Also returns the errors of [`Consumer::health`](crate::Consumer::health), with two differences: failing
-        /// handlers are ignored, and records that no handler takes are reported only after five minutes.
+        /// handlers are ignored, and records that no handler takes are reported only after five minutes, or after the
+        /// ack timeout if that is longer.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
         /// Closes the stream. Later calls on the stream or its members return

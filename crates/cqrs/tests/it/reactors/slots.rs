@@ -186,9 +186,9 @@ async fn a_backlog_that_waits_for_slots_is_read_only_once() {
     let reactor = service.start(&link, 2).await;
     reactor.wait(written, MINUTE).await.unwrap();
 
-    // The checks for lost events read a few more.
+    // The periodic checks for lost events read about 180 more.
     let read = link.events_read.load(Ordering::Relaxed);
-    assert!((10_000..10_100).contains(&read), "{read} reads of 10,000 events");
+    assert!((10_000..10_250).contains(&read), "{read} reads of 10,000 events");
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use crate::keyspace::{self, connect};
 
 type Outcome = Result<(), Failed>;
 
-/// As in the README.
+/// As in docs/cql.md.
 const TABLES: [&str; 2] = [
     "CREATE TABLE sagas1 (log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
      length bigint static, owner text static, until bigint static, cancelled boolean static, changed bigint static, \
