@@ -12,7 +12,9 @@
 use std::{collections::BTreeMap, error::Error, process::ExitCode, sync::Arc, time::Duration};
 
 use backends::{Backend, BoxFuture, Config, Cql, HandlerResult};
-use cqrs::{Aggregate, Aggregates, CommandIds, EventHandler, Reactor, Recorded};
+use cqrs::{
+    Aggregate, Aggregates, CommandIds, DynStore, EventHandler, Feed, KafkaFeed, KafkaRelay, Reactor, Recorded,
+};
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use notification::{
     Category, Center, Channel, Content, Notification, Outcome, OutgoingMessage, Provider, Recipients, Route,
@@ -105,11 +107,7 @@ fn select<T: Copy>(words: &[String], choices: &[T], name: impl Fn(T) -> &'static
 }
 
 fn runs_on(worker: &str, server: Server) -> bool {
-    match server {
-        Kafka => worker != "reactor",
-        Scylla => worker == "reactor" || worker == "sagas",
-        _ => true,
-    }
+    server != Scylla || worker == "reactor" || worker == "sagas"
 }
 
 /// Prints a row of the table, and returns whether it meets the targets.
@@ -144,7 +142,11 @@ fn run(worker: &str, server: Server) -> Result<Figures> {
         let name = unique("slow");
         match worker {
             "consumer" => consumer(&backend, &name).await,
-            "reactor" => reactor(&backend, &name).await,
+            "reactor" if server == Kafka => reactor_on_kafka(&url, &name).await,
+            "reactor" => {
+                let store = cqrs::open(&backend, &name).await?;
+                reactor(&store, &store).await
+            }
             "hints" => hints(&backend, &name).await,
             "sagas" => sagas(&backend, &name).await,
             _ => notifications(&backend, &name).await,
@@ -171,15 +173,24 @@ async fn consumer(backend: &Backend, name: &str) -> Result<Figures> {
     service.measure(submit).await
 }
 
-async fn reactor(backend: &Backend, name: &str) -> Result<Figures> {
+/// Kafka is no event store, so a relay copies the events there from a store in memory.
+async fn reactor_on_kafka(url: &str, topic: &str) -> Result<Figures> {
+    let kafka = backends::Kafka::connect(&Config::parse(url)?).await?;
+    let store: Arc<dyn DynStore> = Arc::new(cqrs::Memory::new());
+    let relay = KafkaRelay::open(kafka.clone(), topic, &store).await?;
+    tokio::spawn(async move { relay.run().await });
+
+    reactor(&store, &KafkaFeed::open(kafka, topic).await?).await
+}
+
+async fn reactor(store: &Arc<dyn DynStore>, feed: &(impl Feed + Clone + 'static)) -> Result<Figures> {
     let service = Service::default();
-    let store = cqrs::open(backend, name).await?;
-    let jobs = Aggregates::<Job, _>::new(&store);
+    let jobs = Aggregates::<Job, _>::new(store);
     let submit = async |job: usize| Ok(jobs.execute(&job.to_string(), ()).await.map(drop)?);
     submit_backlog(SLOTS, submit).await?;
 
     let builder = Reactor::builder("workers").concurrency(SLOTS);
-    let _reactor = builder.start(&store, &store, service.clone()).await?;
+    let _reactor = builder.start(feed, store, service.clone()).await?;
     service.measure(submit).await
 }
 
