@@ -4,8 +4,8 @@ use std::{fmt, str::FromStr};
 
 use crate::{Error, ErrorKind, Result};
 
-/// How many copies of a write must exist, besides the one in the server's memory, before the write is
-/// acknowledged. This determines which writes a failover or a restart can lose.
+/// How durable a write must be before it is acknowledged: only in the server's memory, also on replicas, or
+/// also on disk. This determines which writes a failover or a restart can lose.
 ///
 /// ```
 /// use backends::Ack;

@@ -192,8 +192,9 @@ impl Backend {
     /// Like [`choose`](Self::choose), for data that you can afford to lose when the process exits, such as rate
     /// limits.
     ///
-    /// If no storage supports the data and the backend has a directory, the data is kept in memory, and a
-    /// warning is logged once. Add `memory:` to the list of storages to accept this and silence the warning.
+    /// If the pattern supports none of the backend's storages, but one of them is a directory, this falls back
+    /// to [`Storage::Memory`] and logs a warning once. Add `memory:` to the list of storages to accept this and
+    /// silence the warning.
     ///
     /// # Errors
     ///

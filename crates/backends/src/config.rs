@@ -223,8 +223,8 @@ impl Scheme {
 impl Config {
     /// Parses a URL.
     ///
-    /// Timeouts default to 5 s. The exception is sending a message to Kafka, which may take 30 s because
-    /// brokers need 9 s to detect a failed broker before another one takes over.
+    /// Timeouts default to 5 s, except that the timeout for sending a message to Kafka defaults to 30 s. It is
+    /// longer because Kafka takes 9 s to detect a failed broker, and only then does another broker take over.
     ///
     /// # Errors
     ///

@@ -64,9 +64,9 @@ macro_rules! cases {
 /// storage, reopening a name must find its data, different names must never share data, and opening on a closed
 /// backend must fail.
 ///
-/// `visit` must open the pattern under a name, store a marker in it, and return how many markers it found
-/// there. It is called at most twice per name. The test builds its names from the string `unique`, so pass one
-/// that no other test uses. The test closes `backend`.
+/// `visit` must open the pattern under the given name, store one entry of any kind in it, and return how many
+/// entries were there before. It is called at most twice per name. The test builds its names from the string
+/// `unique`, so pass one that no other test uses. The test closes `backend`.
 ///
 /// # Panics
 ///

@@ -48,9 +48,9 @@ const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// waits up to 5 s for another process's write to finish.
 ///
 /// The feature `disk` uses `rusqlite` 0.39, and Cargo allows only one version of its bindings,
-/// `libsqlite3-sys`, in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own
-/// `rusqlite` to 0.39. For `sqlx` 0.8, which conflicts even if you only use PostgreSQL, set `default-features
-/// = false` or upgrade to 0.9.
+/// `libsqlite3-sys`, in a build. If Cargo reports a conflict over `links = "sqlite3"`, move your own `rusqlite`
+/// to 0.39. `sqlx` 0.8 causes this conflict even if you only use it for PostgreSQL. In that case, disable the
+/// default features of `sqlx`, or upgrade it to 0.9.
 ///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
@@ -242,16 +242,16 @@ impl Disk {
         })
     }
 
-    /// Migrates the tables of `pattern` by running the `steps` that this directory has not seen yet, in order
-    /// and in one transaction. Only ever append to `steps`, so that directories from earlier versions can still
-    /// be opened.
+    /// Migrates the tables of `pattern` by running the `steps` that have not been applied to this directory
+    /// yet, in order and in one transaction. Only ever append to `steps`, so that you can still open a
+    /// directory that an earlier version of the pattern wrote.
     ///
     /// Not cancel safe, but safe to retry.
     ///
     /// # Errors
     ///
-    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
-    /// and the same errors as [`write`](Self::write).
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of the pattern, with more
+    /// steps, has migrated the directory. Also returns the same errors as [`write`](Self::write).
     #[cfg(feature = "rusqlite-0_39")]
     pub async fn migrate(&self, pattern: &'static str, steps: &'static [&'static str]) -> Result<()> {
         let known_steps = steps.len();

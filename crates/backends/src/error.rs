@@ -21,7 +21,8 @@ pub enum ErrorKind {
     Closed,
     /// Stored data or a reply could not be parsed.
     Corrupt,
-    /// The backend does not support the operation. Its `Capability` tells you what it supports.
+    /// The backend does not support the operation. The `Capability` type in a pattern's crate describes what
+    /// each backend supports.
     Unsupported,
     /// The configuration is not valid, for example because of a malformed URL or contradictory options.
     Config,
@@ -109,8 +110,8 @@ impl Error {
     pub const NOT_SENT: &'static str = "not sent";
 
     /// Creates an error for a temporary failure in your handler, such as a service that is down. After a delay,
-    /// a stream redelivers the record, a saga retries the step if it has attempts left, and a reactor gets the
-    /// event again.
+    /// a stream redelivers the record, a saga retries the step if it has attempts left, and a reactor (a CQRS
+    /// event handler) receives the event again.
     ///
     /// The kind is [`ErrorKind::Unavailable`]. `cause` can be a message or another error.
     ///
@@ -128,8 +129,9 @@ impl Error {
     }
 
     /// Creates an error for a failure in your handler that retrying cannot fix, such as an unknown customer. A
-    /// stream moves the record to its dead letters, and a saga treats the error as the step's refusal. A
-    /// reactor parks the event's stream, which means that it stops handling that stream's events.
+    /// stream moves the record to its dead letters. A saga treats the error as a [refusal](Self::is_refusal),
+    /// which means that the step was rejected and had no effect. A reactor (a CQRS event handler) parks the
+    /// event's stream, which means that it stops handling that stream's events.
     ///
     /// The kind is [`ErrorKind::Invalid`]. `cause` can be a message or another error.
     pub fn permanent(cause: impl fmt::Display) -> Self {
@@ -137,8 +139,8 @@ impl Error {
     }
 
     /// Returns `true` if `error`, which can have any type, is a *refusal*: the request was rejected and had no
-    /// effect. This covers errors of kind [`Invalid`](crate::ErrorKind::Invalid), commands that an aggregate
-    /// rejected, and your own errors that return [`REFUSAL`](Self::REFUSAL) as their `description`.
+    /// effect. This covers errors of kind [`Invalid`](crate::ErrorKind::Invalid), commands that a CQRS
+    /// aggregate rejected, and your own errors that return [`REFUSAL`](Self::REFUSAL) as their `description`.
     ///
     /// A saga does not retry a step that fails with a refusal, unless the step cannot be undone.
     pub fn is_refusal(error: &(impl error::Error + ?Sized)) -> bool {
@@ -190,7 +192,7 @@ impl Error {
     }
 
     /// Asks the caller to retry after `delay`, like the `Retry-After` header. If your handler returns this
-    /// error, it is called again after `delay`, without using up an attempt. See
+    /// error, the handler is called again after `delay`, without using up an attempt. See
     /// [`HandlerError`](crate::HandlerError).
     #[must_use]
     pub fn with_retry_after(mut self, delay: Duration) -> Self {

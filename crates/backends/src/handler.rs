@@ -16,12 +16,13 @@ pub type HandlerResult<T = ()> = Result<T, HandlerError>;
 /// The error that your handlers return. It determines whether the handler is retried.
 ///
 /// `?` converts any error to it, including a `Box<dyn Error + Send + Sync>` or a string. What happens next
-/// depends on the outermost [`Error`] in the error's [source chain](error::Error::source):
+/// depends on the outermost [`Error`] in the error's [source chain](error::Error::source), and on what called
+/// the handler: a stream consumer, a saga or a reactor (a CQRS event handler).
 ///
-/// | if that error | the failure | a stream | a saga | a reactor |
+/// | if that error | the failure | a stream consumer | a saga | a reactor |
 /// |---|---|---|---|---|
 /// | has a [delay](Error::with_retry_after) | postpones the work, without using an attempt | redelivers the record after the delay | retries the step after the delay | retries the event after the delay |
-/// | is [`Error::permanent`], or another [refusal](Error::is_refusal) | is permanent | moves the record to the dead letters | undoes the earlier steps | parks the stream |
+/// | is [`Error::permanent`], or another [refusal](Error::is_refusal) | is permanent | moves the record to the dead letters | undoes the earlier steps | stops handling (parks) the event's stream |
 /// | is anything else, or there is none | is transient | retries with backoff | retries if the step has a backoff | retries with backoff |
 ///
 /// ```
@@ -38,9 +39,9 @@ pub type HandlerResult<T = ()> = Result<T, HandlerError>;
 /// assert!(ship("many").is_err_and(|error| !error.is_permanent()));
 /// ```
 ///
-/// To use `anyhow::Error`, enable the `anyhow` feature. If a wrapper does not expose the `Error` as its source,
-/// the failure is treated as transient. This happens with `#[error(transparent)]` in `thiserror`, and with an
-/// `anyhow::Error` that was converted to a box.
+/// To use `anyhow::Error`, enable the `anyhow` feature. If another error wraps an `Error` without exposing it
+/// as its source, the failure is treated as transient. This happens with `#[error(transparent)]` in
+/// `thiserror`, and with an `anyhow::Error` that was converted to a box.
 ///
 /// This type does not implement [`std::error::Error`], because that would prevent `?` from converting every
 /// error to it.
@@ -101,12 +102,13 @@ impl HandlerError {
         Error::permanent(cause).into()
     }
 
-    /// Reports that a request was never sent, for example because your own rate limit held it back. The work is
-    /// postponed by `delay`. Using `?` on a circuit breaker's rejection has the same effect.
+    /// Creates an error for a request that your handler never sent, for example because your own rate limit
+    /// held it back. The handler is called again after `delay`, without using up an attempt. Using `?` on a
+    /// circuit breaker's rejection has the same effect.
     ///
-    /// By default, a saga gives up on such a step after 5 minutes. It does not compensate the step if none of
-    /// its requests were sent. If the handler has already sent another request, add
-    /// [`after_effect`](Self::after_effect).
+    /// If a saga step keeps returning this error, the saga by default gives up after 5 minutes. It does not
+    /// compensate the step if none of the step's requests were sent. If your handler sent an earlier request,
+    /// call [`after_effect`](Self::after_effect) on the error, so that the step is compensated.
     ///
     /// ```
     /// use std::time::Duration;
@@ -133,8 +135,10 @@ impl HandlerError {
         }
     }
 
-    /// Postpones the work by `delay`, as [`Error::with_retry_after`] does. This also clears the [not
-    /// sent](Self::not_sent) mark, because the delay is now your handler's own choice.
+    /// Asks for the handler to be called again after `delay`, as [`Error::with_retry_after`] does.
+    ///
+    /// The returned error no longer counts as [`not_sent`](Self::not_sent), because your handler has now chosen
+    /// the delay itself.
     #[must_use]
     pub const fn with_retry_after(mut self, delay: Duration) -> Self {
         self.class.retry_after = Some(delay);
@@ -144,8 +148,9 @@ impl HandlerError {
 
     /// Records that the handler may have had a side effect before it failed.
     ///
-    /// If a saga step makes several requests, use this on the errors of all but the first. The step is then
-    /// compensated even if the last request was [refused](Self::is_refusal) or [not sent](Self::not_sent).
+    /// If a saga step makes several requests, call this on the error when any request after the first one
+    /// fails. The step is then compensated even if the last request was [refused](Self::is_refusal) or
+    /// [not sent](Self::not_sent).
     #[must_use]
     pub const fn after_effect(mut self) -> Self {
         self.class.follows_effect = true;

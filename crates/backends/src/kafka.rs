@@ -148,8 +148,8 @@ impl Kafka {
     /// # Errors
     ///
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed). If the producer has been used and its driver has failed
-    /// permanently, returns that failure until the driver is replaced.
+    /// [`Closed`](crate::ErrorKind::Closed). If the producer has been used for sending, this also returns any
+    /// fatal error of its `rdkafka` client, until that client has been replaced automatically.
     pub async fn health(&self) -> Result<()> {
         self.check_brokers("health").await?;
         self.producer.health()

@@ -70,8 +70,8 @@ impl<'a> Name<'a> {
     /// accepts.
     ///
     /// The substitute consists of `x`, the name's first letters and digits in lower case, `_`, and a hash of 32
-    /// hex digits. It is stable across versions. A name that already looks like a substitute is always
-    /// replaced.
+    /// hex digits. It is stable across versions. A name that already has this form is always replaced, so that
+    /// it cannot collide with another name's substitute.
     #[must_use]
     pub fn or_substitute(self, is_accepted: impl FnOnce(&str) -> bool) -> Cow<'a, str> {
         // A name that looks like a substitute could collide with another name's substitute.

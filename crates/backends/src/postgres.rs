@@ -127,7 +127,7 @@ impl Postgres {
     }
 
     /// Takes a connection from the pool, for your own transactions. To use a pattern inside such a transaction,
-    /// call its methods that end in `_in`.
+    /// call the pattern's methods whose names end in `_in`.
     ///
     /// The connection uses the database's default isolation level. When you drop it, the pool rolls back any
     /// open transaction and resets the session, or closes the connection.
@@ -149,9 +149,9 @@ impl Postgres {
     /// The isolation level is always READ COMMITTED. Use [`connection`](Self::connection) if you need another
     /// one. After a serialization failure or a deadlock, the statement is retried until the request timeout.
     ///
-    /// When the request timeout expires, the statement is cancelled. The error is `Safe` if the server
-    /// confirmed the cancellation, and `Ambiguous` if the statement may have been executed. That includes a
-    /// commit that no synchronous standby has confirmed.
+    /// When the request timeout expires, the statement is cancelled. The error is `Retry::Safe` if the server
+    /// confirmed the cancellation, and `Retry::Ambiguous` if the statement may have been executed. It is also
+    /// ambiguous if the server committed the statement, but no synchronous standby confirmed the commit.
     ///
     /// # Errors
     ///
@@ -190,11 +190,11 @@ impl Postgres {
             .map_err(|error| postgres_error(op, error))
     }
 
-    /// Migrates the tables and functions of `pattern` by running the `steps` that this database has not seen
-    /// yet, in order. Any number of processes can call this concurrently.
+    /// Migrates the tables and functions of `pattern` by running, in order, the `steps` that have not been
+    /// applied to this database yet. Any number of processes can call this concurrently.
     ///
-    /// Only ever append to `steps`. A step must not change anything that an earlier version uses, so that two
-    /// versions can share a database. Add objects under new names instead.
+    /// Only ever append to `steps`. A step must not change anything that an earlier version of the pattern
+    /// uses, so that old and new versions can share a database. Add objects under new names instead.
     ///
     /// If the database user does not have permission to create objects, apply the SQL from [`migration`]
     /// beforehand.

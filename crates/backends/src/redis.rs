@@ -218,9 +218,10 @@ impl Redis {
     /// Runs a single-key command, and then waits until the write is replicated or on disk, as `wait` specifies.
     /// Returns the command's reply, and how many replicas have the write. `op` names the operation in errors.
     ///
-    /// Waiting blocks a connection, so each call uses a dedicated one. There are up to 16 per server, and
-    /// further calls queue in order. The command and the wait together may take the request timeout plus the
-    /// timeout in `wait`. The same limit applies separately to the time in the queue.
+    /// Waiting blocks a connection, so each call uses a dedicated one. There are up to 16 such connections per
+    /// server, and further calls queue in order. The time limit for the command and the wait together is the
+    /// request timeout plus the timeout in `wait`. Before that, a call may spend up to the same time in the
+    /// queue.
     ///
     /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
     /// replica that has not received the write may be promoted.
@@ -252,8 +253,8 @@ impl Redis {
     /// An empty `user` means the default user. Existing connections log in again and keep working. Subscription
     /// connections do so within a second.
     ///
-    /// If the URL uses the same credentials for the sentinels, new sentinel connections try the new credentials
-    /// first, and then the ones in the URL.
+    /// If the URL gives the sentinels the same credentials as the server, new sentinel connections try the new
+    /// credentials first, and then the ones in the URL.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
     ///

@@ -81,9 +81,9 @@ impl Cql {
         Ok(Self::new(config, LazySession::connected_to(connector, session)))
     }
 
-    /// Creates a handle without connecting until the first request. It then keeps trying until a node replies.
-    /// Use this if your service must start while the database is down, and call [`health`](Self::health) to
-    /// check whether it is available.
+    /// Creates a handle that starts connecting on the first request, and keeps trying until a node replies. Use
+    /// this if your service must start while the database is down, and call [`health`](Self::health) to check
+    /// whether it is available.
     ///
     /// # Errors
     ///
@@ -169,9 +169,9 @@ impl Cql {
     ///
     /// # Errors
     ///
-    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name contains anything other than lower-case
-    /// letters, digits and underscores. Also fails if a request to the cluster fails. `op` names the operation
-    /// in errors.
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 48 lower-case letters, digits and
+    /// underscores, and starts with a letter. Also fails if a request to the cluster fails. `op` names the
+    /// operation in errors.
     ///
     /// # Cancel safety
     ///

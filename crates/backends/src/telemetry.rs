@@ -34,14 +34,15 @@ pub use metrics;
 #[cfg(feature = "metrics-0_25")]
 pub use metrics_0_25;
 
-/// Label for the backend, for example `redis-cluster`.
+/// The metric label for the backend, for example `redis-cluster`.
 pub const BACKEND: &str = "backend";
-/// Label for the operation, for example `acquire`.
+/// The metric label for the operation, for example `acquire`.
 pub const OP: &str = "op";
-/// Label for the outcome. Its value is specific to the pattern, such as `allowed` or `denied`, or is an
-/// [`ErrorKind`](crate::ErrorKind) in snake case.
+/// The metric label for an operation's outcome. Its value is either a result that the pattern defines, such as
+/// `allowed` or `denied`, or an [`ErrorKind`](crate::ErrorKind) in snake case.
 pub const OUTCOME: &str = "outcome";
-/// Label for the name of a limit, circuit, cache, stream or saga. It is omitted if there is no name.
+/// The metric label for the name of a rate limit, circuit breaker, cache, stream or saga. It is omitted if
+/// there is no name.
 pub const NAME: &str = "name";
 
 /// Internal functions that the crates of this workspace share. They may change with any release.

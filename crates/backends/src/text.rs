@@ -53,8 +53,8 @@ fn split_suffix(text: &str) -> (&str, usize) {
     }
 }
 
-/// Returns a message that explains both readings of a number like `1.000`, where the point is a decimal
-/// separator in some countries and a thousands separator in others. Returns `None` for an unambiguous number,
+/// Returns an error message if `text` is an ambiguous number such as `1.000`, which means one in some countries
+/// and one thousand in others. The message explains both meanings. Returns `None` for an unambiguous number,
 /// such as `1.5`, `0.125` or `1.1250`.
 #[must_use]
 pub fn describe_ambiguity(text: &str) -> Option<String> {

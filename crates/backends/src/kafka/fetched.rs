@@ -82,8 +82,8 @@ impl<C: ConsumerContext + 'static> RecordQueue<C> {
 
     /// Removes and returns up to `max` records that are already fetched, without waiting.
     ///
-    /// If the batch contains an error, seek back to the record that failed. The driver counts the error as a
-    /// record that was read, and would skip that record when it resumes the partition after a pause or a
+    /// If the batch contains an error, seek back to the record that could not be fetched. The driver counts
+    /// that record as read, so it would otherwise skip the record when the partition resumes after a pause or a
     /// rebalance.
     #[must_use]
     pub fn take(&self, max: usize) -> RecordBatch<C> {
@@ -158,7 +158,8 @@ impl Record {
         unsafe { &*message.ptr().cast::<Self>() }
     }
 
-    /// Returns the error, if this entry is one. An error may have a topic and a partition, but no other fields.
+    /// Returns the error code if the driver delivered an error instead of a record. An error may have a topic
+    /// and a partition, but no other fields.
     #[must_use]
     pub fn error(&self) -> Option<RDKafkaErrorCode> {
         (self.raw.err != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| self.raw.err.into())

@@ -20,10 +20,13 @@ const UNKNOWN_EPOCH: i32 = -1;
 
 /// Tracks a consumer's position in one partition, based on the records and errors that it receives.
 ///
-/// The driver's own position is unreliable, because in a batch it counts an error as the record that could not
-/// be fetched. The next time it pauses the partition, which happens in every rebalance, it resumes after that
-/// record and so skips it. After [`fail`](Self::fail), you must therefore rewind the partition before you
-/// accept any record that was fetched after it resumed.
+/// The position that the driver (librdkafka) tracks is unreliable. When a batch contains an error in place of a
+/// record, the driver counts that record as read. It then skips the record the next time it pauses and resumes
+/// the partition, which happens in every rebalance.
+///
+/// To avoid losing the record, call [`fail`](Self::fail) when you receive an error. You must then
+/// [`rewind`](Self::rewind) the partition before you accept any record that was fetched after the partition
+/// resumed.
 #[derive(Debug)]
 pub struct PartitionReader {
     /// The offset of the next expected record; negative if it is unknown.
@@ -40,18 +43,19 @@ pub enum Continuity {
     /// No record is missing. Offsets may still have been skipped, because transactions and compaction leave
     /// gaps.
     Continuous,
-    /// The brokers have deleted records before they were read.
+    /// Records are missing, because the brokers deleted them before this consumer read them.
     Deleted {
         /// The first offset that the brokers still have.
         first_kept: u64,
     },
-    /// The reader has already passed this offset, so the brokers have lost records or the topic was re-created.
+    /// The record's offset is lower than the next expected offset. This means that the brokers have lost
+    /// records, or that the topic was re-created.
     Replaced,
 }
 
 impl PartitionReader {
-    /// Creates a reader that expects the next record at offset `next`. `leader_epoch` is the previous record's
-    /// leader epoch. Pass a negative value for either if it is unknown.
+    /// Creates a reader that expects the next record at offset `next`. `leader_epoch` is the leader epoch of
+    /// the record before `next`. Pass a negative value for either argument if it is unknown.
     #[must_use]
     pub fn new(next: i64, leader_epoch: i32) -> Self {
         Self {
@@ -73,13 +77,15 @@ impl PartitionReader {
         self.leader_epoch
     }
 
-    /// Returns `true` if the last entry received was an error, and the partition has not been rewound since.
+    /// Returns `true` if the consumer last received an error instead of a record (see [`fail`](Self::fail)),
+    /// and the partition has not been rewound since.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// Checks whether `record` directly follows the previous one. Does not contact a broker.
+    /// Checks whether `record` is the record that this reader expects next, with none missing before it. Does
+    /// not contact a broker.
     #[inline]
     pub fn check<C: ConsumerContext>(&self, consumer: &BaseConsumer<C>, record: &Record) -> Continuity {
         self.continuity(record.offset(), || {
@@ -87,14 +93,15 @@ impl PartitionReader {
         })
     }
 
-    /// Moves past `record`. This also clears a failure, because taking a record corrects the position of the
-    /// driver.
+    /// Marks `record` as read, so that the reader expects the following offset next. This also resets
+    /// [`has_failed`](Self::has_failed), because the driver's position is correct again once it has delivered a
+    /// record.
     #[inline]
     pub fn advance(&mut self, record: &Record) {
         *self = Self::new(record.offset() + 1, record.leader_epoch());
     }
 
-    /// Sets the next expected offset to `next`, and forgets the previous record's leader epoch.
+    /// Sets the next expected offset to `next`, and marks the [leader epoch](Self::leader_epoch) as unknown.
     pub fn reset(&mut self, next: i64) {
         self.next = next;
         self.leader_epoch = UNKNOWN_EPOCH;
@@ -105,8 +112,10 @@ impl PartitionReader {
         self.has_failed = true;
     }
 
-    /// Clears a failure, and returns the offset to fetch the partition from again. Use this if you rewind by
-    /// reassigning the partition. Returns `None` if there was no failure since the last call.
+    /// Returns the offset to rewind the partition to after a fetch error, and resets
+    /// [`has_failed`](Self::has_failed). Returns `None` if `has_failed` is already `false`.
+    ///
+    /// Use this instead of [`rewind`](Self::rewind) if you rewind by reassigning the partition.
     pub fn take_rewind(&mut self) -> Option<Offset> {
         if !self.has_failed {
             return None;
@@ -120,8 +129,10 @@ impl PartitionReader {
         }
     }
 
-    /// Rewinds the partition if it has failed, without blocking. The driver discards the records that it has
-    /// prefetched. If the error persists, the driver reports it again.
+    /// Seeks back to the next expected offset if [`has_failed`](Self::has_failed) is `true`. Does not block.
+    ///
+    /// The driver discards the records that it has prefetched. If the fetch error persists, the driver reports
+    /// it again.
     pub fn rewind<C: ConsumerContext>(&mut self, consumer: &BaseConsumer<C>, topic: &str, partition: i32) {
         let Some(offset) = self.take_rewind() else { return };
 

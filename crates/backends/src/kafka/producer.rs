@@ -31,8 +31,9 @@ const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
 const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
-/// A Kafka producer that replaces its `rdkafka` client (the driver) after a fatal error. The driver permanently
-/// stops accepting records if the brokers reject a request that it depends on.
+/// A Kafka producer that replaces its `rdkafka` client (the driver) after a fatal error. A fatal error occurs
+/// when the brokers reject a request that the driver depends on, and it permanently stops that driver from
+/// accepting records.
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
@@ -82,8 +83,9 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// Returns the cause if the producer has been used and its driver has failed permanently. The driver will
-    /// be replaced.
+    /// Returns the fatal error of the `rdkafka` client, which is then replaced automatically. The error is not
+    /// reported until the producer has been used for sending, because a service that only reads may not have
+    /// permission to send.
     pub fn health(&self) -> Result<()> {
         if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());
@@ -95,8 +97,8 @@ impl Producer {
         error.map_or(Ok(()), Err)
     }
 
-    /// Stops accepting records, and returns the driver. Dropping the driver takes a while, and fails the
-    /// records in flight.
+    /// Stops accepting records, and returns the `rdkafka` producer, or `None` if it was already closed.
+    /// Dropping the returned producer blocks for a while, and makes the records in flight fail.
     pub fn close(&self) -> Option<FutureProducer> {
         let current = self
             .current
@@ -210,8 +212,9 @@ impl Clone for Producer {
 // Omits the settings, which may contain a password.
 crate::impl_debug!(Producer { was_used });
 
-/// Waits up to `max_wait` for the delivery results of all pending records. Use this instead of the `rdkafka`
-/// method, which polls only every 100 ms, even when it flushes before committing a transaction.
+/// Waits up to `max_wait` for the delivery results of all pending records. Use this instead of `rdkafka`'s own
+/// `flush`, which checks for results only every 100 ms. Call it before you commit a transaction too, because
+/// the commit uses that slower `flush`.
 ///
 /// # Errors
 ///

@@ -16,8 +16,9 @@ use rdkafka::{
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
-/// A consumer context that defers rebalances. The driver's callback only stores a rebalance, and you accept it
-/// later. This lets a group member keep revoked partitions until it has handled and committed their records.
+/// A consumer context that defers the rebalances of a consumer group. It stores each rebalance until you
+/// [`take`](Self::take) it and call [`Rebalance::accept`]. This lets a group member keep revoked partitions
+/// until it has handled and committed their records.
 #[derive(Debug, Default)]
 pub struct Rebalances {
     pending: Mutex<Option<Rebalance>>,
@@ -79,13 +80,13 @@ const COMMIT_RETRIES: u32 = 100;
 const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Commits offsets. A synchronous commit blocks, and is retried while the brokers reject it because of a
-/// rebalance. The member still owns its partitions during the rebalance, and without the commit their next
-/// owner would handle records again.
+/// rebalance. Retrying is safe because the consumer still owns its partitions during the rebalance. Without the
+/// commit, their next owner would handle the same records again.
 ///
 /// # Errors
 ///
 /// Returns the commit's last error after about 5 s of retries. Fails immediately if the error is not caused by
-/// a rebalance, or if the member has lost its partitions.
+/// a rebalance, or if the consumer has lost its partitions.
 pub fn commit_offsets(
     consumer: &BaseConsumer<Rebalances>,
     offsets: &TopicPartitionList,
@@ -113,8 +114,9 @@ pub fn commit_offsets(
 /// How often members of a group look for new topics and partitions.
 const METADATA_REFRESH_MS: &str = "1000";
 
-/// Makes a member of a consumer group notice new topics and partitions within a second. By default, the
-/// driver looks for them every five minutes, even if the broker that it queried did not know a new topic yet.
+/// Configures a group consumer to discover new topics and partitions within a second. By default, the driver
+/// refreshes its metadata only every five minutes. It would miss a new topic for that long if it queried a
+/// broker that did not have the topic's metadata yet.
 pub fn refresh_topics(config: &mut ClientConfig) {
     config
         .set("topic.metadata.refresh.interval.ms", METADATA_REFRESH_MS)

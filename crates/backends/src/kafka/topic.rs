@@ -70,8 +70,9 @@ pub struct TopicSpec<'a> {
 
 impl Topic<'_> {
     /// Creates the topic if it is missing, and returns its number of partitions and whether this call created
-    /// it. You need permission to create topics only if it is missing. Before returning, this waits up to a few
-    /// seconds for all brokers to learn about the topic, and for every partition to have a leader.
+    /// it. If the topic already exists, you do not need permission to create topics. Before returning, this
+    /// waits up to a few seconds for all brokers to learn about the topic, and for every partition to have a
+    /// leader.
     ///
     /// A dropped call may have created the topic.
     ///
@@ -195,7 +196,8 @@ impl Topic<'_> {
         Error::new(ErrorKind::Config, BACKEND, self.op, message)
     }
 
-    /// Deletes the records of a log before this offset. A dropped call may have deleted them.
+    /// Deletes all records with an offset below `before` from a topic that you opened with
+    /// [`open_log`](Self::open_log). If you drop the future, the records may still be deleted.
     ///
     /// # Errors
     ///

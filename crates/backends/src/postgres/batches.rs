@@ -49,11 +49,12 @@ pub trait Executor: Send + Sync + 'static {
     /// The maximum number of jobs in a batch.
     const MAX_BATCH: usize;
 
-    /// The maximum number of batches in flight. The default leaves a quarter of the default pool's connections
-    /// free for other calls.
+    /// The maximum number of batches in flight. The default is 12, which leaves 4 of the 16 connections in a
+    /// default pool free for other calls.
     const MAX_IN_FLIGHT: u32 = 12;
 
-    /// Identifies the row that a job changes, if any.
+    /// Returns the key of the row that `job` changes, if any. A job waits while a running batch contains the
+    /// same key, so jobs with the same key run in order.
     fn key(job: &Self::Job) -> Option<impl Hash>;
 
     /// Returns the size of a job's values, in bytes.
@@ -239,7 +240,8 @@ impl<E: Executor> Dispatcher<E> {
     }
 }
 
-/// Returns how many jobs fit into one batch, given their `sizes` in bytes.
+/// Returns how many jobs to put into the next batch, given the `sizes` of the queued jobs in bytes. A batch
+/// takes jobs in order until it holds at least 1 MiB.
 pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let fitting = sizes.take_while(|size| {
@@ -250,9 +252,9 @@ pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
     fitting.count()
 }
 
-/// Returns `true` if a single job may have caused the server to roll back its batch, through a rejected value
-/// or a lock timeout. In that case, you can execute the jobs separately. `duration` is how long the statement
-/// took.
+/// Returns `true` if the `error` that rolled back a batch may be due to just one of its jobs, as with a
+/// rejected value or a lock timeout. You can then execute the jobs separately, so that the others succeed.
+/// `duration` is how long the batch's statement ran before it failed.
 #[must_use]
 pub fn may_be_caused_by_one_job(error: &Error, duration: Duration) -> bool {
     let driver_error =

@@ -42,7 +42,8 @@ pub trait SharedCall: Send + 'static {
     /// The result for one key.
     type Output: Send + 'static;
 
-    /// The maximum number of keys, which keeps a call from occupying the server for long.
+    /// The maximum number of keys in one call. This limit keeps a single call from blocking the server for
+    /// long.
     const MAX_KEYS: usize;
 
     /// Makes the call, and returns one result for each key, in order. The future is dropped once no caller is
@@ -50,13 +51,14 @@ pub trait SharedCall: Send + 'static {
     fn send(self, keys: &[&[u8]]) -> impl Future<Output = Vec<Self::Output>> + Send;
 }
 
-/// Combines the concurrent requests of one store into calls of type `C`.
+/// Combines concurrent single-key requests into multi-key server calls of type `C`, such as an `MGET`.
 pub struct Coalescer<C: SharedCall> {
     in_progress: AtomicUsize,
     open_groups: Arc<Mutex<OpenGroups<C>>>,
 }
 
-/// Counts a request as in progress until it is dropped, whether it shares a call or not.
+/// A guard that makes a [`Coalescer`] count one request as in progress until you drop the guard. The request
+/// counts whether you send it alone or combine it with others.
 pub struct RequestGuard<'a, C: SharedCall> {
     coalescer: &'a Coalescer<C>,
     /// The number of other requests that were in progress when this one began.
@@ -93,7 +95,8 @@ struct GroupOwner<C: SharedCall> {
 }
 
 impl<C: SharedCall> Coalescer<C> {
-    /// Starts a request. Keep the guard until the request has its result.
+    /// Counts a request as in progress, without sending anything. Keep the returned guard until the request
+    /// completes, because the number of requests in progress determines whether requests are combined.
     #[must_use]
     pub fn begin_request(&self) -> RequestGuard<'_, C> {
         RequestGuard {
@@ -118,7 +121,8 @@ impl<C: SharedCall> Default for Coalescer<C> {
 }
 
 impl<C: SharedCall> RequestGuard<'_, C> {
-    /// Returns `true` if this request for `key` should be combined with others. If not, send it yourself.
+    /// Returns `true` if this request for `key` should be combined with other requests by calling
+    /// [`join`](Self::join). If it returns `false`, send the request to the server yourself.
     #[must_use]
     pub fn should_share(&self, key: &[u8]) -> bool {
         let is_busy = (MIN_CONCURRENCY..MAX_CONCURRENCY).contains(&self.concurrency);
@@ -128,8 +132,9 @@ impl<C: SharedCall> RequestGuard<'_, C> {
     /// Adds `key` to a pending call for which `matches` returns `true`, or starts a new one with `new_call`.
     /// Both functions run under a lock.
     ///
-    /// Returns the channel for the result, which closes without one if the runtime shuts down. Dropping the
-    /// channel withdraws the request unless it was sent already, and affects no other caller.
+    /// Returns a receiver for this key's result. If the runtime shuts down, the channel closes without a
+    /// result. Dropping the receiver cancels this request if it has not been sent yet, and does not affect
+    /// other callers.
     ///
     /// # Panics
     ///

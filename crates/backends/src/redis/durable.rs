@@ -53,8 +53,9 @@ struct Replies {
 pub struct Acknowledged<T = Value> {
     /// The reply to the command.
     pub value: T,
-    /// How many replicas have received the write or, with [`Wait::fsync`], have it on disk. This can be fewer
-    /// than you requested, so check it. The master has executed the write either way.
+    /// How many replicas have received the write. With [`Wait::fsync`], this counts only those that have it on
+    /// disk. The number can be lower than you requested, so check it. The master has executed the write either
+    /// way.
     pub replicas: u32,
     /// Whether the server reports that the write is on its disk. Always `false` after [`Wait::for_replicas`].
     pub fsynced: bool,
@@ -76,8 +77,8 @@ impl Wait {
     /// of the server itself. `timeout` limits the wait, and is rounded up to milliseconds. Needs Redis or
     /// Valkey 7.2 or later.
     ///
-    /// Under `appendfsync everysec`, it may take a second until the write is on disk. A server may report
-    /// this too early; [`Redis::probe_fsync`](crate::Redis::probe_fsync) detects such servers.
+    /// Under `appendfsync everysec`, it may take a second until the write is on disk. Some servers report a
+    /// write as on disk too early, and [`Redis::probe_fsync`](crate::Redis::probe_fsync) detects them.
     #[must_use]
     pub const fn fsync(local: bool, replicas: u32, timeout: Duration) -> Self {
         Self {

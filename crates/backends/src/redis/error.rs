@@ -48,8 +48,8 @@ pub fn is_unknown_script(error: &Error) -> bool {
 }
 
 /// Returns `true` if a cluster rejected a multi-key request because its slot is being migrated. Nothing was
-/// executed, and you can retry once the migration is complete. The connection itself waits for that for up to
-/// its request timeout.
+/// executed, and you can retry once the migration is complete. Before it returns this error, the connection has
+/// already waited for the migration for up to the request timeout.
 pub fn is_slot_moving(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::TryAgain)
 }

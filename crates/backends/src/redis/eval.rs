@@ -57,7 +57,9 @@ pub fn unknown_script_indices(replies: &[Result<Reply>]) -> Vec<usize> {
         .collect()
 }
 
-/// Sends `batch`, and stores its replies at these `indices` of `replies`. `op` is used in errors.
+/// Resends failed commands, and overwrites their earlier results in `replies`. `batch` holds the commands to
+/// resend, and the reply to its command `i` is stored in `replies[indices[i]]`. `op` names the operation in
+/// errors.
 ///
 /// # Panics
 ///

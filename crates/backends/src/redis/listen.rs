@@ -78,11 +78,13 @@ pub trait ChannelSink: Send + 'static {
     /// payload.
     fn message(&mut self, number: u64, channel: &[u8], payload: Bytes);
 
-    /// Called when these subscriptions may start to miss messages. `cause` is `None` if their slots have moved
-    /// to another master. This may be called again with a different cause.
+    /// Called when the subscriptions with the ids in `numbers` are interrupted, and may miss messages until
+    /// [`linked`](Self::linked) is called. `cause` is the error, or `None` if the channels' cluster slots have
+    /// moved to another master. This may be called again for the same subscriptions with a different cause.
     fn lost(&mut self, numbers: &[u64], cause: Option<Error>);
 
-    /// Called when these subscriptions are active, so that every message arrives from now on.
+    /// Called when the subscriptions with the ids in `numbers` become active. They then receive every message
+    /// until [`lost`](Self::lost) is called.
     fn linked(&mut self, numbers: &[u64]);
 }
 
@@ -128,15 +130,16 @@ impl Redis {
     /// on a cluster, one for each master with subscribed channels.
     ///
     /// A broken connection is restored with a backoff of up to 0.8 s (0.2 s on a cluster), and its channels are
-    /// resubscribed. This happens even after errors with `Retry::Never`, such as a rejected login. A closed
-    /// connection is detected immediately. A silent server gets a health check after one second, or after the
-    /// request timeout if that is shorter. Its connection is dropped if it stays silent for another request
-    /// timeout (at least 250 ms).
+    /// resubscribed. This happens even after errors with `Retry::Never`, such as a rejected login.
     ///
-    /// Sharded channels follow their slot to another master when it moves, or when a replica is promoted. A
+    /// A closed connection is detected immediately. If a server sends nothing for one second (or for the
+    /// request timeout, if that is shorter), the client sends it a health check. The client drops the
+    /// connection if the server does not reply within the request timeout or 250 ms, whichever is longer.
+    ///
+    /// On a cluster, a sharded channel is resubscribed on the new master when its slot moves or a replica is
+    /// promoted. Channels that are not sharded are available on all nodes, and are read from one master. A
     /// master that has lost contact with its cluster is detected within half a second plus the request timeout.
-    /// Other channels are available on all nodes of a cluster, and are read from one master. Messages that are
-    /// lost between nodes are not reported.
+    /// Messages that are lost between nodes are not reported.
     ///
     /// # Errors
     ///
@@ -187,9 +190,10 @@ impl Channels {
     ///
     /// # Errors
     ///
-    /// Returns the error from the first attempt, of the same kinds as for `Redis::connect` and commands. It
-    /// fails immediately if no server is listening, and after the connect timeout if none replies. Returns
-    /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), or once the runtime has shut down.
+    /// Returns an error if the first attempt to subscribe fails. The possible kinds are the same as for
+    /// `Redis::connect` and for Redis commands. The attempt fails immediately if no server is listening, and
+    /// after the connect timeout if no server replies. Returns [`Closed`](crate::ErrorKind::Closed) after
+    /// [`close`](Self::close), or once the runtime has shut down.
     pub async fn subscribe(&self, channels: Vec<(Channel, u64)>) -> Result<()> {
         if channels.is_empty() {
             return Ok(());

@@ -78,8 +78,10 @@ impl Batch {
         self
     }
 
-    /// Adds a command that consists of the words in `before` and a last argument of exactly `len` bytes, which
-    /// `fill` writes. This lets you encode data without an intermediate buffer.
+    /// Adds a command whose last argument you encode directly into the batch, without an intermediate buffer.
+    ///
+    /// `before` holds the command's name and all other arguments. `fill` must append the last argument, exactly
+    /// `len` bytes, to the buffer that it receives.
     ///
     /// # Panics
     ///
@@ -156,7 +158,8 @@ impl Batch {
 }
 
 impl KeyedCommand {
-    /// Creates a command from the words that come before the key, starting with the command's name.
+    /// Creates a command. `before` holds the command's name, followed by any arguments that come before the
+    /// key.
     #[must_use]
     pub fn new<W: AsRef<[u8]>>(before: impl IntoIterator<Item = W>) -> Self {
         let mut command = Self {

@@ -57,9 +57,11 @@ pub enum FsyncSupport {
     /// The server writes an append-only file but never syncs it (`appendfsync no`), so it never reports a write
     /// as on disk.
     NoFsync,
-    /// The server has no append-only file, and rejects requests to wait for one.
+    /// The server has no append-only file (`appendonly no`), so it rejects requests to wait until a write is on
+    /// disk.
     NoAof,
-    /// The server replies faster than it can have synced to disk, so you cannot trust its reports.
+    /// The server reports writes as on disk before it can have synced them, so an acknowledged write may be
+    /// lost.
     AnswersEarly,
 }
 
@@ -84,8 +86,8 @@ struct Sample {
 
 impl Redis {
     /// Checks with [`probe_fsync`](Self::probe_fsync) that every master syncs a write before reporting it as on
-    /// disk. `trust` is the name of the method that lets users skip this check, which the error message
-    /// suggests.
+    /// disk. Pass the name of your own method for skipping this check as `trust`, for example
+    /// `RedisBuilder::trust_fsync`. The error message suggests that method to the user.
     ///
     /// # Errors
     ///
@@ -142,26 +144,27 @@ impl Redis {
     }
 
     /// Checks whether the server waits for its disk before it reports a write as on disk, as `Wait::fsync`
-    /// requires. On a cluster, it checks every master and returns the worst result. If your service depends on
-    /// that, call this once at startup.
+    /// requires. If your service relies on acknowledged writes being on disk, call this once at startup. On a
+    /// cluster, it checks every master and returns the worst result.
     ///
-    /// The probe writes a small key, which expires after a minute, and waits for the disk, several times in a
-    /// row on a dedicated connection. Under `appendfsync everysec`, a correct server can reply only about once
-    /// per second, so five replies within a second show that it replies before syncing. The probe takes about
-    /// 3 s for a correct server and less than a second for others, with a maximum of 5 s plus the request
-    /// timeout. Under `appendfsync always`, one reply within that time is sufficient, because the server cannot
-    /// reply at all before its disk has the data. The probe cannot detect a disk that itself acknowledges
-    /// writes too early.
+    /// On a dedicated connection, the probe repeatedly writes a small key and waits until the server reports it
+    /// as on disk. The key expires after a minute. The probe takes at most 5 s plus the request timeout. It
+    /// cannot detect a disk that itself acknowledges writes too early.
     ///
-    /// The probe reads the policy with `CONFIG GET`. If that is not permitted, a server that replies
-    /// immediately is `Unknown`, because its policy may be `always`.
+    /// Under `appendfsync everysec`, a correct server can reply only about once per second, so five replies
+    /// within a second show that the server replies before syncing. The probe takes about 3 s for a correct
+    /// server, and less than a second for one that replies early. Under `appendfsync always`, one reply is
+    /// sufficient, because the server cannot reply at all before its disk has the data.
+    ///
+    /// The probe reads the `appendfsync` policy with `CONFIG GET`. If that command is not permitted and the
+    /// server replies immediately, the result is `Unknown`, because the policy may be `always`.
     ///
     /// Cancel safe: the keys that the probe writes expire on their own.
     ///
     /// # Errors
     ///
-    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the server is older than 7.2. Otherwise, it
-    /// fails like any write, except that no error is ambiguous.
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the server is older than 7.2. Also returns the
+    /// same errors as any other write, but never with `Retry::Ambiguous`, because the probe is safe to repeat.
     pub async fn probe_fsync(&self) -> Result<FsyncSupport> {
         let backend = self.backend();
         let connection = self.open(OP)?;

@@ -46,19 +46,21 @@ impl Redis {
     /// if the server confirms every channel, and `Lost` if subscribing fails.
     ///
     /// The subscription reconnects with a backoff of up to 0.8 s until you drop it, even after
-    /// [`close`](Self::close) and after errors with `Retry::Never`, such as a rejected login. A closed
-    /// connection is reported as `Lost` immediately. A silent server gets a health check after one second, or
-    /// after the request timeout if that is shorter. It is reported as `Lost` if it stays silent for another
-    /// request timeout (at least 250 ms).
+    /// [`close`](Self::close) and after errors with `Retry::Never`, such as a rejected login.
     ///
-    /// The subscription buffers up to `capacity` messages and 64 MiB, unless a single message is larger.
-    /// Further messages are dropped, counted and reported as `Lost`. `Linked` follows once you have read the
-    /// buffered messages.
+    /// A closed connection is reported as `Lost` immediately. If the server sends nothing for one second (or
+    /// for the request timeout, if that is shorter), the client sends it a health check. You get `Lost` if the
+    /// server does not reply within the request timeout or 250 ms, whichever is longer.
+    ///
+    /// The subscription buffers up to `capacity` messages, with a total size of up to 64 MiB. A single larger
+    /// message can exceed that size. When the buffer is full, you get a `Lost` event, and further messages are
+    /// dropped and counted in [`Subscription::dropped`]. You get `Linked` again once you have read the buffered
+    /// messages.
     ///
     /// On a cluster, every node receives all messages. The subscription connects to one master that is in
-    /// contact with the cluster, and moves to another node if the connection breaks or that contact is lost.
-    /// Messages that are lost between nodes are not reported, so if you use messages to invalidate a cache,
-    /// give its entries an expiry too.
+    /// contact with the cluster, and moves to another node if the connection breaks or the master is cut off
+    /// from the cluster. Messages that are lost between nodes are not reported, so if you use messages to
+    /// invalidate a cache, give its entries an expiry too.
     ///
     /// # Errors
     ///

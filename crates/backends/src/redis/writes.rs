@@ -40,7 +40,7 @@ impl Redis {
     /// # Errors
     ///
     /// Returns the same errors as `health`. For rejected writes, returns
-    /// [`Overloaded`](crate::ErrorKind::Overloaded) if the server is full, and otherwise
+    /// [`Overloaded`](crate::ErrorKind::Overloaded) if the server is out of memory, and otherwise
     /// [`Unavailable`](crate::ErrorKind::Unavailable) with the cause.
     pub async fn health_for_writes(&self) -> Result<()> {
         self.health().await?;
@@ -71,9 +71,12 @@ impl Redis {
     }
 }
 
-/// Checks whether the server has become a replica. If so, this returns `true`, and later requests use a new
-/// connection, because the address may now point to the new master. Use this if you only send commands that a
-/// replica accepts, such as `PUBLISH`. Returns `false` on a cluster, or if the server does not reply.
+/// Returns `true` if the server has become a replica. Later requests then use a new connection, because the
+/// server's address may now point to the new master. Returns `false` on a cluster, or if the server does not
+/// reply.
+///
+/// Call this if you only send commands that a replica accepts, such as `PUBLISH`, because no error would tell
+/// you about a failover.
 ///
 /// Cancel safe.
 #[cfg_attr(not(feature = "redis-1"), expect(dead_code, reason = "public with `redis-1`"))]

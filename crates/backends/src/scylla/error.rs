@@ -10,12 +10,13 @@ use scylla::errors::{
 use super::BACKEND;
 use crate::{Config, Error, ErrorKind as Kind, Retry, reach};
 
-/// Converts a driver error from the operation `op`, including prepare and schema errors. The result is `Safe`
-/// if a node rejected the statement or it was never sent, and `Ambiguous` if it may have been applied.
+/// Converts a driver error, including a prepare or schema error, to an [`Error`]. `op` names the operation that
+/// failed. The error is `Retry::Safe` if the statement was rejected or never sent, and `Retry::Ambiguous` if
+/// the statement may have been applied.
 ///
 /// If too few replicas are available, the error is [`Unavailable`](crate::ErrorKind::Unavailable) and `Safe`.
-/// However, a lightweight transaction may have been applied before the replicas were counted, so mark its error
-/// as ambiguous with [`Error::with_retry`].
+/// However, a lightweight transaction can fail in this way after some replicas have applied it. For such a
+/// transaction, mark the error as ambiguous yourself, with [`Error::with_retry`].
 pub fn cql_error(op: &'static str, error: impl Into<ExecutionError>) -> Error {
     let error = error.into();
     let (kind, retry, text) = classify(&error);

@@ -7,9 +7,9 @@ use scylla::{
 
 /// A retry policy for lightweight transactions, which tries the next node only if nothing was executed.
 ///
-/// The default policy also retries a statement if too few replicas were available or its read timed out. By
-/// then, a transaction may have been applied, and the retry would be rejected as if another client had won the
-/// race.
+/// The default policy also retries a statement if too few replicas were available or its read timed out. That
+/// is unsafe for a transaction, because the first attempt may have been applied. The retry's `IF` condition
+/// would then fail, as if another client had won the race.
 ///
 /// [`prepare`](super::prepare) sets this policy on conditional statements. For a batch, set it yourself.
 #[derive(Clone, Copy, Debug)]

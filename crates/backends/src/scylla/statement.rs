@@ -170,8 +170,8 @@ fn unexpected_reply(op: &'static str, error: impl std::error::Error + Send + Syn
 ///
 /// # Errors
 ///
-/// Returns the driver's error. It is ambiguous if too few replicas were available, because that can happen in
-/// the last phase, when the remaining replicas may already have applied the transaction.
+/// Returns the error in `result`, converted by [`cql_error`]. If too few replicas were available, the error is
+/// `Retry::Ambiguous`, because a transaction can fail in this way after some replicas have applied it.
 pub fn was_applied(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<bool> {
     let reply = result.map_err(|error| ambiguous_if_unavailable(cql_error(op, error)))?;
     applied_column(reply).ok_or_else(|| Error::unexpected_reply(BACKEND, op))

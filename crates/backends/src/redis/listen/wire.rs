@@ -16,14 +16,15 @@ use std::ops::Range;
 const MAX_LEN: usize = 512 << 20;
 const CRLF: &[u8] = b"\r\n";
 
-/// How a subscription selects its channels. On a cluster, publish to sharded channels with `SPUBLISH`.
+/// Whether a subscription is to a named channel, a pattern or a sharded channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelKind {
     /// The channel with exactly this name.
     Named,
     /// All channels that match a glob pattern, in which `?`, `*`, `[`, `]` and `\` are special characters.
     Pattern,
-    /// A sharded channel, which is assigned to a cluster slot in the same way as a key.
+    /// A sharded channel, which is assigned to a cluster slot in the same way as a key. On a cluster, publish
+    /// to it with `SPUBLISH`.
     Sharded,
 }
 
