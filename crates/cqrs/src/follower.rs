@@ -231,7 +231,7 @@ impl Follower {
         let start = Instant::now();
         let seen = shared.signals.callers.until(|| shared.poll_caught_up(false));
         let Ok(result) = timeout(within, seen).await else {
-            return Err(shared.timeout_with_cause(format!("has not caught up after {within:?}")));
+            return Err(shared.timeout_with_cause(format!("the reader has not caught up after {within:?}")));
         };
 
         // Calls that take longer do not delay the start of a service. `waiting` lists them.

@@ -190,7 +190,9 @@ impl Tail {
         let number = self.number;
         let text = match found {
             Some(_) => {
-                format!("shard {shard} has other events than this reader saw, at or before number {number}")
+                format!(
+                    "shard {shard} now has other events than this reader saw earlier, at or before event {number}"
+                )
             }
             None => format!("shard {shard} no longer has event {number}, which this reader saw earlier"),
         };

@@ -207,7 +207,9 @@ impl Feed for KafkaFeed {
         };
 
         let deleted = || {
-            let text = format!("the brokers have deleted events of shard {shard} after position {after}");
+            let text = format!(
+                "cannot read shard {shard} after position {after}: the brokers have deleted events from the topic"
+            );
             Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
         };
 

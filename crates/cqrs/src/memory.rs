@@ -255,7 +255,8 @@ impl CheckpointStore for Memory {
 }
 
 pub(crate) fn revision_conflict(backend: &'static str, name: &str, found: u64) -> Error {
-    let text = format!("{name} is at revision {found}: another process has written it");
+    let text =
+        format!("cannot save {name}: another writer has changed it, and it is now at revision {found}");
     Error::new(ErrorKind::Conflict, backend, "save", text).with_retry(backends::Retry::Never)
 }
 

@@ -197,7 +197,7 @@ impl Inner {
     /// The error for a log or a stream that is shorter than before.
     fn lost_events(&self, what: fmt::Arguments<'_>, end: u64, after: u64) -> Error {
         let text = format!(
-            "{what} ends at event {end}, but had already reached {after}: the server has lost events"
+            "the server has lost events: {what} had reached event {after}, but now ends at event {end}"
         );
         Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
     }
@@ -205,8 +205,8 @@ impl Inner {
     /// The error for events that no append can have stored in this way.
     fn damaged_events(&self, what: fmt::Arguments<'_>, after: u64) -> Error {
         let text = format!(
-            "{what} has a missing, repeated or malformed event after {after}: its keys were changed, or the \
-             server has loaded a truncated append-only file"
+            "{what} has a missing, repeated or malformed event after number {after}: its Redis keys were \
+             changed, or the server has loaded a truncated append-only file"
         );
         Error::new(ErrorKind::Corrupt, self.backend(), "read", text)
     }

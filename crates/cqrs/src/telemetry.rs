@@ -110,7 +110,7 @@ pub(crate) fn state_discarded(backend: &'static str, stream: &StreamId, version:
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.discarded", &[(BACKEND, backend)], 1);
     #[cfg(feature = "tracing")]
-    tracing::error!(backend, %stream, version, "the store has lost events of an aggregate, so it is reloaded");
+    tracing::error!(backend, %stream, version, "the store has lost events of an aggregate: reloading its state");
     let _ = (backend, stream, version);
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn
     kit::count("patterns.cqrs.parked", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(
-        reader, stream = event.stream(), position = %event.position(), attempt, %why, "an event was parked"
+        reader, stream = event.stream(), position = %event.position(), attempt, %why, "an event was parked because it failed: later events of its stream are held back"
     );
     let _ = (reader, event, attempt, why);
 }
@@ -183,7 +183,7 @@ pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &s
     kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(
-        reader, stream = event.stream(), position = %event.position(), attempt, %error, "an attempt failed"
+        reader, stream = event.stream(), position = %event.position(), attempt, %error, "an attempt failed in a reactor's handler, so the event will be retried"
     );
     let _ = (reader, event, attempt, error);
 }
@@ -193,7 +193,7 @@ pub(crate) fn skipped(reader: &str, stream: &str, position: Position) {
     #[cfg(feature = "metrics")]
     kit::count("patterns.cqrs.skipped", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
-    tracing::warn!(reader, stream, %position, "an event was skipped");
+    tracing::warn!(reader, stream, %position, "an event was skipped at an operator's request");
     let _ = (reader, stream, position);
 }
 
@@ -217,7 +217,12 @@ pub(crate) fn lease_failed(lease: &str, error: &Error, report: Option<Report>) {
 
 pub(crate) fn lease_recovered(lease: &str, Report { seconds, failures }: Report) {
     #[cfg(feature = "tracing")]
-    tracing::info!(lease, seconds, failures, "a reactor can access its lease again");
+    tracing::info!(
+        lease,
+        seconds,
+        failures,
+        "a reactor's requests to acquire or renew its lease succeed again"
+    );
     let _ = (lease, seconds, failures);
 }
 

@@ -308,7 +308,9 @@ impl<P: Projection> Model<P> {
 
 /// The error for a read model that has reached its limit of parked streams.
 pub(crate) fn too_many_parked(name: &str) -> Error {
-    let text = format!("{name} is paused because it has reached the limit of {MAX_PARKED} parked streams");
+    let text = format!(
+        "{name} is paused at the limit of {MAX_PARKED} parked streams: fix their failed events, then call `replay`"
+    );
     Error::new(ErrorKind::Overloaded, "view", "apply", text)
 }
 

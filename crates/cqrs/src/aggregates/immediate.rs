@@ -121,7 +121,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
 
     pub(super) fn too_many_conflicts(&self) -> Error {
         let text = format!(
-            "the command conflicted with concurrent writers {} times",
+            "the command failed after it conflicted with concurrent writers {} times",
             u64::from(self.retries) + 1
         );
         Error::new(ErrorKind::Conflict, self.backend, "execute", text)

@@ -200,7 +200,7 @@ impl<P: TableProjection> TableSink<P> {
             }
             BatchOutcome::Replaced => {
                 let text = format!(
-                    "another process has replaced the tables of {} with a different version",
+                    "cannot apply events: another process has replaced the tables of {} with a different version",
                     P::NAME
                 );
                 return Err(Error::new(ErrorKind::Closed, "disk", "apply", text));

@@ -122,6 +122,6 @@ impl Inner {
 /// The error for a log or a stream that is shorter than before.
 fn lost_events(what: &str, end: u64, after: u64) -> Error {
     let text =
-        format!("{what} ends at event {end}, but had already reached {after}: the server has lost events");
+        format!("the server has lost events: {what} had reached event {after}, but now ends at event {end}");
     Error::new(ErrorKind::Corrupt, BACKEND, "read", text)
 }

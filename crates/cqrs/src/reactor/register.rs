@@ -55,7 +55,7 @@ impl StoredProgress {
         let seen = self.progress.seen().clone();
         for position in last.positions().filter(|last| last.number < seen.at(last.shard)) {
             let batch = feed.read_shard(position.shard, position.number - 1, 1).await?;
-            let text = format!("the store has no event at {position}");
+            let text = format!("cannot resume the reactor: the store has no event at position {position}");
             self.set_stamp(
                 &batch
                     .last()

@@ -98,7 +98,7 @@ impl ReactorState {
 
     pub(super) fn standby_error(&self) -> Error {
         let text = format!(
-            "this instance of {} is on standby; call the instance that holds the lease",
+            "this instance of the reactor {} is on standby: use the active instance, which holds the lease",
             self.context.settings.name
         );
         Error::new(ErrorKind::Unavailable, "reactor", "operate", text)

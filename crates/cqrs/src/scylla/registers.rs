@@ -70,7 +70,7 @@ pub(super) async fn save(tables: &Tables, name: &str, revision: u64, value: Vec<
             ErrorKind::Timeout,
             BACKEND,
             "save",
-            "the outcome of the write is unknown",
+            "the write was not confirmed, so the value may or may not have been saved",
         )
     };
     Err(ambiguous_error.unwrap_or_else(unknown))

@@ -171,7 +171,7 @@ impl Writer {
             return Ok(plan.responses);
         }
 
-        let text = format!("the append conflicted with other writers {MAX_CONFLICTS} times");
+        let text = format!("the append failed after it conflicted with other writers {MAX_CONFLICTS} times");
         Err(Error::new(ErrorKind::Conflict, BACKEND, "append", text))
     }
 
@@ -246,7 +246,7 @@ impl Writer {
                 ErrorKind::Timeout,
                 BACKEND,
                 "append",
-                "the outcome of the write is unknown",
+                "the append was not confirmed, so the events may or may not have been stored",
             )
         };
         Err(last_error.unwrap_or_else(unknown))
