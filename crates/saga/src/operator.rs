@@ -156,7 +156,7 @@ impl<L: SagaLog> Operator<L> {
                     Ok(vec![Event::Retried, Event::Refused { step: index, why }])
                 }
                 _ => Err(format!(
-                    "saga {saga} is not parked at {step}, or is being undone, or is past its pivot"
+                    "cannot refuse {step}: saga {saga} is not parked at that step, is being undone, or is past its pivot"
                 )),
             })
             .await
@@ -205,7 +205,7 @@ impl<L: SagaLog> Operator<L> {
                 return Err(self.invalid(
                     "park",
                     format!(
-                        "saga {saga} is not waiting for an engine: it is finished, parked or still leased"
+                        "cannot park saga {saga}: it is finished or already parked, or its lease has not expired"
                     ),
                 ));
             }

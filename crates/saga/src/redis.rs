@@ -176,8 +176,9 @@ impl Inner {
         // The head and the records are separate keys, so a server that evicts keys may have dropped only the
         // records.
         if found as u64 != length {
-            let text =
-                format!("saga {saga} has {found} of its {length} records: does the server evict keys?");
+            let text = format!(
+                "saga {saga} has only {found} of its {length} records: check whether the server evicts keys"
+            );
             return Err(Error::new(ErrorKind::Corrupt, self.backend(), op, text));
         }
 

@@ -153,7 +153,7 @@ pub(crate) fn attempt_failed<S>(call: &Call<S>, why: &str) {
         let step = call.key().step;
         let undo = call.key().is_undo;
         let attempt = call.attempt();
-        tracing::warn!(%saga, step, undo, attempt, why, "an attempt failed");
+        tracing::warn!(%saga, step, undo, attempt, why, "an attempt failed in a saga step or compensation");
     }
 
     let _ = (call, why);
@@ -166,7 +166,7 @@ pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_p
     if is_parked {
         tracing::error!(%saga, step, undo, attempt, why, "a saga was parked and needs an operator");
     } else {
-        tracing::error!(%saga, step, undo, attempt, why, "a step was given up and will be compensated");
+        tracing::error!(%saga, step, undo, attempt, why, "a step failed and will not be retried, so its saga will be undone");
     }
 
     let _ = (saga, step, undo, attempt, is_parked, why);
@@ -191,7 +191,7 @@ pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
 pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
     if error.kind() != ErrorKind::Conflict {
-        tracing::warn!(%saga, %error, "this process cannot recover a saga, which stays pending");
+        tracing::warn!(%saga, %error, "this process cannot recover a saga, so the saga stays unfinished for now");
     }
     let _ = (saga, error, ErrorKind::Conflict);
 }
@@ -206,7 +206,7 @@ pub(crate) fn count_failed_cleanup(backend: &'static str, name: &str) {
 #[cold]
 pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, records: usize) {
     #[cfg(feature = "tracing")]
-    tracing::error!(%saga, records, "the log has lost records of a saga: its owner is restoring them");
+    tracing::error!(%saga, records, "the log has lost records of a saga: this process is writing them again");
     count_trouble(backend, name, LOST, 1);
     let _ = (saga, records);
 }
@@ -216,7 +216,7 @@ pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, rec
 #[cold]
 pub(crate) fn not_started(backend: &'static str, name: &str, saga: &SagaId, error: &Error) {
     #[cfg(feature = "tracing")]
-    tracing::error!(%saga, name, %error, "a saga may not have started, and its caller has left");
+    tracing::error!(%saga, name, %error, "a saga may not have started, and no caller is waiting to receive the error");
     count_trouble(backend, name, LOST, 1);
     let _ = (saga, error);
 }

@@ -263,7 +263,9 @@ fn check_can_begin<T, S, L: SagaLog>(engine: &Inner<T, S, L>, value: &mut T) -> 
     overloaded_since.clear();
 
     if let Some((first, second)) = find_overlap(engine, value) {
-        let why = format!("{first} and {second} run at the same time and change the same part of the value");
+        let why = format!(
+            "{first} and {second} run at the same time, so they must not change the same part of the value"
+        );
         return Err(error(ErrorKind::Invalid, why));
     }
     Ok(())
@@ -285,7 +287,7 @@ async fn existing_outcome<T: Value, S, L: SagaLog>(
         ErrorKind::Conflict,
         backend,
         "execute",
-        format!("saga {saga} is running"),
+        format!("saga {saga} is already running: use `execute_or_join` to wait for its outcome"),
     ))
 }
 

@@ -207,7 +207,10 @@ impl TopicLog {
 
         // The topic has had records, and has none now. Compaction would have left a snapshot.
         if first_offset > 0 && first_offset == self.fetch_end(op).await? {
-            let text = format!("all records of the topic {} have been deleted", self.topic);
+            let text = format!(
+                "the saga log is lost: all records of the topic {} have been deleted",
+                self.topic
+            );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
         }
 
@@ -227,7 +230,7 @@ impl TopicLog {
             let end = self.fetch_end(op).await?;
             if end < before.read {
                 let text = format!(
-                    "records of the topic {} are missing: the topic was created again, or has lost them",
+                    "records of the topic {} are missing: the topic was deleted and created again, or the brokers have lost data",
                     self.topic
                 );
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
@@ -259,7 +262,7 @@ impl TopicLog {
                 && let Some(gap_end) = current.gap
             {
                 let text = format!(
-                    "the records before {gap_end} of the topic {} have been deleted",
+                    "the saga log is incomplete: the records before offset {gap_end} of the topic {} have been deleted",
                     self.topic
                 );
                 self.fail(ErrorKind::Corrupt, text);
@@ -289,7 +292,7 @@ impl TopicLog {
                 ErrorKind::Timeout,
                 BACKEND,
                 "close",
-                "a request in flight has no reply",
+                "the log was closed while a request was still waiting for its reply",
             ));
         }
 
@@ -337,6 +340,13 @@ impl TopicLog {
     fn timeout_error(&self, op: &'static str) -> Error {
         let last_error = *self.last_error.lock();
         let driver_error = last_error.map(|code| kafka_error(op, KafkaError::MessageConsumption(code)));
-        driver_error.unwrap_or_else(|| Error::new(ErrorKind::Timeout, BACKEND, op, "no reply in time"))
+        driver_error.unwrap_or_else(|| {
+            Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                op,
+                "the brokers sent no reply in time",
+            )
+        })
     }
 }

@@ -131,7 +131,11 @@ impl Inner {
 
         let Some(head) = head else { return Ok(None) };
         if records.len() as u64 != head.length {
-            let text = format!("saga {saga} has {} of its {} records", records.len(), head.length);
+            let text = format!(
+                "saga {saga} is incomplete: only {} of its {} records were found",
+                records.len(),
+                head.length
+            );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, context.op, text));
         }
 
