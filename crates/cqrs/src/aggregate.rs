@@ -108,7 +108,7 @@ pub trait Snapshot: Aggregate {
     /// # Errors
     ///
     /// Returns an error if the state cannot be encoded. In that case, or if [`decode_state`](Self::decode_state)
-    /// rejects the result, no snapshot is stored, and the failure is logged and counted.
+    /// rejects the result, no snapshot is stored, and the failure is reported in logs and metrics.
     fn encode_state(&self, bytes: &mut Vec<u8>) -> Result<(), EventError>;
 
     /// Deserializes a state that [`encode_state`](Self::encode_state) wrote.
@@ -123,9 +123,9 @@ pub trait Snapshot: Aggregate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommandResult<E> {
-    /// The events that the command caused, or an empty list if there was nothing to do. For a duplicate command, these
-    /// are the events from its first execution. If a version of this crate before 0.1.0 stored them, only the last
-    /// event is returned.
+    /// The events that the command caused, or an empty list if there was nothing to do. For a duplicate command,
+    /// these are the events from its first execution. If that execution used a version of this crate before 0.1.0,
+    /// the list contains only its last event.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.
     pub version: u64,

@@ -176,9 +176,9 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
 
     /// Executes a command only once, no matter how often you send it with this id.
     ///
-    /// Later calls return the result of the first, including its events. Other commands may have reversed those
-    /// events since, so check the [current state](Self::current) if that matters. A command that was rejected or
-    /// caused no events is evaluated again.
+    /// Later calls with the same id return the result of the first call, including its events. The aggregate may
+    /// have changed since then, so call [`current`](Self::current) if you need its latest state. If the first call
+    /// was rejected or caused no events, its id is not stored, so a later call runs the command again.
     ///
     /// # Errors
     ///

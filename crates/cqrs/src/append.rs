@@ -253,9 +253,9 @@ impl NewEvents {
         Ok(())
     }
 
-    /// Makes the append fail with a conflict unless `last` is still the stream's last event. Checking the version is
-    /// not enough after a restore, because the stream may have reached the same version with different events.
-    /// [`Aggregates`](crate::Aggregates) makes this check for every command.
+    /// Makes the append fail with a conflict unless `last` is still the stream's last event. Checking the version
+    /// is not enough after the store was restored from a backup, because the stream may have reached the same
+    /// version with different events. [`Aggregates`](crate::Aggregates) makes this check for every command.
     ///
     /// This has no effect if the store does not support [stamps](crate::Capability::stamps).
     pub fn build_on(&mut self, last: &Recorded<'_>) {
@@ -330,8 +330,8 @@ impl NewEvents {
         self.raw_metadata().any(|metadata| !metadata.is_empty())
     }
 
-    /// Returns an iterator over the commands that have an id. Each item is the id and the number of events in the list
-    /// up to and including that command's last event.
+    /// Returns an iterator over the commands that have an id. Each item is `(id, end)`, where `end` is the index in
+    /// this list just past the command's last event.
     pub fn commands(&self) -> impl Iterator<Item = (CommandId, usize)> {
         self.commands.iter().copied()
     }
@@ -402,7 +402,7 @@ pub enum AppendError {
     Repeated {
         /// The id of the duplicate command.
         command: CommandId,
-        /// The version and position of the command's last event, from when the command was first appended.
+        /// The result of the original append: the version and position of the command's last event.
         first: Appended,
     },
     /// The store failed. After an [`Ambiguous`](crate::Retry::Ambiguous) error, the events may or may not have been

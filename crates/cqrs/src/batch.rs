@@ -290,8 +290,8 @@ impl BatchBuilder {
         true
     }
 
-    /// Sets the [stamp](crate::NewEvents::stamp) of the most recently added event. Pass the stamp that was saved when
-    /// the event was appended, or 0 if it was stored without one.
+    /// Sets the [stamp](crate::NewEvents::stamp) of the most recently added event. A stamp is a random number that
+    /// identifies an append. Pass the one that your backend stored with the event, or 0 if there is none.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.chunk.set_stamp(stamp);
     }

@@ -41,9 +41,8 @@ pub struct Fixture {
 
 /// A function that you provide so that a test case can pause an append halfway.
 ///
-/// It must append the events to the given new stream, and call the callback (its last argument) before the
-/// append completes. The callback blocks its thread, and the append must not complete until the callback
-/// returns.
+/// The function receives a new stream, the events to append to it, and a callback. It must start the append, call
+/// the callback, and let the append complete only after the callback has returned. The callback blocks its thread.
 pub type Hold = dyn Fn(StreamId, NewEvents, Box<dyn FnOnce() + Send>) -> BoxFuture<'static, Result<Appended, AppendError>>
     + Send
     + Sync;

@@ -71,8 +71,8 @@ impl DiskStore {
     ///
     /// # Errors
     ///
-    /// Returns the same errors as [`Disk::migrate`], for example if a newer version has written to the
-    /// directory.
+    /// Returns the same errors as [`Disk::migrate`], for example if a newer version of this crate has written to
+    /// the directory.
     pub async fn open(disk: &Disk, name: &str) -> Result<Self> {
         disk.migrate("cqrs", sql::MIGRATIONS).await?;
         disk.migrate("cqrs-metadata", sql::METADATA_MIGRATIONS).await?;

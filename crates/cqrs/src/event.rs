@@ -119,7 +119,8 @@ impl Kind {
 pub struct Upcast {
     /// The name and schema version of the events to convert.
     pub from: (&'static str, u32),
-    /// The name and schema version after the conversion. If another upcast converts from these, it is applied next.
+    /// The name and schema version after the conversion. If they match the `from` of another upcast, that upcast is
+    /// applied next.
     pub to: (&'static str, u32),
     /// The function that converts the old payload into the new one.
     pub change: fn(&[u8]) -> Result<Vec<u8>, EventError>,

@@ -125,8 +125,9 @@ pub struct Status {
     pub seen: Checkpoint,
     /// The number of streams that are [parked](Follower::parked) because one of their events failed.
     pub parked: usize,
-    /// The number of streams that a [`Reactor`](crate::Reactor) is [waiting](Follower::waiting) on, because a handler
-    /// is still running, a retry is pending, or the stream is catching up afterwards. Other streams are not affected.
+    /// The number of streams that are [temporarily blocked](Follower::waiting) in a [`Reactor`](crate::Reactor). A
+    /// stream counts while its handler is still running or a retry is pending, and then until the events that were
+    /// held back have been handled. Other streams are not affected.
     pub waiting: usize,
     /// The error that is currently delaying the reader or one of its streams, if any.
     #[doc(alias = "last_error")]
@@ -175,8 +176,9 @@ impl Follower {
     /// Waits up to `within` until this reader has seen `goal`, which is the position of a write or a [`Checkpoint`] of
     /// several writes. Once this returns `Ok`, reads include those writes.
     ///
-    /// While a [`Reactor`](crate::Reactor) is retrying an event, waiting for that event or a later one in its stream
-    /// blocks too. So does waiting for a checkpoint of several writes that is at or past that event in its shard.
+    /// If a [`Reactor`](crate::Reactor) is retrying an event that `goal` depends on, this call also waits for that
+    /// event to succeed. A single write depends on its own event and the earlier events in its stream. A checkpoint
+    /// of several writes depends on all events up to its position in each shard.
     ///
     /// Cancel safe.
     ///
@@ -257,8 +259,9 @@ impl Follower {
         })
     }
 
-    /// Checks that this reader is healthy. A single parked stream fails the check, so use it for alerts, not to
-    /// restart the process. A reactor on standby is healthy if it is able to take over and no stream is parked.
+    /// Checks that this reader is healthy. Even one [parked](Self::parked) stream fails the check, so use the
+    /// result for alerts, not to restart the process. A reactor on standby is healthy if it is able to take over
+    /// and no stream is parked.
     ///
     /// Cancel safe.
     ///
@@ -271,10 +274,10 @@ impl Follower {
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if the reader cannot read or apply events, save its progress,
     ///   or hold its lease.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a reactor has pending events and its handler has not
-    ///   succeeded for 30 s, because calls fail or all concurrent calls hang. Postponed events, a few slow calls, and
-    ///   streams that fail while others succeed do not trigger this. Ignoring an event counts as a success, so a
-    ///   reactor that ignores most events stays healthy even if all its other calls fail. To catch that, alert on the
-    ///   gauge `patterns.cqrs.oldest_waiting_seconds`.
+    ///   succeeded for 30 s, because the handler keeps failing or all of its concurrent calls hang. The check still
+    ///   passes if events are postponed, if a few calls are slow, or if some streams fail while others succeed. A
+    ///   call that ignores its event counts as a success, so a handler that ignores most events can hide that all
+    ///   its real work fails. To detect that case, alert on the gauge `patterns.cqrs.oldest_waiting_seconds`.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     /// - Any error from [`Feed::health`](crate::Feed::health).
     pub async fn health(&self) -> Result<()> {
@@ -290,21 +293,23 @@ impl Follower {
         shared.feed.health().await
     }
 
-    /// Returns the streams that are parked because one of their events cannot be read or applied.
+    /// Returns the parked streams. A stream is parked when one of its events cannot be read or applied. Its later
+    /// events are then held back until the failed event succeeds, for example in a [`replay`](Self::replay).
     #[must_use]
     pub fn parked(&self) -> Vec<(String, Parked)> {
         self.shared.list_parked(Parked::is_given_up)
     }
 
-    /// Returns the streams that a [`Reactor`](crate::Reactor) is waiting on, because a handler is still running, a
-    /// retry is pending, or the stream is catching up afterwards. Unlike parked streams, they continue automatically.
+    /// Returns the streams that are temporarily blocked in a [`Reactor`](crate::Reactor). A stream is listed while
+    /// its handler is still running or a retry is pending, and then until the events that were held back have been
+    /// handled. Unlike [parked](Self::parked) streams, these streams continue automatically.
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
         self.shared.list_parked(|parked| !parked.is_given_up())
     }
 
-    /// Retries all parked streams, each from the event that failed, and returns how many streams are still blocked. A
-    /// reader also does this once when it starts.
+    /// Retries all [parked](Self::parked) streams, each from the event that failed, and returns how many streams
+    /// are still blocked. A reader also does this once when it starts.
     ///
     /// A read model applies no new events during the replay. If an [`EventHandler`](crate::EventHandler) has postponed
     /// an event, that event is not retried until its delay has passed.

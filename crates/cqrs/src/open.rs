@@ -18,7 +18,7 @@ use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 /// PostgreSQL. Stores with different names are independent.
 ///
 /// This opens the same store as `DiskStore::open`, `RedisStore::open` and so on with the same name. If the backend
-/// does not allow that name, a [substitute](Name::or_substitute) is used.
+/// does not allow that name, a valid [substitute](Name::or_substitute) is derived from it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -37,9 +37,9 @@ use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
 ///
 /// # Errors
 ///
-/// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if none of the backend's storages can hold events, or if
-/// this crate's feature for that storage is disabled. Returns [`Invalid`](crate::ErrorKind::Invalid) if `name` is not
-/// a valid [`Name`]. Errors from the storage are passed through.
+/// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that can hold events, or if
+/// this crate's Cargo feature for that storage is disabled. Returns [`Invalid`](crate::ErrorKind::Invalid) if
+/// `name` is not a valid [`Name`]. Errors from the storage are passed through.
 ///
 /// # Cancel safety
 ///

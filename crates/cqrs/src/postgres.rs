@@ -162,8 +162,8 @@ impl PostgresStore {
         &self.0.name
     }
 
-    /// Returns the SQL that creates the tables and functions in `schema`, to include in your own migrations.
-    /// Pass `patterns` unless your URL sets another schema.
+    /// Returns the SQL that creates the tables and functions in `schema`, to include in your own migrations. Pass
+    /// `"patterns"`, the default schema, unless your connection URL sets another one.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cqrs", MIGRATIONS)

@@ -76,8 +76,8 @@ impl Reactor {
             .is_some()
     }
 
-    /// Retries the event that blocks `stream` now, without waiting for a delay or a replay. To get the result, call
-    /// [`Follower::wait`] with the position of the event.
+    /// Immediately retries the event that blocks `stream`, without waiting for its retry delay or for a call to
+    /// [`Follower::replay`]. To get the result, call [`Follower::wait`] with the position of the event.
     ///
     /// Returns `false` if the stream is neither [parked](Follower::parked) nor [waiting](Follower::waiting).
     /// Cancel safe.
@@ -133,9 +133,10 @@ impl Reactor {
 
     /// Resumes a reactor that has stopped because its store lost events, for example in a restore.
     ///
-    /// For `last`, pass the last position that survived in each shard. The reactor handles all events after these
-    /// positions, and streams that were parked or waiting at earlier events stay that way. In a shard where the
-    /// reactor had not yet reached `last`, it continues where it left off.
+    /// For `last`, pass the position of the last event that survived in each shard. The reactor then handles all
+    /// events after these positions. If it had not yet reached `last` in a shard, it continues where it left off in
+    /// that shard. Streams that were blocked at a surviving event stay [parked](Follower::parked) or
+    /// [waiting](Follower::waiting).
     ///
     /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard that is
     /// missing from `last` is handled again from its first event. If you pass later positions, the reactor can miss
@@ -166,13 +167,14 @@ impl Reactor {
     /// Shuts the reactor down gracefully. It stops taking new events, gives running handlers up to
     /// [`ReactorBuilder::drain`] to finish, saves its progress, and lets another instance take over.
     ///
-    /// If you drop the reactor instead, running handlers are aborted, and the next owner repeats all events since the
-    /// progress was last saved.
+    /// If you drop the reactor instead, running handlers are aborted, and the instance that takes over handles all
+    /// events after the last saved progress again.
     ///
     /// # Errors
     ///
-    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if handlers were still running, in which case the next owner
-    /// repeats their events. Also returns errors from the checkpoint store. The reactor stops either way.
+    /// Returns [`Timeout`](crate::ErrorKind::Timeout) if handlers were still running, in which case the instance
+    /// that takes over handles their events again. Also returns errors from the checkpoint store. The reactor stops
+    /// either way.
     ///
     /// # Cancel safety
     ///

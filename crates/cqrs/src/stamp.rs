@@ -20,14 +20,14 @@ const MARK: u64 = 0x7fa5_c3e1;
 /// How many bytes of a payload count for its digest.
 const MAX_HASHED: usize = 1_024;
 
-/// Identifies the event that must be a stream's last for an append to succeed. It is the last event that the writer
-/// had seen when it produced the new events.
+/// Identifies the last event that a writer had read from a stream when it produced new events. The append succeeds
+/// only if the stream still ends with this event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Base {
     /// The event's sequence number in its shard's log.
     pub number: u64,
-    /// The event's [stamp](Recorded::stamp).
+    /// The event's [stamp](Recorded::stamp), a random number that identifies the append that stored it.
     pub stamp: u64,
 }
 

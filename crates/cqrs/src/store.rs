@@ -50,9 +50,9 @@ backends::contract! {
         #[doc(alias = "wait_for_events")]
         fn news(&self, seen: &Checkpoint) -> impl Future<Output = Result<()>> + Send;
 
-        /// Returns the number of the last readable event in a shard. Implement this if your feed always has that
-        /// number available without a request. The default returns `None`, and readers then search for the end of the
-        /// log by reading single events.
+        /// Returns the number of the last readable event in a shard. Implement this if your feed can always provide
+        /// that number without a request to its server. The default returns `None`, and readers then search for the
+        /// end of the log by reading single events.
         fn known_end(&self, _shard: u32) -> Option<u64> {
             None
         }
@@ -118,8 +118,8 @@ backends::contract! {
         /// A command with an id is stored only once, and ids never expire. Ids are checked before the version, so a
         /// duplicate command returns [`AppendError::Repeated`] rather than a conflict.
         ///
-        /// A store with [`Capability::stamps`] also reports a conflict if `events` has a [base](NewEvents::base) that
-        /// is not the stream's last event.
+        /// A store with [`Capability::stamps`] also reports a conflict if the stream no longer ends with the event
+        /// that you passed to [`NewEvents::build_on`].
         ///
         /// # Errors
         ///

@@ -131,10 +131,10 @@ impl<P: Projection> View<P> {
     /// Sets the maximum interval at which the view polls Redis, PostgreSQL, ScyllaDB or Cassandra for events from
     /// other processes. The default is 50 ms. The value is clamped to between 50 ms and 5 s.
     ///
-    /// The interval resets to 50 ms after each event, and doubles up to this maximum while the store is idle. A higher
-    /// maximum saves requests, but delays the first event after a quiet period. It does not delay events that are
-    /// appended through the same store handle, or calls to [`read_after`](Self::read_after) and [`Follower::wait`].
-    /// With 5 s, an idle reader sends Redis fewer than 30 commands per second.
+    /// The interval resets to 50 ms after each event, and doubles up to this maximum while the store is idle. A
+    /// higher maximum saves requests, but delays the first event after a quiet period. The interval does not delay
+    /// events that are appended through the same store handle, or calls to [`read_after`](Self::read_after) and
+    /// [`Follower::wait`]. With 5 s, an idle reader sends Redis fewer than 30 commands per second.
     #[must_use]
     pub fn idle_poll_interval(self, interval: Duration) -> Self {
         self.follower.set_idle_poll_interval(interval);
@@ -175,8 +175,8 @@ impl<P: Projection> View<P> {
     ///
     /// # Errors
     ///
-    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if too many streams would be parked, or any error from
-    /// the store.
+    /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if the new model fails on so many streams that it
+    /// exceeds the limit of [parked](crate::Parked) streams, or any error from the store.
     pub async fn rebuild(&self, projection: P) -> Result<u64> {
         let inner = &*self.inner;
         let _rebuilding = inner.rebuilding.lock().await;

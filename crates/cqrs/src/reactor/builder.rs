@@ -93,8 +93,9 @@ impl ReactorBuilder {
         Self { concurrency, ..self }
     }
 
-    /// Sets how long [`Reactor::close`] waits for running handlers to finish. The default is 5 s, and the maximum is
-    /// one day. Handlers that take longer are aborted, and the next owner handles their events again.
+    /// Sets how long [`Reactor::close`] waits for running handlers to finish. The default is 5 s, and the maximum
+    /// is one day. Handlers that take longer are aborted, and the instance that takes over handles their events
+    /// again.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DRAIN),
@@ -103,8 +104,9 @@ impl ReactorBuilder {
     }
 
     /// Sets how many times the handler may postpone an event by returning an error [with a
-    /// delay](crate::HandlerError::with_retry_after). If it postpones the event once more, the stream is parked. The
-    /// count survives restarts, and is reset when a parked stream is retried. By default, there is no limit.
+    /// delay](crate::HandlerError::with_retry_after). If the handler exceeds this limit, the event's stream is
+    /// [parked](crate::Parked). The count survives restarts, and is reset when a parked stream is retried. By
+    /// default, there is no limit.
     pub fn max_postponements(self, max: u32) -> Self {
         Self {
             max_postponements: Some(max),
@@ -129,8 +131,9 @@ impl ReactorBuilder {
         }
     }
 
-    /// Starts the reactor, which passes the events in `store` to `handler`, or stands by if another instance is the
-    /// owner. Its progress and lease are stored in `checkpoints`. Requires a Tokio runtime.
+    /// Starts the reactor, which passes the events in `store` to `handler`. If another instance with the same name
+    /// is already handling the events, this one waits on standby. The reactor's progress and lease are stored in
+    /// `checkpoints`. Requires a Tokio runtime.
     ///
     /// # Errors
     ///

@@ -52,8 +52,8 @@ pub trait EventHandler: Send + Sync + 'static {
 /// The ids are the same every time the event is delivered. They include the event's [stamp](Recorded::stamp), so if a
 /// restore loses an event and a new event reuses its position, the new event gets different ids.
 ///
-/// The ids do not include the stamp if version 0.1.2 or earlier of this crate wrote the event, or was still running
-/// this reactor when the event was written.
+/// The ids do not include the stamp if the event was written by version 0.1.2 or earlier of this crate, or while
+/// this reactor was still running on such a version.
 ///
 /// ```
 /// use cqrs::{Aggregate, Aggregates, CommandError, CommandIds};
@@ -89,7 +89,8 @@ impl CommandIds<'_> {
     }
 
     /// Returns an id that lets the receiver of a message detect duplicates, such as `3:1202:9f3c01aa`. It is unique
-    /// within the store. If the event's ids do not include a stamp, this is just the position as a string.
+    /// within the store. It consists of the event's position and part of its [stamp](Recorded::stamp). For old
+    /// events whose ids have no stamp (see [`CommandIds`]), it is only the position.
     #[must_use]
     pub fn message(&self) -> String {
         match self.stamp {
