@@ -16,8 +16,9 @@ use crate::{BoxFuture, Call};
 /// to handle these cases.
 ///
 /// An error that is a [refusal](HandlerError::is_refusal) or was [not sent](HandlerError::not_sent) promises
-/// that the call had no effect. If a step makes several requests, that is not true for the errors of the later
-/// ones. Mark them with [`after_effect`](HandlerError::after_effect), so that the step is compensated:
+/// that the call had no effect. If a step makes several requests and a later one fails, the earlier ones may
+/// already have had an effect. Mark such errors with [`after_effect`](HandlerError::after_effect), so that the
+/// step is compensated:
 ///
 /// ```
 /// use saga::{Call, HandlerError, HandlerResult};

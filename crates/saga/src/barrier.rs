@@ -22,19 +22,21 @@ pub enum Mark {
 /// How a service must handle a call to a step or compensation. Returned by [`admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Admission {
-    /// Apply the effect, and store the mark in the same transaction.
+    /// Run the step or compensation. In the same transaction, store [`Mark::Acted`] for a step, or
+    /// [`Mark::Undone`] for a compensation.
     Run,
     /// This is a duplicate, so return the same response as before.
     Repeat,
     /// The step arrived after its compensation, so reject it.
     Late,
-    /// The compensation arrived before its step. Store the mark, and do nothing else.
+    /// The compensation arrived before its step, so there is nothing to undo. Store [`Mark::Undone`], so that
+    /// the step is rejected if it arrives later.
     Nothing,
 }
 
 /// Decides how to handle a call, so that you can build a barrier on your own database.
 ///
-/// Store one mark per saga and step, and read and write it in the same transaction as the effect.
+/// Store one [`Mark`] for each step of each saga, and read and write it in the same transaction as the effect.
 ///
 /// `mark` is the step's stored mark, if any. `is_undo` is `true` if the call is the step's compensation.
 ///
@@ -89,7 +91,8 @@ struct StepResults<R> {
 pub(crate) const LATE_STEP: &str = "the step was undone before it arrived";
 
 impl<R: Clone> Barrier<R> {
-    /// Creates a barrier that remembers the last million steps, which is meant to outlast any delayed call.
+    /// Creates a barrier that remembers the last million steps. This is meant to be enough that a step is still
+    /// remembered when a delayed call for it arrives.
     #[must_use]
     pub fn new() -> Self {
         Self::with_capacity(1_000_000)

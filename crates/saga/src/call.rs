@@ -104,12 +104,12 @@ impl<S> Call<S> {
         self.attempt
     }
 
-    /// Returns `true` if this is the step's very first call, counting postponed calls and calls in other
-    /// processes. In that case no earlier call can have had an effect, so a
-    /// [refusal](crate::HandlerError::is_refusal) needs no compensation.
+    /// Returns `true` if the step has never been called before in this saga, by any process. A call that was
+    /// postponed also counts as an earlier call. On the first call, the step cannot have had an effect yet, so
+    /// a [refusal](crate::HandlerError::is_refusal) needs no compensation.
     ///
-    /// For example, this step fails fast if its circuit is open on the first call, which needs no refund. On
-    /// later calls, it asks to be retried:
+    /// For example, a payment step can fail immediately if its circuit breaker is open on the first call,
+    /// because there is nothing to refund yet. On later calls, it asks to be retried:
     ///
     /// ```
     /// use saga::{Call, HandlerError};

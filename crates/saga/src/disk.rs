@@ -85,8 +85,8 @@ impl DiskLog {
     ///
     /// # Errors
     ///
-    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
-    /// or an error from [`Disk`].
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate has written to
+    /// the directory, or an error from [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga", MIGRATIONS).await?;
         Ok(Self {
@@ -96,7 +96,7 @@ impl DiskLog {
         })
     }
 
-    /// Returns the names of all logs in a directory that contain a saga. Cancel safe.
+    /// Returns the names of all non-empty saga logs in a directory. Cancel safe.
     ///
     /// # Errors
     ///

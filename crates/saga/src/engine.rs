@@ -195,11 +195,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// week after its saga finishes, unless you change [`EngineBuilder::retention`]. After that, the same id
     /// runs a new saga.
     ///
-    /// Put a timeout around this call. If you drop the future, the saga continues in a background task, and if
-    /// the process exits, another one [recovers](Self::recover) it. However, the saga never starts if the log
-    /// is unreachable for about 10 s. If no caller is waiting by then, this is logged and counted as a loss. So
-    /// after a timeout, call `execute` again with the same id before you promise anything: an outcome or a
-    /// [`Conflict`](crate::ErrorKind::Conflict) means that the saga is in the log.
+    /// Put a timeout around this call. If you drop the future, the saga continues in a background task. If the
+    /// process exits, another process [recovers](Self::recover) the saga.
+    ///
+    /// A timeout does not mean that the saga has started, because the engine stops trying to start it if the
+    /// log is unreachable for about 10 s. If you have dropped the future by then, that failure appears only in
+    /// logs and metrics. So after a timeout, call `execute` again with the same id before you tell your client
+    /// that the request was accepted. If that call returns an outcome or a
+    /// [`Conflict`](crate::ErrorKind::Conflict), the saga is stored in the log.
     ///
     /// # Errors
     ///
@@ -209,8 +212,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///   [`execute_or_join`](Self::execute_or_join) to wait for it instead.
     /// - [`Overloaded`](crate::ErrorKind::Overloaded) if too many sagas are in progress.
     /// - [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
-    /// - The log's error, after several attempts. The saga is then either left to recovery or was never
-    ///   started.
+    /// - The log's error, if a request to the log still fails after several attempts. In that case, the saga
+    ///   either never started, or continues when an engine recovers it.
     ///
     /// It is always safe to call `execute` again with the same id.
     pub fn execute(
@@ -241,7 +244,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Asks for a running saga to be undone, whichever process runs it.
     ///
     /// Returns `false` if the saga is not running. Returns `true` if the saga will be undone, even after a
-    /// crash, unless its pivot has already succeeded or succeeds in the meantime.
+    /// crash, unless its [pivot](crate::Saga::pivot) has already succeeded or succeeds in the meantime.
     ///
     /// This does not interrupt an attempt in progress. If you drop the future, the request may or may not have
     /// been stored, and it is safe to call this again.
@@ -267,7 +270,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// Returns an error if the log fails, and [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version
-    /// wrote the saga.
+    /// of this crate wrote the saga.
     pub fn status(
         &self,
         id: impl Into<SagaId> + Send,
@@ -301,15 +304,15 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Shuts the engine down gracefully. New sagas are rejected with [`Closed`](crate::ErrorKind::Closed), and
     /// running sagas get the [`drain`](EngineBuilder::drain) timeout to finish. The log stays open.
     ///
-    /// This also records the shutdown in the log, so that calls that are interrupted when the process exits do
-    /// not count as crashes. If the log is slow, that can take up to 5 s more.
+    /// This also records the shutdown in the log, so that recovery does not suspect the interrupted steps of
+    /// having crashed the process. If the log is slow, this write can take up to 5 s more.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
     /// Returns [`Timeout`](crate::ErrorKind::Timeout) if sagas are still in progress after the drain timeout.
-    /// They keep running until the process exits, and are then left to recovery.
+    /// They keep running until the process exits, and continue when another engine recovers them.
     pub async fn close(&self) -> Result<()> {
         // `true` means that all sagas finished in time.
         if self.0.running.close(self.0.drain_timeout).await {
@@ -344,8 +347,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
         }
     }
 
-    /// Sets the clock for leases and deadlines, for example a [`TokioClock`](crate::TokioClock) in a test.
-    /// All engines and operators that share a log must use clocks that count from the same starting time.
+    /// Sets the clock for leases and deadlines, for example a [`TokioClock`](crate::TokioClock) in a test. All
+    /// engines and operators that share a log must use clocks that measure time from the same origin, such as
+    /// the Unix epoch.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -373,8 +377,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     /// Limits how many steps of recovered sagas are called concurrently, to protect your services from a burst
     /// after a crash. The default is 256.
     ///
-    /// A call stops counting against the limit after 100 ms. Recovery claims up to 4,096 sagas at a time, so
-    /// larger values make little difference.
+    /// A call that has been running for 100 ms no longer counts towards the limit. Recovery claims up to 4,096
+    /// sagas at a time, so larger values make little difference.
     #[must_use]
     pub fn recovery_concurrency(self, recovery_concurrency: usize) -> Self {
         Self {
@@ -409,11 +413,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     /// cannot run. The default is 10 minutes.
     ///
     /// This applies if the engine is missing a step or compensation that the saga may need, or cannot read the
-    /// saga's value. After the wait, the engine runs the saga as far as it can, and parks it until a version
-    /// with the missing code runs again.
+    /// saga's value. After the wait, the engine runs the saga as far as it can, and then
+    /// [parks](crate::SagaOutcome::Parked) it. The saga resumes when you deploy a version that has the missing
+    /// code.
     ///
     /// The wait starts when the saga's lease expires, or when the first engine that cannot run the saga starts,
-    /// whichever is later. It is stored with the saga, so restarts do not extend it.
+    /// whichever is later. This start time is stored with the saga, so restarts do not extend the wait.
     #[must_use]
     pub fn park_after(self, park_after: Duration) -> Self {
         Self { park_after, ..self }

@@ -54,8 +54,9 @@ pub fn parallel<T, S>(branches: impl IntoIterator<Item = Branch<T, S>>) -> Step<
 
 /// Creates a branch for [`parallel`], from steps that run in sequence.
 ///
-/// The steps can read the whole value, but only their changes to `part` are kept. Each branch needs its own
-/// part, and [`execute`](crate::Engine::execute) rejects a value in which two parts overlap.
+/// `part` selects the part of the saga's value that this branch may change, such as one field. The steps can
+/// read the whole value, but their changes to other parts are discarded. If the parts of two branches overlap,
+/// [`execute`](crate::Engine::execute) returns an error.
 pub fn branch<T: 'static, P: 'static, S>(
     part: fn(&mut T) -> &mut P,
     steps: impl IntoIterator<Item = Step<T, S>>,
@@ -73,14 +74,18 @@ pub fn branch<T: 'static, P: 'static, S>(
     Branch(branch)
 }
 
-/// Selects no part of the value, for a [`branch`] that changes nothing: `branch(nothing, [..])`.
+/// Pass this function as the `part` of a [`branch`] that does not change the saga's value, as in
+/// `branch(nothing, [..])`.
 pub fn nothing<T>(_: &mut T) -> &mut () {
     // `()` has no size, so this allocates nothing.
     Box::leak(Box::new(()))
 }
 
-/// Runs a saga as a step of another saga, on a `part` of the outer value. Its steps get `name` as a prefix, as
-/// in `name.step`. The inner saga must not have a pivot, and its deadline is ignored.
+/// Runs a saga as a step of another saga.
+///
+/// `part` selects the part of the outer saga's value that the inner saga works on. The names of the inner
+/// steps get `name` as a prefix, as in `name.step`. The inner saga must not have a [pivot](Saga::pivot), and
+/// its deadline is ignored.
 pub fn sub<T: 'static, P: 'static, S: 'static>(
     name: &str,
     part: fn(&mut T) -> &mut P,

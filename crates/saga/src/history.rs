@@ -21,7 +21,8 @@ pub struct History {
     pub value: String,
     /// Why the saga is being undone or was undone, if that is the case.
     pub cause: Option<Cause>,
-    /// The time by which the saga must finish or reach its pivot, in microseconds since the Unix epoch.
+    /// The time by which the saga must finish or reach its [pivot](crate::Saga::pivot), in microseconds since
+    /// the Unix epoch.
     pub deadline: Option<u64>,
 }
 
@@ -59,7 +60,8 @@ pub enum EntryKind {
     Cancelled,
     /// The deadline passed, and the saga started to undo its steps.
     Overdue,
-    /// A step or compensation ran out of attempts or cannot be called, and waits for an operator.
+    /// The saga was [parked](crate::SagaOutcome::Parked) until an operator intervenes, because a step or
+    /// compensation ran out of attempts or could not be called.
     Parked,
     /// An operator retried the parked steps.
     Retried,
@@ -90,9 +92,9 @@ impl History {
     ///
     /// # Errors
     ///
-    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote the saga, and
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) if its records are corrupt. `backend` names the backend in these
-    /// errors.
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate wrote the saga,
+    /// and [`Corrupt`](crate::ErrorKind::Corrupt) if its records are corrupt. `backend` names the backend in
+    /// these errors.
     pub fn read(stored: &Stored, backend: &'static str) -> Result<Self> {
         let mut entries = Vec::with_capacity(stored.records.len());
         let replay = Replay::with_visitor(stored, backend, |at, event, plan| {

@@ -173,7 +173,8 @@ impl KafkaLog {
     }
 
     /// Writes a snapshot of all sagas to the topic, and deletes the records before it.
-    /// [`forget`](SagaLog::forget) does this automatically when it frees more space than the snapshot takes.
+    /// [`forget`](SagaLog::forget) does this automatically when compacting would free more space than the
+    /// snapshot needs.
     ///
     /// # Errors
     ///

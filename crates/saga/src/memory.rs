@@ -69,8 +69,8 @@ impl Memory {
         Self::with_capacity(100_000)
     }
 
-    /// Creates an empty log that keeps about `ended` finished sagas with their outcomes. A saga's id stays in
-    /// use until the saga is evicted.
+    /// Creates an empty log that keeps a limited number of finished sagas with their outcomes. `ended` is the
+    /// approximate limit. A saga's id cannot start a new saga until the finished one has been evicted.
     #[must_use]
     pub fn with_capacity(ended: usize) -> Self {
         Self(Arc::new(Inner {

@@ -33,7 +33,8 @@ const LEASE_MICROS: u64 = 10_000_000;
 /// The number of sagas per listing.
 const PAGE_SIZE: usize = 1_000;
 
-/// Inspects the sagas in a log, and resolves parked ones. It does not need the steps' code.
+/// Inspects the sagas in a log, and lets you resolve the ones that are stuck, or
+/// [parked](crate::SagaOutcome::Parked). It does not need the steps' code.
 ///
 /// ```
 /// use saga::{ListFilter, Operator, SagaLog};
@@ -61,7 +62,8 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Sets the clock, which must count from the same starting time as the engines' clocks.
+    /// Sets the clock. It must measure time from the same origin, such as the Unix epoch, as the clocks of the
+    /// engines that use the log.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
@@ -92,7 +94,7 @@ impl<L: SagaLog> Operator<L> {
     /// # Errors
     ///
     /// Returns an error if the log fails, and [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version
-    /// wrote the saga.
+    /// of this crate wrote the saga.
     pub fn show(&self, saga: &SagaId) -> impl Future<Output = Result<Option<History>>> + Send {
         async move {
             let stored = self.log.load(saga).await?;
@@ -102,8 +104,8 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Resumes a parked saga where it stopped, with a fresh set of attempts. An engine picks it up at its next
-    /// recovery.
+    /// Resumes a parked saga where it stopped, with a fresh set of attempts. The saga continues the next time
+    /// an engine [recovers](crate::Engine::recover) sagas.
     ///
     /// Not cancel safe, but safe to call again.
     ///
@@ -138,11 +140,12 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Declares that the parked `step` had no effect, and undoes the steps before it. `step` must be the pivot
-    /// or an earlier step. `why` is stored in the log.
+    /// Declares that the parked `step` had no effect, and undoes the steps before it. `step` must be the
+    /// [pivot](crate::Saga::pivot) or an earlier step. `why` is stored in the log.
     ///
     /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
-    /// decision is stored. An interrupted call may have [retried](Self::retry) the saga instead.
+    /// decision is stored. If the call is interrupted halfway, it can have the effect of [`retry`](Self::retry)
+    /// instead.
     ///
     /// # Errors
     ///
@@ -163,8 +166,8 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Undoes a saga that is parked at a step before its pivot. Unlike [`refuse`](Self::refuse), this also
-    /// compensates the parked step. `why` is stored in the log.
+    /// Undoes a saga that is parked at a step before its [pivot](crate::Saga::pivot). Unlike
+    /// [`refuse`](Self::refuse), this also compensates the parked step. `why` is stored in the log.
     ///
     /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
     /// decision is stored.
@@ -186,8 +189,9 @@ impl<L: SagaLog> Operator<L> {
         }
     }
 
-    /// Parks a saga that no engine is running, so that you can resolve it manually. It is parked at the steps
-    /// or compensations that would run next. `why` is stored in the log.
+    /// [Parks](crate::SagaOutcome::Parked) an unfinished saga that no engine is running, so that you can
+    /// resolve it manually. It is parked at the steps or compensations that would run next. `why` is stored in
+    /// the log.
     ///
     /// Engines park sagas automatically, so you need this only for a kind of saga that no deployed version runs
     /// any more.
@@ -196,8 +200,8 @@ impl<L: SagaLog> Operator<L> {
     ///
     /// # Errors
     ///
-    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is not running or its lease has not expired,
-    /// and otherwise the same errors as [`retry`](Self::retry).
+    /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the saga is finished or already parked, or if its
+    /// lease has not expired, and otherwise the same errors as [`retry`](Self::retry).
     pub fn park(&self, saga: &SagaId, why: &str) -> impl Future<Output = Result<()>> + Send {
         async move {
             let (head, replay) = self.read("park", saga).await?;

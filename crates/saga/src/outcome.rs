@@ -30,14 +30,15 @@ pub enum SagaOutcome<T> {
         /// Why the saga was undone.
         cause: Cause,
     },
-    /// A step or compensation ran out of attempts, or cannot be called. The saga is neither completed nor
-    /// undone. It waits for an [`Operator`](crate::Operator) to resolve it, and then continues.
+    /// The saga is stuck, because a step or compensation ran out of attempts or cannot be called, for example
+    /// because its code is missing. The saga is neither completed nor undone. It continues once you resolve the
+    /// problem with an [`Operator`](crate::Operator).
     Parked {
         /// The saga's value at the time it was parked.
         value: T,
         /// The name of the step at which the saga is parked.
         step: String,
-        /// The last error from that step or its compensation.
+        /// The last error from the step or compensation at which the saga is parked.
         why: String,
     },
 }
@@ -46,8 +47,8 @@ pub enum SagaOutcome<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A step had no effect, because it failed with a refusal or its request was
-    /// [never sent](crate::HandlerError::not_sent).
+    /// A step failed without having an effect: its request was either
+    /// [refused](crate::HandlerError::is_refusal) or [never sent](crate::HandlerError::not_sent).
     Refused {
         /// The name of the step that failed.
         step: String,
@@ -58,7 +59,7 @@ pub enum Cause {
     Unknown {
         /// The name of the step that failed.
         step: String,
-        /// The last error from that step.
+        /// The last error from the step that failed.
         why: String,
     },
     /// The saga was cancelled.

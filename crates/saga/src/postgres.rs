@@ -83,7 +83,7 @@ impl PostgresLog {
     }
 
     /// Returns the SQL that creates the tables and functions in `schema`, to include in your own migrations.
-    /// Pass `patterns` unless your URL sets another schema.
+    /// Pass `"patterns"`, the default schema, unless your connection URL sets another one.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga", MIGRATIONS)

@@ -53,8 +53,9 @@ impl<T, S> Saga<T, S> {
     /// The first of them is the *pivot*. Once it succeeds, the saga can no longer be undone, and the remaining
     /// steps are retried until they succeed or the saga is parked.
     ///
-    /// If the pivot fails with a refusal on the first request that it sends, the steps before it are undone. If
-    /// any call of the pivot may have had an effect, the pivot is retried, even after a later refusal.
+    /// If the first request that the pivot sends is [refused](crate::HandlerError::is_refusal), the steps
+    /// before the pivot are undone. But once a call of the pivot may have had an effect, for example after a
+    /// timeout, a refusal no longer undoes the saga, and the pivot is retried instead.
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {
@@ -64,8 +65,8 @@ impl<T, S> Saga<T, S> {
         self
     }
 
-    /// Undoes the saga if it has neither finished nor reached its pivot within `deadline` of its start. A step
-    /// before the pivot that is still running at the deadline is interrupted.
+    /// Undoes the saga if it has neither finished nor reached its [pivot](Self::pivot) within `deadline` of its
+    /// start. A step before the pivot that is still running at the deadline is interrupted.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);

@@ -34,7 +34,8 @@ use crate::{
 /// ```
 pub struct Step<T, S = ()>(pub(crate) Steps<T, S>);
 
-/// A step that cannot be undone: a saga's pivot, or a step after it. See [`Forward::new`].
+/// A step that cannot be undone. The first such step in a saga is its [pivot](crate::Saga::pivot), or point of
+/// no return. See [`Forward::new`].
 ///
 /// ```
 /// # use saga::{Backoff, Call, Forward, HandlerResult, Saga, Step};
@@ -100,7 +101,8 @@ impl<T: 'static, S: 'static> Step<T, S> {
         )))
     }
 
-    /// Sets the compensation, which undoes the step. On a group, this applies to each step that has none yet.
+    /// Sets the compensation, which undoes the step. If `self` is a group of steps, this applies to each step
+    /// that has no compensation yet.
     #[must_use]
     pub fn undo(self, compensation: impl for<'a> Handler<'a, T, S>) -> Self {
         let compensation: Arc<dyn DynAction<T, S>> = Arc::new(Function(compensation));
@@ -111,8 +113,8 @@ impl<T: 'static, S: 'static> Step<T, S> {
 }
 
 impl<T, S> Step<T, S> {
-    /// Limits how long each attempt of the step or its compensation may take. On a group, the limit applies to
-    /// each step. A step that times out may or may not have had an effect.
+    /// Limits how long each attempt of the step or its compensation may take. If `self` is a group of steps,
+    /// the limit applies to each of them. A step that times out may or may not have had an effect.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.configure_each(|step| step.timeout = Some(timeout))
@@ -125,22 +127,22 @@ impl<T, S> Step<T, S> {
         self.configure_each(|step| step.backoff = backoff)
     }
 
-    /// Limits how long the step can be postponed, which means waiting to be called again without using up an
-    /// attempt. The saga is undone if the next call would come more than `limit` after the first postponement.
-    /// This timer restarts after a crash. Compensations wait without a limit.
+    /// Limits how long the step can be postponed. A postponed step is called again after a delay, without using
+    /// up an attempt. The saga is undone if the next call would come more than `limit` after the first
+    /// postponement. This timer restarts after a crash. The limit does not apply to compensations.
     ///
     /// By default, a step that [asks for a delay](crate::Error::with_retry_after) waits without a limit. A step
-    /// whose requests are [not sent](crate::HandlerError::not_sent), for example because a circuit is open, waits
-    /// for 5 minutes, unless the saga has a [deadline](crate::Saga::deadline) or the step is retried
-    /// [forever](Backoff::forever).
+    /// whose requests are [not sent](crate::HandlerError::not_sent), for example because a circuit breaker is
+    /// open, waits for up to 5 minutes. That default does not apply if the saga has a
+    /// [deadline](crate::Saga::deadline), or if the step is retried [forever](Backoff::forever).
     #[must_use]
     pub fn max_postponement(self, limit: Duration) -> Self {
         self.configure_each(|step| step.max_postponement = Some(limit))
     }
 
-    /// Sets how the compensation is retried before the saga is parked. The default is
-    /// [`STANDARD`](Backoff::STANDARD). Use [`Backoff::forever`] for compensations that must eventually
-    /// succeed, such as refunds.
+    /// Sets how the compensation is retried. When the attempts run out, the saga is
+    /// [parked](crate::SagaOutcome::Parked). The default is [`STANDARD`](Backoff::STANDARD). Use
+    /// [`Backoff::forever`] for compensations that must eventually succeed, such as refunds.
     #[must_use]
     pub fn retry_undo(self, backoff: Backoff) -> Self {
         self.configure_each(|step| step.undo_backoff = backoff)
@@ -179,7 +181,8 @@ impl<T, S> Forward<T, S> {
         self
     }
 
-    /// Sets how the step is retried before the saga is parked. The default is [`STANDARD`](Backoff::STANDARD).
+    /// Sets how the step is retried. When the attempts run out, the saga is
+    /// [parked](crate::SagaOutcome::Parked). The default is [`STANDARD`](Backoff::STANDARD).
     #[must_use]
     pub fn retry(mut self, backoff: Backoff) -> Self {
         self.0.backoff = backoff;

@@ -10,11 +10,11 @@ use crate::action::{Class, Failure};
 const DELAY_PREFIX: &str = " [retry after ";
 const DELAY_SUFFIX: &str = " ms]";
 
-/// The result of an effect that a [`Barrier`](crate::Barrier) guards.
+/// The result of an operation that you run through a [`Barrier`](crate::Barrier).
 pub type StepResult = Result<(), StepError>;
 
-/// The error of an effect that a [`Barrier`](crate::Barrier) guards. In a step, `?` converts it to the
-/// equivalent [`HandlerError`].
+/// The error returned by an operation that you run through a [`Barrier`](crate::Barrier). In a step, `?`
+/// converts it to the equivalent [`HandlerError`].
 ///
 /// `?` converts a [refusal](backends::Error::is_refusal) to `Refused`, and any other error to `Unknown`. The
 /// conversion keeps a [delay](backends::Error::with_retry_after), but loses the fact that a request was
@@ -33,8 +33,9 @@ pub type StepResult = Result<(), StepError>;
 pub enum StepError {
     /// The call was rejected and had no effect, so it needs no compensation.
     ///
-    /// This covers only the current call. If an earlier call of the step got no response or may have been
-    /// interrupted by a crash, the refusal counts as `Unknown`, because that call's effect may have caused it.
+    /// A refusal says nothing about earlier calls of the step. If an earlier call got no response or may have
+    /// been interrupted by a crash, the engine treats the refusal as `Unknown`. The earlier call may have taken
+    /// effect, and may even be the reason for the refusal.
     Refused(String),
     /// The step may or may not have had an effect, as after a timeout or a lost connection.
     Unknown(String),
@@ -47,7 +48,8 @@ impl StepError {
         Self::Refused(why.into())
     }
 
-    /// Creates a failure that may have had an effect, even if `error` is a refusal.
+    /// Creates an [`Unknown`](Self::Unknown) error, which means that the step may have had an effect. Unlike
+    /// `?`, this returns `Unknown` even if `error` is a refusal.
     #[must_use]
     pub fn unknown<'a>(error: impl Into<Box<dyn Error + 'a>>) -> Self {
         Self::Unknown(message_with_causes(&*error.into()))

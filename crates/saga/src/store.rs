@@ -21,8 +21,8 @@ backends::contract! {
     /// - A saga has one owner at a time, identified by its epoch. Each [`claim`](Self::claim) starts the next
     ///   epoch. From then on, the log rejects every append of an earlier epoch, however late it arrives.
     /// - Retrying a call whose response was lost changes nothing, and returns the same response. The exception
-    ///   is an append that finishes the saga and has no record. Retrying it fails, and the engine then loads
-    ///   the saga.
+    ///   is an append that finishes the saga without adding a record. A retry of that append fails, and the
+    ///   engine then loads the saga to check its state.
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.
@@ -52,12 +52,12 @@ backends::contract! {
             at: u64,
         ) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Appends a record, or changes only the phase and the lease. Returns whether a
-        /// [cancel](Self::cancel) was requested.
+        /// Appends a record, or changes only the phase and the lease. Returns `true` if someone has asked to
+        /// [cancel](Self::cancel) the saga.
         ///
-        /// After a cancel request, an append with a record cannot finish the saga. The saga stays running,
-        /// because its owner may have to undo its steps. The owner then finishes it with an append that has no
-        /// record.
+        /// Once a cancellation was requested, an append that adds a record must leave the saga running, even if
+        /// it asks to finish the saga, because the owner may have to undo the steps. The owner finishes such a
+        /// saga with a separate append that has no record.
         ///
         /// # Errors
         ///
@@ -170,8 +170,8 @@ pub struct Lease {
 /// The arguments of [`SagaLog::append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Append<'a> {
-    /// The writer's epoch, which acts as a fencing token. It comes from the [claim](SagaLog::claim), or is 1
-    /// for the engine that started the saga.
+    /// The writer's epoch, which acts as a fencing token. It is 1 for the engine that started the saga. An
+    /// engine that takes the saga over gets its epoch from [`SagaLog::claim`].
     pub epoch: u64,
     /// The index of the new record, which is the number of records that the saga already has.
     #[doc(alias = "index")]
@@ -200,7 +200,7 @@ impl Append<'_> {
     }
 }
 
-/// Whether a saga is running, parked or finished.
+/// Whether a saga is running, [parked](crate::SagaOutcome::Parked) or finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
     /// The saga is in progress. Another engine may claim it once its lease has expired.
@@ -211,12 +211,12 @@ pub enum Phase {
     Ended,
 }
 
-/// The state of a saga without its records.
+/// A summary of a saga in the log, such as its id, phase and lease. It does not include the saga's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The id of the saga.
     pub saga: SagaId,
-    /// Whether the saga is running, parked or finished.
+    /// Whether the saga is running, [parked](crate::SagaOutcome::Parked) or finished.
     pub phase: Phase,
     /// The saga's epoch: a fencing token that increases each time an engine claims the saga.
     pub epoch: u64,

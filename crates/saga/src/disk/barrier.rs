@@ -48,8 +48,8 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version has written to the directory,
-    /// or an error from [`Disk`].
+    /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate has written to
+    /// the directory, or an error from [`Disk`].
     pub async fn open(disk: Disk, name: &str) -> Result<Self> {
         disk.migrate("saga_barrier", MIGRATIONS).await?;
         Ok(Self {
@@ -106,8 +106,8 @@ impl DiskBarrier {
         Ok(json::from_slice(step_result?.as_bytes())?)
     }
 
-    /// Undoes the effect of a step if it was applied and has not been undone. `effect` gets the response of
-    /// the step.
+    /// Undoes the effect of a step if it was applied and has not been undone. `effect` receives the response
+    /// that the step returned from [`act`](Self::act).
     ///
     /// Not cancel safe: the effect may be undone after the future is dropped.
     ///

@@ -52,23 +52,24 @@ pub(super) struct FailingCall<'a>(&'a Vitals);
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Checks that the log accepts writes and that steps succeed. A slow or postponed step does not fail the
-    /// check unless other sagas are waiting for its slot. Sagas that are parked or need another version of your
-    /// code never fail it.
+    /// check unless it keeps other sagas from running. Sagas that are [parked](crate::SagaOutcome::Parked) or
+    /// need another version of your code never fail the check.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
     /// - The errors of [`SagaLog::health`], and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
-    /// - The error from a write that the log rejected within the last 30 s, unless a write of the same kind has
-    ///   succeeded since.
+    /// - The error from a write that the log rejected within the last 30 s, unless a write of the same kind
+    ///   (starting, appending to or claiming a saga) has succeeded since.
     /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
-    ///   none has succeeded. Two cases are ignored: only one saga is failing and others have succeeded before,
-    ///   or a step had already been failing for 30 s when another step succeeded.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s while sagas were waiting. That
-    ///   is the case if [`execute`](Self::execute) has rejected a saga and all
-    ///   [`max_running`](crate::EngineBuilder::max_running) slots are still taken, or if a saga's lease has
-    ///   expired and recovery is stalled.
+    ///   none has succeeded. Isolated failures do not count. A failure is isolated if only one saga is failing
+    ///   and other sagas have succeeded before. It is also isolated if another step succeeded after the failing
+    ///   step had already been retried for 30 s.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s while sagas were waiting.
+    ///   Sagas count as waiting if [`execute`](Self::execute) has rejected one and the engine is still at its
+    ///   [`max_running`](crate::EngineBuilder::max_running) limit, or if a saga's lease has expired and
+    ///   recovery is stalled.
     /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, and either
     ///   its records are corrupt, or this engine is idle and is not running [`watch`](Self::watch). The message
     ///   names the saga.

@@ -103,8 +103,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// Returns [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version wrote it. Also returns an error if the
-    /// log fails.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate wrote the saga. Also
+    /// returns an error if the log fails.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,

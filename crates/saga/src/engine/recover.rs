@@ -60,12 +60,12 @@ pub struct Recovered {
     pub parked: u64,
     /// The number of sagas that another engine claimed, finished or parked, before or during this recovery.
     pub taken: u64,
-    /// The number of sagas that were left for another version of your code, because this one cannot read them
-    /// or is missing one of their steps. They still need recovery. See
+    /// The number of sagas that were left for another version of your code, because this version cannot read
+    /// them or is missing one of their steps. They still need recovery. See
     /// [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
     pub foreign: u64,
-    /// The number of sagas that did not finish because the log failed. They still need recovery. If this engine
-    /// had already claimed one, it claims it again once the lease has expired.
+    /// The number of sagas that did not finish because the log failed. They still need recovery. A saga that
+    /// this engine had already claimed is claimed again once its lease has expired.
     pub failed: u64,
 }
 
@@ -79,7 +79,8 @@ pub(super) struct UnfinishedSaga<T> {
 
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Claims the sagas whose lease has expired, runs them concurrently, and waits for their outcomes. This
-    /// includes sagas that another version parked because it was missing code that this version has.
+    /// also resumes sagas that another version of your code [parked](SagaOutcome::Parked) because of a missing
+    /// step or compensation, if this version has the missing code.
     ///
     /// If the returned future is dropped, the claimed sagas continue in the background.
     ///

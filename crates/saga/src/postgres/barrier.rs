@@ -60,8 +60,8 @@ const MIGRATIONS: &[&str] = &[include_str!("barrier1.sql")];
 /// }
 /// ```
 ///
-/// If the response to the `COMMIT` is lost, the step is called again. It then waits for the first
-/// transaction, and returns its response.
+/// If the server's reply to the `COMMIT` is lost, the step is called again. The second call waits for the first
+/// transaction to finish, and returns the stored response if that transaction committed.
 ///
 /// With another driver, call the SQL functions `saga_act1`, `saga_acted1` and `saga_undo1` directly. The SQL
 /// from [`migration`](Self::migration) describes them.
@@ -92,7 +92,7 @@ impl PostgresBarrier {
     }
 
     /// Returns the SQL that creates the table and its functions in `schema`, to include in your own migrations.
-    /// Pass `patterns` unless your URL sets another schema.
+    /// Pass `"patterns"`, the default schema, unless your connection URL sets another one.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "saga_barrier", MIGRATIONS)
@@ -145,8 +145,9 @@ impl PostgresBarrier {
         Ok(response)
     }
 
-    /// Undoes the effect of a step in the transaction `tx`, if it was applied and has not been undone.
-    /// `effect` gets the response of the step. Roll the transaction back after an error.
+    /// Undoes the effect of a step in the transaction `tx`, if it was applied and has not been undone. `effect`
+    /// receives the response that the step returned from [`act_in`](Self::act_in). Roll the transaction back
+    /// after an error.
     ///
     /// # Errors
     ///
