@@ -172,7 +172,8 @@ pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn
     kit::count("patterns.cqrs.parked", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(
-        reader, stream = event.stream(), position = %event.position(), attempt, %why, "an event was parked because it failed: later events of its stream are held back"
+        reader, stream = event.stream(), position = %event.position(), attempt, %why,
+        "an event was parked because it failed: later events of its stream are held back"
     );
     let _ = (reader, event, attempt, why);
 }
@@ -183,7 +184,8 @@ pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &s
     kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(
-        reader, stream = event.stream(), position = %event.position(), attempt, %error, "an attempt failed in a reactor's handler, so the event will be retried"
+        reader, stream = event.stream(), position = %event.position(), attempt, %error,
+        "an attempt failed in a reactor's handler, so the event will be retried"
     );
     let _ = (reader, event, attempt, error);
 }

@@ -159,7 +159,8 @@ impl<L: SagaLog> Operator<L> {
                     Ok(vec![Event::Retried, Event::Refused { step: index, why }])
                 }
                 _ => Err(format!(
-                    "cannot refuse {step}: saga {saga} is not parked at that step, is being undone, or is past its pivot"
+                    "cannot refuse {step}: saga {saga} is not parked at that step, is being undone, or is \
+                     past its pivot"
                 )),
             })
             .await

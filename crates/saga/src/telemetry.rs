@@ -166,7 +166,9 @@ pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_p
     if is_parked {
         tracing::error!(%saga, step, undo, attempt, why, "a saga was parked and needs an operator");
     } else {
-        tracing::error!(%saga, step, undo, attempt, why, "a step failed and will not be retried, so its saga will be undone");
+        tracing::error!(
+            %saga, step, undo, attempt, why, "a step failed and will not be retried, so its saga will be undone"
+        );
     }
 
     let _ = (saga, step, undo, attempt, is_parked, why);

@@ -230,7 +230,8 @@ impl TopicLog {
             let end = self.fetch_end(op).await?;
             if end < before.read {
                 let text = format!(
-                    "records of the topic {} are missing: the topic was deleted and created again, or the brokers have lost data",
+                    "records of the topic {} are missing: the topic was deleted and created again, or the \
+                     brokers have lost data",
                     self.topic
                 );
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
