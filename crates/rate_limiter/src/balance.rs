@@ -16,7 +16,8 @@ use crate::{Decision, Limit, store::Remaining};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Balance {
-    /// The largest cost that would be allowed now.
+    /// The number of tokens that the key can take now. If the limit has several quotas, this is the lowest of
+    /// their balances.
     pub tokens: u64,
     /// The tokens left in each of the limit's [quotas](Limit::parts), in the same order. This is empty if the
     /// limit has several quotas and a custom store does not

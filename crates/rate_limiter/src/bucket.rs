@@ -58,9 +58,9 @@ pub struct BucketState {
     /// The time at which the bucket is full again, in microseconds on the store's clock, rounded up to a whole
     /// tick (the bucket's time step).
     pub whole_at: u64,
-    /// Corrects for the rounding of `whole_at`: the amount by which the refill up to that time exceeds the
-    /// bucket's capacity. It is measured in the bucket's internal fractions of a token, and is always less than
-    /// one tick's refill.
+    /// The rounding remainder of `whole_at`. Because `whole_at` is rounded up, refilling until that time would
+    /// overfill the bucket by this amount. The unit is the fraction of a token that the bucket counts in
+    /// internally. The value is always less than what refills in one time step.
     pub spare: u64,
 }
 

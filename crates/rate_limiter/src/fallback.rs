@@ -42,10 +42,10 @@ pub enum OnStoreError {
     Allow,
     /// Deny every request.
     Deny,
-    /// Enforce a fraction of the quota in this process, for example one divided by the number of processes.
+    /// Enforce a fraction of the quota in this process. For example, use 0.1 if you run ten processes.
     Local {
-        /// The fraction, above 0 and at most 1. The local quota is rounded down to whole tokens, but is at
-        /// least one.
+        /// The fraction of the quota that this process may grant. It must be above 0 and at most 1. The
+        /// resulting quota is rounded down to whole tokens, with a minimum of one token.
         fraction: f64,
     },
 }
@@ -63,10 +63,11 @@ impl OnStoreError {
 
 /// A store that wraps another one, and decides requests locally while that store is down.
 ///
-/// With [`OnStoreError::Local`], this process remembers the tokens that it granted to each key during an
-/// outage. After the store recovers, it withholds that many tokens from the key, even if the store has lost its
-/// state. It does so for each quota of the limit, until the tokens have refilled in the local share. Other keys
-/// keep their whole quota.
+/// With [`OnStoreError::Local`], this process enforces a fraction of the quota during an outage, called its
+/// *local share*, and remembers how many tokens it granted to each key. After the store recovers, this process
+/// withholds that many tokens from the key, even if the store has lost its state. The tokens are withheld from
+/// each quota of the limit, until they have refilled in the local share. Keys that were granted nothing during
+/// the outage keep their whole quota.
 ///
 /// If the store does not [report each quota separately](Store::ask_by_part), the tokens are withheld only from
 /// the quota with the smallest burst.
@@ -79,9 +80,8 @@ impl OnStoreError {
 /// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
 /// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
 ///
-/// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s.
-/// [`health`](Store::health) fails until the store answers a request again, or until 5 s after the last local
-/// decision.
+/// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s. After a
+/// local decision, [`health`](Store::health) fails for 5 s, or until the store answers a request again.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter, Store, fallback::{Fallback, OnStoreError}};
@@ -183,9 +183,9 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// decisions are never used.
     ///
     /// By default, the deadline is four times the store's mean latency, but at least 40 ms and at most 500 ms.
-    /// During an outage, one request every 5 s is then allowed to wait for the full 500 ms, in case the store
-    /// is working but has a high latency. If the store has never responded, the first four probes also get
-    /// 500 ms.
+    /// With this default, one request every 5 s may wait for the full 500 ms during an outage, in case the
+    /// store is only slow. If the store has never responded, the first four attempts to reach it again may also
+    /// wait for 500 ms.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self {
@@ -218,8 +218,8 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if the local fraction is not above 0 and at most 1, or if
-    /// `max_keys` is invalid.
+    /// [`Config`](crate::ErrorKind::Config) if a setting is out of range. The fraction of
+    /// [`OnStoreError::Local`] must be above 0 and at most 1, and `max_keys` must be from 1 to 2^30.
     pub fn build<S: Store>(self, store: S) -> Result<Fallback<S, C>> {
         if let OnStoreError::Local { fraction } = self.on_error
             && !(fraction > 0.0 && fraction <= 1.0)

@@ -35,15 +35,16 @@ const LIMIT_ID_LEN: usize = size_of::<u64>();
 /// A backend from which a [`Leased`] store takes batches of permits (tokens). Every [`Store`] implements this
 /// trait.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
-    /// Takes as many permits from the quota of `key` as are available, up to `max`.
+    /// Takes as many permits (tokens) from the quota of `key` as are available, up to `max`.
     ///
     /// # Errors
     ///
-    /// Fails if the store cannot be reached, or returns an error.
+    /// Fails if the store cannot be reached, or if it responds with an error.
     ///
     /// # Cancel safety
     ///
-    /// If you drop the future, it may have taken permits. They are replaced as the quota refills.
+    /// If you drop the future, it may have taken permits that nobody can use. The key regains them as its quota
+    /// refills.
     fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> impl Future<Output = Result<Response>> + Send;
 
     /// Leases as [`lease`](PermitSource::lease) does. `parts` is that of [`Store::ask_by_part`].
@@ -59,12 +60,12 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
         self.lease(key, limit, max)
     }
 
-    /// Returns `permits` unused permits to the source. For `taken_at`, pass the [`Response::at`] that you got
-    /// when you leased them.
+    /// Refunds unused permits (tokens) to the quota of `key`. For `taken_at`, pass the [`Response::at`] that
+    /// you got when you leased them.
     ///
     /// # Errors
     ///
-    /// Fails if the store cannot be reached, or returns an error.
+    /// Fails if the store cannot be reached, or if it responds with an error.
     ///
     /// # Cancel safety
     ///
@@ -99,18 +100,19 @@ impl<S: Store> PermitSource for S {
     }
 }
 
-/// A store that takes permits from another store in batches, and grants them locally.
+/// A store that takes tokens in batches from another store, the *source*, and grants them locally. The tokens
+/// in a batch are called *permits*.
 ///
-/// It needs a Tokio runtime. Calls to the source run in background tasks, so that no permits are lost when
-/// you drop a request.
+/// It needs a Tokio runtime. Calls to the source run in background tasks, so that no permits are lost when you
+/// drop a request's future.
 ///
 /// A request that costs more than a batch goes directly to the source. [`Decision::Allowed`] reports the
 /// permits left in the local batch, not in the whole quota, and `acquire_up_to` takes no more than those.
 ///
-/// **Staleness.** A process can be out of date for up to one [lease](LeaseBuilder::lease_duration). During
-/// that time, it may keep denying a key, granting permits from its batch, and sending that batch's
-/// `RateLimit` headers. This holds even if a new period has started, you have changed the limit, or another
-/// process has reset the key or refunded tokens.
+/// **Staleness.** A process's view of a key can be out of date for up to one
+/// [lease duration](LeaseBuilder::lease_duration). During that time, the process may keep denying a key,
+/// granting permits from its batch, and sending that batch's `RateLimit` headers. This holds even if a new
+/// period has started, you have changed the limit, or another process has reset the key or refunded tokens.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter, Store, lease::Leased};
@@ -159,25 +161,25 @@ pub struct LeaseBuilder<C = PreciseClock> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaseStats {
-    /// The number of batches that were requested from the source.
+    /// The number of token batches that were requested from the underlying store.
     pub trips: u64,
-    /// The number of permits that the source granted in batches.
+    /// The number of tokens that the underlying store granted in batches.
     pub leased: u64,
-    /// The number of permits that requests took directly from the source. This happens if a request costs more
-    /// than a batch, or if other requests have used up the batch.
+    /// The number of tokens that requests took directly from the underlying store, not from a batch. This
+    /// happens if a request costs more than a batch, or if other requests have used up the batch.
     pub direct: u64,
-    /// The number of unused permits that were returned to the source.
+    /// The number of unused tokens that were returned to the underlying store.
     pub given_back: u64,
-    /// The number of unused permits that could not be returned when their lease expired. The quota recovers
-    /// them as it refills.
+    /// The number of unused tokens that could not be returned to the underlying store when their lease expired.
+    /// The key regains them as its quota refills.
     pub lost: u64,
-    /// The number of requests to the source that failed.
+    /// The number of requests to the underlying store that failed.
     pub failed: u64,
 }
 
 impl Leased<()> {
-    /// Returns a builder. By default, a batch is at most 1 % of what the quota grants per second, a lease
-    /// lasts one second, and up to 65,536 keys can hold leases.
+    /// Returns a builder. By default, a batch holds at most 1 % of the tokens that the quota grants per second,
+    /// a batch can be used for one second, and up to 65,536 keys can hold a batch.
     #[must_use]
     pub fn builder() -> LeaseBuilder {
         let lease_duration = Duration::from_secs(1);
@@ -191,8 +193,8 @@ impl Leased<()> {
 }
 
 impl<C: Clock> LeaseBuilder<C> {
-    /// Sets the maximum number of permits in a batch. Regardless of this setting, a batch is capped at 1 % of
-    /// what the quota grants per second, and always has at least one permit.
+    /// Sets the maximum number of permits (tokens) in a batch. Regardless of this setting, a batch is capped at
+    /// 1 % of what the quota grants per second, and always has at least one permit.
     #[must_use]
     pub fn max_batch(self, permits: u32) -> Self {
         Self {
@@ -201,8 +203,8 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets how long this process may use a batch of permits. After that, the unused permits are returned to
-    /// the source with the next request for the key.
+    /// Sets how long this process may use a batch of tokens. After that time, the unused tokens are returned to
+    /// the underlying store with the next request for the key.
     #[must_use]
     pub fn lease_duration(self, time: Duration) -> Self {
         Self {
@@ -211,9 +213,9 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets the maximum number of keys that hold leases. Requests for other keys go directly to the source.
-    /// An expired lease can be evicted for a new key, in which case its unused permits count as
-    /// [lost](LeaseStats::lost).
+    /// Sets the maximum number of keys that can hold a batch of tokens. Requests for other keys go directly to
+    /// the underlying store. An expired batch can be evicted to make room for a new key, in which case its
+    /// unused tokens count as [lost](LeaseStats::lost).
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {
@@ -263,8 +265,8 @@ impl<C: Clock> LeaseBuilder<C> {
 }
 
 impl<S: PermitSource, C: Clock> Leased<S, C> {
-    /// Decides from the leased permits, without I/O. Returns `None` if the decision needs the source, in
-    /// which case you should call [`ask`](Store::ask).
+    /// Tries to take `cost` tokens from the key's local batch, without I/O. Returns `None` if only the
+    /// underlying store can decide the request. In that case, call [`ask`](Store::ask).
     ///
     /// # Errors
     ///
@@ -283,7 +285,7 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         self.shared.leases.stats()
     }
 
-    /// Returns the store that the permits are leased from.
+    /// Returns the underlying store, from which the batches of tokens are taken.
     pub fn source(&self) -> &S {
         &self.shared.source
     }

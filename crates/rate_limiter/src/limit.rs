@@ -183,7 +183,8 @@ impl Limit {
     ///
     /// # Errors
     ///
-    /// [`QuotaError::ZeroTokens`] or [`QuotaError::TooFast`].
+    /// [`QuotaError::ZeroTokens`] if `tokens` is zero, or [`QuotaError::TooFast`] if the rate exceeds
+    /// 1,000,000,000 tokens per second.
     pub fn per_calendar_month(tokens: u64) -> Result<Self, QuotaError> {
         let quota = Quota::new(tokens, Duration::from_micros(Period::MONTH.micros()))?;
         Ok(Self::of_rule(
@@ -236,9 +237,9 @@ impl Limit {
         }
     }
 
-    /// Names this limit, so that keys keep their usage when you change it. Limits with the same name share
-    /// each key's state, across all processes that use the store, and limits with different names do not. The
-    /// name also appears in metrics, as the label `name`.
+    /// Names this limit, so that keys keep their usage when you change the limit. Limits with the same name
+    /// share each key's state, across all processes that use the store, and limits with different names do not.
+    /// The name also appears in metrics, as the label `name`.
     ///
     /// With a store on a server, two versions of your service can use different limits under the same name, and
     /// no key gets more than the two limits allow together. When you change the limit:
@@ -247,10 +248,12 @@ impl Limit {
     /// - A quota starts full if you change its algorithm.
     /// - A quota keeps the usage that has not yet expired if you change its period.
     ///
-    /// In memory, a key keeps its state when a quota changes, but is reset when an algorithm or the number of
-    /// quotas changes. Limits that use one name at the same time must have the same algorithms and periods.
+    /// With an in-memory store, a key keeps its state when a quota changes, but is reset when an algorithm or
+    /// the number of quotas changes. Limits that use the same name in that store at the same time must have the
+    /// same algorithms and periods.
     ///
-    /// If the name is missing or empty, a [`Store`](crate::Store) identifies the state by the key alone.
+    /// If a [`Store`](crate::Store) is passed a limit whose name is missing or empty, it looks up the state by
+    /// the key alone.
     ///
     /// ```
     /// use rate_limiter::Limit;

@@ -75,8 +75,8 @@ struct Shadow {
 impl<S> RateLimiter<S> {
     /// Creates a limiter that enforces `limit` on each key, and keeps its state in `store`.
     ///
-    /// Several limiters can share a store. They count separately, unless their limits have the same
-    /// [name](Limit::named), or are equal and unnamed.
+    /// Several limiters can share a store. Two limiters share a key's usage if their limits have the same
+    /// [name](Limit::named), or if their limits are equal and have no name. Otherwise they count separately.
     pub fn new(store: S, limit: Limit) -> Self {
         Self {
             store,
@@ -116,8 +116,8 @@ impl<S> RateLimiter<S> {
         self.decisions = Decisions::default();
     }
 
-    /// Returns a handle that enforces `plan` instead of this limiter's own limit. It uses the same store,
-    /// metrics and shadow mode. See [`Plan`] for an example.
+    /// Returns a handle that enforces `plan` instead of this limiter's own limit. The handle uses this
+    /// limiter's store, metrics and [shadow mode](RateLimiter::shadow). See [`Plan`] for an example.
     pub fn under<'a>(&'a self, plan: &'a Plan) -> Under<'a, S> {
         Under {
             limiter: self,
@@ -177,13 +177,12 @@ impl<S> RateLimiter<S> {
 impl<S: Store> RateLimiter<S> {
     /// Takes one token from `key`, and returns whether the request may go ahead now.
     ///
-    /// If `leaky-bucket-queue` would delay the request, this method denies it and removes it from the queue.
-    /// To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which returns the delay.
+    /// If the `leaky-bucket-queue` algorithm would delay the request, this method denies it and removes it from
+    /// the queue. To wait instead, use `wait`, or [`acquire`](RateLimiter::acquire), which returns the delay.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
-    /// the store is closed, or a connection error.
+    /// [`Closed`](crate::ErrorKind::Closed) if the store is closed, or a connection error.
     ///
     /// # Cancel safety
     ///
@@ -226,7 +225,7 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Closed`](crate::ErrorKind::Closed) if
+    /// [`Invalid`](crate::ErrorKind::Invalid) if `max` is zero, [`Closed`](crate::ErrorKind::Closed) if
     /// the store is closed, or a connection error.
     ///
     /// # Cancel safety
@@ -255,10 +254,11 @@ impl<S: Store> RateLimiter<S> {
         self.under_own_limit().peek(key, cost)
     }
 
-    /// Returns the tokens that `key` has left, for example for a usage page. It takes nothing, and is not
-    /// counted in the metrics. Cancel safe.
+    /// Returns the tokens that `key` has left, for example for a usage page. The call takes no tokens, and is
+    /// not counted in the metrics. Cancel safe.
     ///
-    /// During an outage, a `Fallback` reports only what it would grant locally.
+    /// If the store is a `Fallback` whose backend is down, the result counts only the tokens that this process
+    /// would grant locally.
     ///
     /// # Errors
     ///
@@ -376,8 +376,8 @@ impl<S: Store> RateLimiter<S> {
     /// # Errors
     ///
     /// Fails if the backend cannot serve requests now. If the backend rejected the most recent request, for
-    /// example because of a missing permission, this returns that error for 30 s or until a decision
-    /// succeeds.
+    /// example because of a missing permission, this method returns the same error until a later request
+    /// succeeds, or for at most 30 s.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.store.health().await?;
@@ -427,9 +427,9 @@ impl<K> RateLimiter<Memory<K, Limit, PreciseClock>> {
 impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
     /// Takes one token from `key`, and returns whether the request is allowed. This call is synchronous.
     ///
-    /// With `leaky-bucket-queue`, `true` only means that the request has joined the queue, so it may still
-    /// have to wait. Use [`try_acquire`](Self::try_acquire) to get the delay, or [`allow`](Self::allow) to
-    /// deny such requests.
+    /// With the `leaky-bucket-queue` algorithm, `true` only means that the request has joined the queue, so it
+    /// may still have to wait. Use [`try_acquire`](Self::try_acquire) to get the delay, or
+    /// [`allow`](Self::allow) to deny such requests.
     ///
     /// # Errors
     ///
@@ -470,8 +470,8 @@ impl<K, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         self.try_take_under(key, &self.limit, cost)
     }
 
-    /// Returns the tokens that `key` has left, without `await`. It takes nothing, and is not counted in the
-    /// metrics.
+    /// Returns the tokens that `key` has left, without `await`. The call takes no tokens, and is not counted in
+    /// the metrics.
     ///
     /// # Errors
     ///

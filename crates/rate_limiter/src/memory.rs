@@ -47,15 +47,18 @@ const DEFAULT_MAX_KEYS: usize = 1 << 20;
 ///
 /// - token bucket, GCRA and leaky bucket, if the rate in tokens per microsecond reduces to a fraction whose
 ///   numerator is at most 2,048
-/// - the fixed window, if its period is a whole number of milliseconds, for the first 262,143 tokens
-/// - the sliding window counter, if its period is a whole number of seconds, for the first 2,047 tokens
+/// - the fixed window, if its period is a whole number of milliseconds, as long as the key has taken at most
+///   262,143 tokens in the window
+/// - the sliding window counter, if its period is a whole number of seconds, as long as the key has taken at
+///   most 2,047 tokens per window
 ///
-/// New keys, larger states and limits with several quotas lock one of many shards.
+/// A decision locks one of the store's many shards if the key is new, its state is larger, or the limit has
+/// several quotas.
 ///
-/// A key whose quota has refilled is evicted when its slot is needed. If every key in a shard is still
-/// active, [`OnFull`] determines what happens to a new key. A flood of new keys therefore never resets a
-/// quota or exceeds `max_keys`. Memory use grows with the number of keys, up to 96 bytes times `max_keys`,
-/// plus the entries of sliding window logs.
+/// A key whose quota has refilled is evicted when its slot is needed. A key whose quota has not yet refilled is
+/// *active*. If a shard is full of active keys, [`OnFull`] determines what happens to a new key. A flood of new
+/// keys therefore never resets a quota or exceeds `max_keys`. Memory use grows with the number of keys, up to
+/// 96 bytes times `max_keys`, plus the entries of sliding window logs.
 ///
 /// The store keeps a randomly seeded 64-bit hash of each key, not the key itself. With n active keys, the
 /// probability that any two share a quota is n^2 / 2^65, or one in 37 million for a million keys. Such a
@@ -129,7 +132,8 @@ pub struct MemoryBuilder<C = PreciseClock> {
     clock: C,
 }
 
-/// What happens to a new key when the store is full of active keys.
+/// What happens to a new key when the store is full of active keys. A key is active, and cannot be evicted,
+/// until its quota has refilled.
 ///
 /// ```
 /// use rate_limiter::{Memory, OnFull};
@@ -140,7 +144,7 @@ pub struct MemoryBuilder<C = PreciseClock> {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnFull {
-    /// The new key is denied until a slot is free.
+    /// Requests for the new key are denied until the store has room for it.
     #[default]
     Deny,
     /// The new key shares one quota with all other keys that did not fit.
@@ -151,7 +155,8 @@ pub enum OnFull {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// The number of requests for new keys that found the store full of active keys.
+    /// The number of requests whose key could not be added, because the store was full of keys whose quota had
+    /// not yet refilled.
     pub crowded_out: u64,
     /// The number of keys that were evicted after their quota had refilled.
     pub evicted: u64,
@@ -184,8 +189,9 @@ impl<C: Clock> MemoryBuilder<C> {
 
     /// Sets the maximum number of keys.
     ///
-    /// Set this 20 % above your peak number of active keys. Keys are spread over the shards at random, so one
-    /// shard may fill up and deny new keys before the others do.
+    /// Set this 20 % above your peak number of active keys, which are those whose quota has not yet refilled.
+    /// Keys are spread over the shards at random, so one shard may fill up and deny new keys before the others
+    /// do.
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {
@@ -194,7 +200,8 @@ impl<C: Clock> MemoryBuilder<C> {
         }
     }
 
-    /// Sets what happens to a new key when the store is full of active keys.
+    /// Sets what happens to a new key when the store is full of active keys. A key is active, and cannot be
+    /// evicted, until its quota has refilled.
     #[must_use]
     pub fn on_full(self, on_full: OnFull) -> Self {
         Self { on_full, ..self }

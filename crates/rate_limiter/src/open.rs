@@ -12,8 +12,8 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{DynStore, Limit, Memory};
 
-/// Opens the store `name` on `backend`: in memory, or on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores
-/// with different names do not share quotas, except for one case on CQL that is described below.
+/// Opens the store `name` on `backend`: in memory, or on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores with
+/// different names do not share quotas, unless their names map to the same CQL table (see below).
 ///
 /// Limits cannot be stored in a directory. If `backend` has only a directory, they are kept in memory, so
 /// each process grants the whole quota, and a restart resets it.
@@ -21,8 +21,8 @@ use crate::{DynStore, Limit, Memory};
 /// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
 /// character that is not allowed there replaced by `_` and two hexadecimal digits. For example, `shop-api`
 /// becomes `shop_2dapi`. A store that is itself named `shop_2dapi` would use the same table, so do not use both
-/// names in one keyspace. If the server does not accept a name, a [substitute name](Name::or_substitute) is
-/// used instead.
+/// names in one keyspace. If the server cannot use `name`, for example because it is too long, a
+/// [substitute name](Name::or_substitute) is used instead.
 ///
 /// ```
 /// use rate_limiter::{Limit, RateLimiter};

@@ -15,8 +15,8 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 /// A limit that you choose for each request, such as the quota of a free or a paid tier.
 ///
 /// Usage is tracked per customer and per resource, such as API calls. The plan only sets how much is allowed.
-/// So you can move a customer to another plan, edit a plan, or roll an edit back, even while two versions of
-/// your service are running.
+/// You can therefore move a customer to another plan, edit a plan, or roll an edit back without resetting the
+/// usage, even while two versions of your service are running.
 ///
 /// Pass a plan to [`RateLimiter::under`](crate::RateLimiter::under), or return it from `plan_by` of the tower
 /// layer. Cloning is cheap, so create a plan when you load it, and keep it with the customer's record.
@@ -39,10 +39,10 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 /// | if the new quota | then the usage |
 /// |---|---|
 /// | is a window with the same period, such as `20k/month` | stays the same number of tokens |
-/// | is a larger bucket with the same period | stays the same number of tokens, to within 0.2 % above 1,024 tokens |
+/// | is a larger bucket with the same period | stays the same number of tokens (to within 0.2 % if a quota exceeds 1,024 tokens) |
 /// | is a smaller bucket with the same period | stays the same fraction of the bucket |
-/// | is a larger bucket that is still refilling from the customer's earlier use | stays the same fraction of the bucket |
-/// | has another period or algorithm | is counted separately. A longer window starts with the count of the shorter one, and a sliding window log keeps its entries |
+/// | is a larger bucket that the customer has used before, and that has not yet refilled | stays the same fraction of the bucket |
+/// | has another period or algorithm | is counted separately. However, a longer window starts with the count of the shorter one, and a sliding window log keeps its entries |
 #[derive(Clone, Debug)]
 pub struct Plan(Arc<Inner>);
 

@@ -260,8 +260,9 @@ pub enum QuotaError {
     Empty,
     /// A window algorithm was given a burst that differs from the number of tokens per period.
     BurstInWindow,
-    /// The rate and burst cannot be represented to within 1 ppm by integers below 2^53, or a whole burst
-    /// takes more than 146,000 years to refill.
+    /// The quota is too large or too fine-grained to enforce accurately. Either integers below 2^53 cannot
+    /// represent its rate and burst to within one part per million (1 ppm), or a whole burst takes more than
+    /// 146,000 years to refill.
     Uncountable,
 }
 

@@ -84,12 +84,12 @@ struct Replication {
 /// What happens to an allowed request if too few replicas acknowledge it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnUnderReplicated {
-    /// The request is allowed anyway.
+    /// The request is allowed, even though too few replicas have acknowledged it.
     Allow,
-    /// The request is denied. Its tokens stay taken.
+    /// The request is denied. The tokens that it took are not refunded.
     Deny,
-    /// The request fails with an [`Unavailable`](crate::ErrorKind::Unavailable) error that is marked as
-    /// ambiguous, because its tokens may stay taken.
+    /// The request fails with an [`Unavailable`](crate::ErrorKind::Unavailable) error. The error is marked as
+    /// ambiguous, because the request's tokens may remain deducted from the quota.
     Fail,
 }
 
@@ -117,8 +117,8 @@ impl Builder {
     /// Makes each decision wait for up to `timeout` until `replicas` replicas have received it. If fewer
     /// have, `on_under_replicated` determines the result. These decisions use separate connections.
     ///
-    /// In a call with many keys, up to 64 keys share one wait on a single server. On a cluster, the keys wait
-    /// one after another.
+    /// If you call `acquire_many` on a single server, the store waits for the replicas once per batch of up to
+    /// 64 keys. On a cluster, it waits for each key in turn.
     #[must_use]
     pub fn wait(self, replicas: u32, timeout: Duration, on_under_replicated: OnUnderReplicated) -> Self {
         Self {

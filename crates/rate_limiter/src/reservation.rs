@@ -16,7 +16,7 @@ pub use on_store::AsyncReservation;
 /// A guard for tokens that you have taken. Dropping it refunds them, unless you [commit](Reservation::commit)
 /// it first.
 ///
-/// Use it for work that may not happen, or whose cost is known only afterwards:
+/// Use it for work that may not happen, or whose cost is known only once it has finished:
 ///
 /// ```
 /// use rate_limiter::{Limit, Memory, RateLimiter};

@@ -33,8 +33,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     fn take(&self, state: &mut Self::State, now: u64, cost: u32) -> Decision;
 
     /// Like [`take`](Rule::take), but works on a [packed](State::pack) state. Returns the new state and the
-    /// decision. Returns `None` if the new state cannot be packed, or if the old one
-    /// [lies in the future](Rule::is_ahead).
+    /// decision. Returns `None` if the new state cannot be packed, or if `word` is
+    /// [ahead of the clock](Rule::is_ahead).
     #[inline(always)]
     fn take_packed(&self, word: u64, now: u64, cost: u32) -> Option<(u64, Decision)> {
         take_unpacked(self, word, now, cost)
@@ -58,17 +58,20 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// Refunds `cost` tokens that were taken at `taken_at`, except for those that have already refilled.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
-    /// Corrects a state that was written before the clock was set back to `now`. Otherwise the key would stay
-    /// restricted until the clock has caught up.
+    /// Repairs `state` after the clock has jumped back to `now`. Without this repair, the key would stay
+    /// throttled until the clock reached its earlier value again.
     #[doc(alias = "repair")]
     fn mend(&self, state: &mut Self::State, now: u64);
 
-    /// Returns whether a [packed](State::pack) state lies further in the future than is possible at `now`.
-    /// There are three possible causes: another thread read the clock later but wrote first, the clock was
-    /// set back, or the quota has changed.
+    /// Returns whether a [packed](State::pack) state is ahead of the clock, meaning that it holds a later time
+    /// than this rule could have written by `now`. There are three possible causes:
     ///
-    /// A rule cannot distinguish these, so its packed methods return `None`. A store that changes packed
-    /// states without a lock then reads the clock again, and calls [`take`](Rule::take).
+    /// - Another thread read the clock after this one, but wrote its state first.
+    /// - The clock was set back.
+    /// - The quota has changed.
+    ///
+    /// A rule cannot tell these causes apart, so `take_packed` and `allow_packed` return `None`. A lock-free
+    /// store then reads the clock again, and calls [`take`](Rule::take).
     #[inline(always)]
     fn is_ahead(&self, word: u64, now: u64) -> bool {
         let _ = (word, now);

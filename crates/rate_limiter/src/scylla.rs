@@ -139,9 +139,9 @@ impl CqlStore {
 
 impl CqlBuilder {
     /// Makes decisions within the contacted node's datacentre, using `LOCAL_SERIAL` and `LOCAL_QUORUM`. This
-    /// saves the round trips to other datacentres, but they receive the state later, so a key that is used in
-    /// several at the same time may get the whole quota in each. To pin a process to one datacentre, add
-    /// `datacenter=` to the URL.
+    /// saves the round trips to other datacentres. However, those datacentres receive the state with a delay,
+    /// so a key that is used in several datacentres at the same time may get the whole quota in each of them.
+    /// To pin a process to one datacentre, add `datacenter=` to the URL.
     #[must_use]
     pub fn local(self) -> Self {
         Self {

@@ -38,14 +38,14 @@ pub struct SlidingWindowCounter {
 /// The state of one key under a sliding window counter: how many tokens it took in the last two windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterState {
-    /// The time at which the later window ends, in microseconds on the store's clock.
+    /// The time at which the key's most recent window ends, in microseconds on the store's clock.
     pub end: u64,
-    /// The number of tokens taken in the earlier window.
+    /// The number of tokens taken in the window before the key's most recent one.
     pub before: u32,
-    /// The number of tokens taken in the later window.
+    /// The number of tokens taken in the key's most recent window, which ends at `end`.
     pub taken: u32,
-    /// The base-2 logarithm of the period in microseconds, rounded up. The state must be kept for one more
-    /// period after `end`, and this field stores an upper bound on that period in a few bits.
+    /// A compact upper bound on the period: the base-2 logarithm of its length in microseconds, rounded up. It
+    /// determines when the state can be evicted, because the state is needed for one more period after `end`.
     pub period_log2: u8,
 }
 
@@ -55,8 +55,8 @@ const MAX_EXACT: u64 = 1 << 53;
 impl SlidingWindowCounter {
     /// Creates the rule that enforces `quota`.
     ///
-    /// If `tokens * period` (in microseconds) is too large to stay below 2^53, time is counted in coarser
-    /// steps. This changes the period by at most 1 ppm.
+    /// If `tokens * period` (in microseconds) exceeds 2^53, the rule measures time in steps longer than a
+    /// microsecond. This changes the period by at most 1 ppm.
     ///
     /// # Errors
     ///

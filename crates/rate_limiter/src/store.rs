@@ -58,8 +58,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// layer and `remaining` use this. It has the same cancel safety as `ask`.
     ///
     /// A store may fill `parts` with one entry per part, in order, or with a single entry for all parts
-    /// together. A peek does not subtract its cost from the entries. A part that denied the request may
-    /// report any number below the cost. The default implementation leaves `parts` empty.
+    /// together. For a [`Request::Peek`], the entries hold the tokens left without subtracting the request's
+    /// cost. If a part denied the request, its entry may hold any number below the cost. The default
+    /// implementation leaves `parts` empty.
     ///
     /// # Errors
     ///
@@ -336,7 +337,7 @@ impl Decided {
 /// The tokens left in one quota (part) of a limit. See [`Store::ask_by_part`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remaining {
-    /// How many further requests of cost 1 this part would allow now.
+    /// How many further requests of cost 1 this quota would allow now.
     pub tokens: u64,
     /// For a window algorithm, the time until the tokens that were taken no longer count against the quota.
     pub reset_after: Duration,

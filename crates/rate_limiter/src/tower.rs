@@ -141,20 +141,20 @@ pub const DRAFT: &str = "draft-ietf-httpapi-ratelimit-headers-11";
 /// What happens to a request that has no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnNoKey {
-    /// Reject it with 403, so that clients cannot avoid the limit by omitting the key.
+    /// Reject the request with 403, so that clients cannot avoid the limit by omitting the key.
     #[default]
     Refuse,
-    /// Let it through without counting it.
+    /// Let the request through without counting it against any quota.
     Pass,
 }
 
 /// What happens to a request if the store fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnStoreError {
-    /// Let it through, because a limit should protect a service, not bring it down.
+    /// Let the request through, so that an outage of the limiter's store does not take your service down.
     #[default]
     Allow,
-    /// Reject it with 503. There is no `Retry-After`, because the length of the outage is unknown.
+    /// Reject the request with 503. There is no `Retry-After`, because the length of the outage is unknown.
     Deny,
 }
 
@@ -171,11 +171,11 @@ impl OnStoreError {
 /// Which responses get the `RateLimit-Policy` and `RateLimit` headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SendFields {
-    /// The responses to both allowed and rejected requests.
+    /// Send the `RateLimit` headers in the responses to both allowed and rejected requests.
     #[default]
     Always,
-    /// Only the responses to requests that the layer rejects. This is faster, because writing the two headers
-    /// takes several times as long as everything else that the layer does.
+    /// Send the `RateLimit` headers only when the layer rejects a request. This is faster, because writing the
+    /// two headers takes several times as long as everything else that the layer does.
     WhenRefused,
 }
 

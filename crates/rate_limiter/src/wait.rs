@@ -42,8 +42,8 @@ impl<S: Store> RateLimiter<S> {
     /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
     /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
-    /// While tokens are plentiful, requests go to the store concurrently, and those in flight may be served
-    /// in any order.
+    /// While the key has plenty of tokens left, concurrent calls are sent to the store in parallel, and the
+    /// store may serve them in any order.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///

@@ -127,7 +127,8 @@ impl<S: Store> Under<'_, S> {
         async move { plans::refund(&self.limiter.store, key.as_ref(), self.limit, cost, taken_at).await }
     }
 
-    /// Clears the usage of `key` under this plan, and under all other plans with the same `counted` name.
+    /// Clears the usage of `key` under this plan, and under all other plans that
+    /// [count the same resource](crate::Plan::counting).
     ///
     /// # Errors
     ///
@@ -243,8 +244,8 @@ impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
         Ok(Balance::new(self.limit, peek, &store.remaining(key, stored)))
     }
 
-    /// Clears the usage of `key` under this plan, and under all other plans with the same `counted` name. This
-    /// call is synchronous.
+    /// Clears the usage of `key` under this plan, and under all other plans that
+    /// [count the same resource](crate::Plan::counting). This call is synchronous.
     ///
     /// # Errors
     ///

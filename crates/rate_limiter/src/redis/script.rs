@@ -350,7 +350,7 @@ pub enum Operation {
 /// # Errors
 ///
 /// [`Invalid`](crate::ErrorKind::Invalid) if the cost is zero, [`Config`](crate::ErrorKind::Config) if the
-/// limit cannot be counted exactly in Lua.
+/// limit's numbers are too large for Lua to compute with exactly.
 pub fn arguments(limit: &Limit, operation: Operation, now: Option<u64>) -> Result<Vec<u64>> {
     arguments_with_ids(limit, operation, now, iter::empty())
 }
@@ -489,8 +489,8 @@ pub(super) fn split_off_parts(reply: &[i64]) -> (&[i64], &[i64]) {
     reply.split_at(reply.len().min(response_len))
 }
 
-/// Parses the reply of a [script for many keys](Script::text_for_many). Returns one response per key, up to the
-/// first key that caused an error.
+/// Parses the reply of a [script for many keys](Script::text_for_many). Returns one response per key. If a key
+/// caused an error, the responses stop before that key.
 ///
 /// # Errors
 ///

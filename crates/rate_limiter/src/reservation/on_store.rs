@@ -12,7 +12,8 @@ use tokio::runtime::Handle;
 
 use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
 
-/// A guard for tokens that you have reserved in any store. Use it for work whose cost is known only afterwards.
+/// A guard for tokens that you have reserved in any store. Use it for work whose cost is known only once it has
+/// finished.
 ///
 /// Reserve the most that the work can cost, do the work, and commit what it used:
 ///
@@ -75,8 +76,8 @@ impl<S: Store + Clone> AsyncReservation<S> {
         }
     }
 
-    /// Returns the number of tokens that were taken. This is zero if the request was allowed only because of
-    /// shadow mode.
+    /// Returns the number of tokens that were taken. This is zero if the request was allowed only because the
+    /// limiter is in [shadow mode](crate::RateLimiter::shadow).
     #[must_use]
     pub const fn cost(&self) -> u32 {
         self.cost

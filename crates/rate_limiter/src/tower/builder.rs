@@ -49,8 +49,8 @@ impl<L: Limited, F> RateLimitBuilder<L, F> {
 
 impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     /// Sets the policy name that the `RateLimit` headers show for the default limiter. It must be 1 to 64
-    /// printable ASCII characters, and defaults to `default`. If the limit has several parts, each part's
-    /// rate is appended, as in `default-10/s`.
+    /// printable ASCII characters, and defaults to `default`. If the limit combines several quotas, each one is
+    /// listed under this name with its rate appended, as in `default-10/s`.
     pub fn policy(mut self, name: impl Into<String>) -> Self {
         if let Some((first, _)) = self.tiers.first_mut() {
             *first = name.into();
@@ -61,8 +61,9 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
     /// Adds a limiter for a tier of requests, such as those of paying customers. `name` is also its policy
     /// name in the headers.
     ///
-    /// Each tier has its own quota, algorithm and shadow mode. A key that changes its tier starts with a full
-    /// quota, unless the tiers share a store and their limits have the same [name](crate::Limit::named).
+    /// Each tier has its own quota, algorithm and [shadow mode](crate::RateLimiter::shadow). A key that moves
+    /// to another tier starts with a full quota, unless the tiers share a store and their limits have the same
+    /// [name](crate::Limit::named).
     pub fn tier(mut self, name: impl Into<String>, limiter: impl Into<Arc<L>>) -> Self {
         self.tiers.push((name.into(), limiter.into()));
         self
@@ -77,9 +78,10 @@ impl<L: Limited, F, R> RateLimitBuilder<L, F, R> {
         self.with_key(|inner| WithTier { inner, tier })
     }
 
-    /// Sets the function that returns the [`Plan`] for a request. Use it for limits that are known only at
-    /// run time, such as one per customer. The plan replaces the limiter's limit and policy name, but its
-    /// store and shadow mode still apply. If the function returns `None`, the limiter's own limit is used.
+    /// Sets the function that returns the [`Plan`] for a request. Use it for limits that are known only at run
+    /// time, such as one per customer. The plan replaces the limiter's limit and policy name, but the limiter's
+    /// store and [shadow mode](crate::RateLimiter::shadow) still apply. If the function returns `None`, the
+    /// limiter's own limit is used.
     ///
     /// If the plan is in a database, load it in an earlier layer, and pass it on as an extension of the
     /// request.

@@ -18,15 +18,15 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 /// Uses the client's IP address as the key. Forwarding headers are used only if they come from a proxy that you
 /// trust.
 ///
-/// It starts from the connection's peer address, which a client cannot forge. If that is a trusted proxy, it
-/// reads `X-Forwarded-For` from right to left, and takes the first address that is not a trusted proxy as the
-/// client. Entries further left came from the client, and are ignored. If an entry cannot be parsed, the
-/// proxy that passed it on counts as the client.
+/// The search for the client's address starts at the connection's peer address, which a client cannot forge. If
+/// the peer is a trusted proxy, `X-Forwarded-For` is read from right to left, and the first address that is not
+/// a trusted proxy is the client's. Entries further left came from the client, and are ignored. If an entry
+/// cannot be parsed, the proxy that passed it on counts as the client.
 ///
-/// An IPv6 client is identified by its /64 prefix, because one customer usually owns the whole prefix. An
-/// IPv4 address in IPv6 form is treated as IPv4, including NAT64 addresses with the prefix `64:ff9b::/96`.
-/// For an address in `64:ff9b:1::/48`, the block for local translators, all 128 bits are used. If your
-/// translator has another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
+/// An IPv6 client is identified by its /64 prefix, because one customer usually owns the whole prefix. An IPv4
+/// address in IPv6 form is treated as IPv4, including NAT64 addresses with the prefix `64:ff9b::/96`. For an
+/// address in `64:ff9b:1::/48`, the block for local NAT64 translators, all 128 bits identify the client. If
+/// your NAT64 translator uses another prefix, set [`ipv6_prefix`](Self::ipv6_prefix) to 128.
 ///
 /// ```
 /// use std::net::SocketAddr;
@@ -60,7 +60,8 @@ impl ClientIp {
     ///
     /// # Errors
     ///
-    /// [`Config`](crate::ErrorKind::Config) if a block cannot be parsed, or has bits set after its prefix.
+    /// [`Config`](crate::ErrorKind::Config) if a block cannot be parsed, or has host bits set, like
+    /// `10.0.0.1/8`.
     pub fn trusting(proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         let blocks = proxies.into_iter().map(|text| Cidr::parse(text.as_ref()));
         let trusted = blocks.collect::<Result<_, _>>();
@@ -164,9 +165,9 @@ impl ClientIp {
 
     /// Returns the peer address if the peer sent a forwarding header but is not a trusted proxy.
     ///
-    /// All clients behind an unlisted proxy share its address, and so one quota. Log this address to tell the
-    /// operator which proxy to list. [`RateLimitLayer`](super::RateLimitLayer) does so once, with the feature
-    /// `tracing`.
+    /// All clients behind an untrusted proxy appear to have the proxy's address, so they share one quota. Log
+    /// the returned address, so that the operator can add the proxy to [`trusting`](Self::trusting). With the
+    /// feature `tracing`, [`RateLimitLayer`](super::RateLimitLayer) logs it once.
     pub fn unlisted<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         // Returns `None` if the request has no such header.
         hops(request.headers(), self.field).next()?;

@@ -29,9 +29,9 @@ pub enum Denial<'a> {
         /// The largest cost that can ever be allowed.
         burst: u64,
     },
-    /// The request has no key, and [`OnNoKey::Refuse`](super::OnNoKey) applies.
+    /// The request has no key, and the layer is configured with [`OnNoKey::Refuse`](super::OnNoKey).
     NoKey,
-    /// The store failed, and [`OnStoreError::Deny`](super::OnStoreError) applies.
+    /// The store failed, and the layer is configured with [`OnStoreError::Deny`](super::OnStoreError).
     StoreFailed(&'a Error),
 }
 
@@ -57,8 +57,9 @@ pub trait OnDenied<B> {
     /// Returns the response for `denial`.
     fn respond(&self, denial: &Denial<'_>) -> Response<B>;
 
-    /// Returns the response to a request without a key, if the [`KeyFn`](super::KeyFn) gives a `reason` why the
-    /// key is missing. By default, this is the response to [`Denial::NoKey`].
+    /// Returns the response to a request that has no key. The layer calls this method only if
+    /// [`KeyFn::missing`](super::KeyFn::missing) returns a `reason`. The default implementation returns the
+    /// response for [`Denial::NoKey`].
     fn respond_without_key(&self, reason: &str) -> Response<B> {
         let _ = reason;
         self.respond(&Denial::NoKey)

@@ -21,7 +21,8 @@ const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuotaUnit {
-    /// The quota counts requests, whatever their cost. This is the default, so the parameter is omitted.
+    /// The quota counts requests, whatever their cost. This is the default, so the `RateLimit-Policy` header
+    /// omits the `qu` (quota unit) parameter.
     #[default]
     Requests,
     /// The quota counts bytes of content.

@@ -6,7 +6,7 @@ use http::Request;
 
 use super::Plan;
 
-/// Determines the key, the cost and the tier of a request.
+/// Determines the key, the cost and the [tier](super::RateLimitBuilder::tier) of a request.
 ///
 /// This is implemented for closures `Fn(&Request<B>) -> Option<K>`. To add a cost or a tier to a closure, use
 /// [`RateLimitBuilder::cost`](super::RateLimitBuilder::cost) and [`tier_by`](super::RateLimitBuilder::tier_by).
@@ -16,13 +16,16 @@ pub trait KeyFn<B> {
     /// The type of the keys.
     type Key;
 
-    /// Returns the key that `request` is charged to. If it returns `None`, [`OnNoKey`](super::OnNoKey)
-    /// applies.
+    /// Returns the key that `request` is charged to. If this returns `None`, the layer's
+    /// [`OnNoKey`](super::OnNoKey) setting decides what happens to the request.
     fn key(&self, request: &Request<B>) -> Option<Self::Key>;
 
-    /// Returns a hint that tells the operator which misconfiguration can cause a missing key. The layer logs it
-    /// as a warning the first time that it rejects a request without a key (feature `tracing`), and
-    /// [`ProblemJson`](super::ProblemJson) includes it in each such response.
+    /// Returns a message for the operator that explains which misconfiguration can leave a request without a
+    /// key.
+    ///
+    /// With the feature `tracing`, the layer logs the message as a warning the first time that it rejects a
+    /// request without a key. [`ProblemJson`](super::ProblemJson) includes the message in the response to every
+    /// such request.
     fn missing(&self) -> Option<&'static str> {
         None
     }
@@ -33,7 +36,8 @@ pub trait KeyFn<B> {
         1
     }
 
-    /// Returns the name of the request's tier. If there is no such tier, the default limiter is used.
+    /// Returns the name of the [tier](super::RateLimitBuilder::tier) whose limiter applies to the request. If
+    /// this returns `None` or an unknown name, the default limiter is used.
     fn tier(&self, request: &Request<B>) -> Option<&str> {
         let _ = request;
         None
