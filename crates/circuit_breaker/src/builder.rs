@@ -69,7 +69,8 @@ struct SlowCallRule {
 
 /// Number of failures in a row that open a circuit if no rule is set.
 const DEFAULT_CONSECUTIVE: u32 = 5;
-/// The default number of calls that the window must hold before a rate can open the circuit.
+/// The default number of calls that the window must hold before the failure rate or slow-call rate can open the
+/// circuit.
 const DEFAULT_MIN_CALLS: u64 = 10;
 /// The maximum size of a count-based window, which takes 16 bytes per call.
 const MAX_WINDOW_CALLS: u64 = 1_000_000;
@@ -125,8 +126,9 @@ impl Builder {
         }
     }
 
-    /// Opens the circuit when at least this percentage of the calls in the window took longer than `longer_than`,
-    /// whether or not they failed. A slow probe reopens the circuit. This rule reads the clock twice per call.
+    /// Opens the circuit when at least this percentage of the calls in the window took longer than
+    /// `longer_than`, whether or not they failed. A slow trial call (probe) reopens the circuit. With this
+    /// rule, the breaker reads the clock twice per call.
     pub fn slow_calls(self, longer_than: Duration, percent: u32) -> Self {
         Self {
             slow_calls: Some(SlowCallRule { longer_than, percent }),
@@ -134,7 +136,8 @@ impl Builder {
         }
     }
 
-    /// Computes rates over a window of the last `calls` calls. The default is 100, and the maximum is 1,000,000.
+    /// Computes the failure and slow-call rates over a window of the last `calls` calls. The default is 100,
+    /// and the maximum is 1,000,000.
     pub fn over_calls(self, calls: u64) -> Self {
         Self {
             window_size: WindowSize::Calls(calls),
@@ -142,10 +145,10 @@ impl Builder {
         }
     }
 
-    /// Computes rates over a time window instead of a fixed number of calls.
+    /// Computes the failure and slow-call rates over a time window instead of a fixed number of calls.
     ///
-    /// The window slides in steps of a tenth of its length, and that length is rounded up to a multiple of 10 µs. A
-    /// time window reads the clock once per call.
+    /// The length of the window is rounded up to a multiple of 10 µs, and the window slides in steps of a tenth
+    /// of its length. With a time window, the breaker reads the clock once per call.
     pub fn over_time(self, window: Duration) -> Self {
         Self {
             window_size: WindowSize::time(window),
@@ -153,8 +156,8 @@ impl Builder {
         }
     }
 
-    /// Sets how many calls the window must hold before a rate can open the circuit. The default is 10, or the size
-    /// of the window if that is smaller.
+    /// Sets how many calls the window must hold before the failure rate or slow-call rate can open the circuit.
+    /// The default is 10, or the size of the window if that is smaller.
     pub fn min_calls(self, calls: u64) -> Self {
         Self {
             min_calls: Some(calls),
@@ -162,7 +165,8 @@ impl Builder {
         }
     }
 
-    /// Sets the open interval: how long the circuit stays open before it lets a probe through. The default is 30 s.
+    /// Sets the open interval: how long the circuit stays open before it lets a trial call (probe) through. The
+    /// default is 30 s.
     pub fn open_for(self, interval: Duration) -> Self {
         Self {
             open_for: interval,
@@ -170,10 +174,10 @@ impl Builder {
         }
     }
 
-    /// Enables exponential backoff of the open interval, up to this maximum.
+    /// Enables exponential backoff of the [open interval](Self::open_for), up to this maximum.
     ///
-    /// The interval doubles each time a probe fails. It also doubles if the circuit reopens after being closed for
-    /// less time than the previous interval.
+    /// The interval doubles each time a trial call (probe) fails. It also doubles if the circuit reopens soon
+    /// after closing, that is, if it stayed closed for less time than the previous open interval.
     pub fn open_at_most(self, interval: Duration) -> Self {
         Self {
             open_at_most: Some(interval),
@@ -181,8 +185,8 @@ impl Builder {
         }
     }
 
-    /// Shortens each open interval by a random amount of up to this percentage (0 to 100), so that processes do not
-    /// all probe at the same time.
+    /// Shortens each [open interval](Self::open_for) by a random amount of up to this percentage (0 to 100), so
+    /// that processes do not all send their trial calls at the same time.
     pub fn jitter_percent(self, percent: u32) -> Self {
         Self {
             jitter_percent: percent,
@@ -190,14 +194,14 @@ impl Builder {
         }
     }
 
-    /// Sets how many concurrent probes a half-open circuit allows. The default is 1. The circuit closes once all of
-    /// them succeed, and reopens on the first failure.
+    /// Sets how many concurrent trial calls (probes) a half-open circuit allows. The default is 1. The circuit
+    /// closes once all of them succeed, and reopens on the first failure.
     pub fn probes(self, probes: u32) -> Self {
         Self { probes, ..self }
     }
 
-    /// Sets how long a probe may run before another call takes its place. The result of a replaced probe is
-    /// ignored. The default is the initial open interval.
+    /// Sets how long a trial call (probe) may run before another call takes its place. The result of a replaced
+    /// probe is ignored. The default is the value of [`open_for`](Self::open_for).
     pub fn probe_lease(self, lease: Duration) -> Self {
         Self {
             probe_lease: Some(lease),

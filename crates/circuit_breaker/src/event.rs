@@ -51,15 +51,17 @@ pub enum Cause {
     FailureRate(Counts),
     /// Too many of the calls in the window were slow.
     SlowCalls(Counts),
-    /// The open interval has elapsed, so a call went through as a probe.
+    /// The [open interval](crate::Builder::open_for) has elapsed, so the circuit let a trial call (probe)
+    /// through.
     IntervalOver,
-    /// The probes did not finish within the `probe_lease` time, so new calls replace them.
+    /// The trial calls (probes) did not finish within [`probe_lease`](crate::Builder::probe_lease), so the
+    /// circuit lets new calls through in their place.
     LeaseOver,
-    /// A probe failed.
+    /// A trial call (probe) failed, so the circuit opened again.
     ProbeFailed,
-    /// The required number of probes succeeded.
+    /// The required number of trial calls (probes) succeeded, so the circuit closed.
     ProbesPassed,
-    /// The ramp-up is over, and all calls go through again.
+    /// The [gradual ramp-up](crate::Builder::ramp_up) of traffic is over, and all calls go through again.
     RampedUp,
     /// You called [`reset`](crate::CircuitBreaker::reset) or [`set_mode`](crate::CircuitBreaker::set_mode).
     ByHand,
@@ -95,11 +97,13 @@ pub struct Event {
     pub number: u64,
     /// The time of the change, according to the circuit's clock.
     pub at: Time,
-    /// The new [`epoch`](crate::CircuitBreaker::epoch).
+    /// The circuit's new [`epoch`](crate::CircuitBreaker::epoch), a number that increases with each state
+    /// change.
     pub epoch: u64,
     /// The previous state.
     pub from: State,
-    /// The new state. This can equal `from`, for example when a probe is replaced or the ramp-up finishes.
+    /// The new state. This can equal `from`, for example when a trial call (probe) times out and is replaced,
+    /// or when the [ramp-up](crate::Builder::ramp_up) finishes.
     pub to: State,
     /// The current mode.
     pub mode: Mode,

@@ -30,28 +30,33 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FleetRules {
-    /// How many processes must vote to open the circuit. If this is more than one, a single process with a bad
-    /// network connection cannot open it for the others.
+    /// How many processes must vote before the shared circuit opens. A process votes when its own circuit
+    /// opens. If you require more than one vote, a single process with a bad network connection cannot open the
+    /// circuit for the others.
     pub processes: u32,
-    /// How long a vote is valid, in microseconds.
+    /// How long a process's vote to open the circuit stays valid, in microseconds.
     #[doc(alias = "vote_ttl")]
     pub memory: u64,
-    /// The initial open interval, in microseconds.
+    /// How long the circuit stays open before it allows a trial call, in microseconds. Backoff can increase
+    /// this interval up to `open_most`.
     pub open: u64,
-    /// The maximum open interval, in microseconds. After each failed recovery, the interval doubles up to this
-    /// limit.
+    /// The maximum time that the circuit stays open, in microseconds. The open interval doubles, up to this
+    /// limit, each time a trial call fails or the circuit reopens soon after closing.
     #[doc(alias = "max_open")]
     pub open_most: u64,
-    /// The number of concurrent probes across the whole fleet. All of them must succeed to close the circuit.
+    /// The number of concurrent trial calls (probes) across all processes. All of them must succeed to close
+    /// the circuit.
     pub probes: u32,
-    /// How long a probe may run before it is replaced, in microseconds.
+    /// How long a trial call (probe) may run before another call may take its place, in microseconds.
     pub lease: u64,
 }
 
 impl FleetRules {
-    /// Creates rules that open the circuit for `open_for` once `processes` processes have voted for it, and then
-    /// allow one probe. Votes and the probe's lease also last for `open_for`. An argument of zero is raised to the
-    /// smallest valid value.
+    /// Creates rules that open the circuit for `open_for` once `processes` processes have voted to open it.
+    /// After that time, one trial call (probe) is allowed.
+    ///
+    /// A vote stays valid for `open_for`, and a probe may run for `open_for` before another call takes its
+    /// place. An argument of zero is raised to the smallest valid value.
     #[must_use]
     pub fn new(processes: u32, open_for: Duration) -> Self {
         let open = micros(open_for).max(1);
@@ -65,7 +70,7 @@ impl FleetRules {
         }
     }
 
-    /// Sets how long a vote is valid.
+    /// Sets how long a process's vote to open the circuit stays valid.
     #[must_use]
     pub fn vote_ttl(self, length: Duration) -> Self {
         Self {
@@ -74,7 +79,8 @@ impl FleetRules {
         }
     }
 
-    /// Enables exponential backoff: the open interval doubles after each failed recovery, up to this maximum.
+    /// Enables exponential backoff: the time that the circuit stays open doubles, up to `interval`, each time a
+    /// trial call fails or the circuit reopens soon after closing.
     #[must_use]
     pub fn open_at_most(self, interval: Duration) -> Self {
         Self {
@@ -83,7 +89,8 @@ impl FleetRules {
         }
     }
 
-    /// Sets the number of concurrent probes across the fleet, and how long each may run before it is replaced.
+    /// Sets the number of concurrent trial calls (probes) across all processes. `lease` is how long a probe may
+    /// run before another call may take its place.
     #[must_use]
     pub fn probes(self, probes: u32, lease: Duration) -> Self {
         Self {
@@ -110,7 +117,7 @@ impl FleetRules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SyncRequest {
-    /// Reads the state.
+    /// Reads the state of the shared circuit without changing it.
     #[doc(alias = "Read")]
     Look,
     /// Votes to open the circuit, because this process's own calls are failing.
@@ -118,9 +125,9 @@ pub enum SyncRequest {
         /// The latest [`SharedState::epoch`] that the process has seen. A vote for an earlier epoch is ignored.
         epoch: u64,
     },
-    /// Requests permission to make a call as a probe.
+    /// Requests permission to make a trial call (probe), which tests whether the service has recovered.
     Probe,
-    /// Reports the outcome of this process's probe.
+    /// Reports the outcome of this process's trial call (probe).
     Ended {
         /// The [`SharedState::epoch`] in which the probe started.
         epoch: u64,
@@ -129,17 +136,19 @@ pub enum SyncRequest {
     },
 }
 
-/// The state of the fleet's circuit after a request.
+/// The state of a shared circuit, as the store returns it in response to a [`SyncRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SharedState {
     /// The state that applies to all processes.
     pub state: State,
-    /// Identifies the current state. It changes with every state change.
+    /// A version number for the state, which changes with every state change. The store uses it to ignore
+    /// outdated votes and probe results.
     pub epoch: u64,
-    /// Whether the process may make the probe that it requested.
+    /// Whether the store granted a [`SyncRequest::Probe`], so that this process may make a trial call.
     pub is_probe: bool,
-    /// The microseconds left in the open interval or the probe lease, or 0 if the circuit is closed.
+    /// The time left, in microseconds, until an open circuit allows a trial call, or until the trial calls of a
+    /// half-open circuit time out. This is 0 if the circuit is closed.
     #[doc(alias = "remaining")]
     pub rest: u64,
 }

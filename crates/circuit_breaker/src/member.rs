@@ -27,9 +27,9 @@ use state::{Instruction, MemberState};
 
 /// Shares a circuit with other processes, which together form a *fleet*.
 ///
-/// Each process tracks its own calls, and votes to open the shared circuit when its own circuit opens. Once as many
-/// processes have voted as the [`FleetRules`] require, the circuit opens for all of them. After the open interval,
-/// one process probes on behalf of the fleet.
+/// Each process tracks its own calls, and votes to open the shared circuit when its own circuit opens. Once as
+/// many processes have voted as the [`FleetRules`] require, the circuit opens for all of them. After the open
+/// interval, one process makes a trial call (probe) on behalf of the fleet.
 ///
 /// Calls never wait for the store. A background task reports local state changes, and polls the shared state five
 /// times per second while there is traffic. If the store is down, each circuit works on its own.

@@ -59,31 +59,33 @@ impl Outcome {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
-    /// Count it as a failure. If the service hangs and callers time out, dropped calls are the only sign of the
-    /// outage.
+    /// Count the dropped call as a failure. If the service hangs and callers time out, dropped calls are the
+    /// only sign of the outage.
     #[default]
     Failure,
-    /// Count it as a failure if it ran longer than the [`Builder::slow_calls`](crate::Builder::slow_calls)
-    /// threshold, and ignore it otherwise.
+    /// Count the dropped call as a failure if it ran longer than the
+    /// [`Builder::slow_calls`](crate::Builder::slow_calls) threshold, and ignore it otherwise.
     FailureIfSlow,
-    /// Ignore it.
+    /// Count the dropped call as neither a success nor a failure.
     Ignored,
 }
 
 /// The error returned when the circuit rejects a call. It tells you when to retry.
 ///
-/// Its [source](Error::source) is a [`RetryAfter`]. If a stream, saga or reactor handler returns this error, it
-/// is therefore retried after that delay, without using up an attempt. A saga also treats the call as
-/// [not sent](backends::HandlerError::not_sent), so it does not compensate for it.
+/// Its [source](Error::source) is a [`RetryAfter`] that holds the retry delay. If a stream, saga or reactor
+/// handler returns this error, the handler is retried after that delay, without using up an attempt. A saga
+/// also treats the rejected call as [not sent](backends::HandlerError::not_sent), and does not run a
+/// compensation for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
-    /// The state of the circuit when it rejected the call. A half-open circuit rejects calls if it is already
-    /// running all its probes, and a closed one rejects some calls while it ramps up.
+    /// The state of the circuit when it rejected the call. A half-open circuit rejects calls if the maximum
+    /// number of trial calls (probes) is already running. A closed circuit rejects some calls while it
+    /// [restores traffic gradually](crate::Builder::ramp_up).
     pub state: State,
-    /// How long to wait before you retry. If the circuit is half-open or ramping up, an earlier call may also get
-    /// through. If it was forced open, there is no way to know how long that will last, so this is its usual open
-    /// interval.
+    /// How long to wait before you retry. If the circuit is half-open or [ramping up](crate::Builder::ramp_up),
+    /// a retry may get through sooner. A circuit that was forced open has no known closing time, so it reports
+    /// its usual [open interval](crate::Builder::open_for).
     pub retry_after: Duration,
     /// A copy of `retry_after`, because a source is borrowed from its error.
     delay: RetryAfter,

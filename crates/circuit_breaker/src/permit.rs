@@ -60,7 +60,7 @@ impl<'a, C: Clock> Permit<'a, C> {
         self.record(Outcome::Failure);
     }
 
-    /// Returns whether this call is a probe, whose outcome decides whether the circuit closes.
+    /// Returns whether this call is a probe: a trial call whose outcome decides whether the circuit closes.
     #[must_use]
     pub fn is_probe(&self) -> bool {
         self.ticket.is_some_and(|ticket| ticket.is_probe())
@@ -132,7 +132,7 @@ impl<C: Clock> OwnedPermit<C> {
         }
     }
 
-    /// Returns whether this call is a probe, whose outcome decides whether the circuit closes.
+    /// Returns whether this call is a probe: a trial call whose outcome decides whether the circuit closes.
     #[must_use]
     pub fn is_probe(&self) -> bool {
         self.ticket.is_some_and(|ticket| ticket.is_probe())

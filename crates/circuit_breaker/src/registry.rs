@@ -66,7 +66,8 @@ impl<K> Registry<K> {
 }
 
 impl<K, C> Registry<K, C> {
-    /// Creates a registry whose clock is part of its type. For tests, prefer [`Builder::clock`].
+    /// Like [`new`](Registry::new), but the circuits use `clock`, whose type becomes part of the type of the
+    /// registry. For tests, prefer [`Builder::clock`].
     ///
     /// # Errors
     ///
@@ -113,7 +114,8 @@ impl<K, C> Registry<K, C> {
         }
     }
 
-    /// Returns how many new circuits were not stored because the registry was full and found none to evict.
+    /// Returns how many new circuits were not stored because the registry was full and found no idle circuit to
+    /// evict.
     #[must_use]
     pub fn not_kept(&self) -> u64 {
         self.not_kept.load(Ordering::Relaxed)

@@ -24,7 +24,8 @@ pub enum State {
     Closed,
     /// Calls are rejected.
     Open,
-    /// Some calls go through as probes, which determine the next state.
+    /// A limited number of trial calls (probes) go through. Their outcomes decide whether the circuit closes or
+    /// opens again.
     HalfOpen,
 }
 

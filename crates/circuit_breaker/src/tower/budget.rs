@@ -27,8 +27,8 @@ struct Inner {
 const ONE_RETRY: u64 = 100;
 
 impl Budget {
-    /// Creates a budget that allows `percent` retries per 100 calls. Up to `reserve` unused retries can accumulate.
-    /// The reserve starts full, so that clients with little traffic can retry too.
+    /// Creates a budget that allows `percent` retries per 100 calls. Up to `reserve` unused retries can
+    /// accumulate. The budget starts with `reserve` retries, so that clients with little traffic can retry too.
     #[must_use]
     pub fn new(percent: u32, reserve: u32) -> Self {
         let max_balance = u64::from(reserve) * ONE_RETRY;

@@ -9,7 +9,7 @@ use crate::{CallError, Rejection};
 /// Determines what callers get while the circuit is open. `R` and `E` are the response and the error of the
 /// inner service.
 pub trait OnOpen<R, E> {
-    /// The error type of the guarded service.
+    /// The error type that callers get from the service with the circuit breaker.
     type Error;
 
     /// Returns the response or error for a rejected call.
@@ -19,7 +19,7 @@ pub trait OnOpen<R, E> {
     /// Returns an error if this policy reports rejections as errors.
     fn reject(&self, rejection: Rejection) -> Result<R, Self::Error>;
 
-    /// Converts an error from the inner service.
+    /// Converts an error from the inner service to the error type that callers get.
     fn failed(&self, error: E) -> Self::Error;
 }
 
