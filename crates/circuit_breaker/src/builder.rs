@@ -341,7 +341,7 @@ impl Builder {
         }
 
         if self.min_calls.is_some_and(|calls| calls > window_calls) {
-            return invalid("the window holds fewer calls than min_calls requires");
+            return invalid("the window (over_calls) must not hold fewer calls than min_calls");
         }
 
         if self.probes > MAX_PROBES {

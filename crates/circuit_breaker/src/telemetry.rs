@@ -160,7 +160,12 @@ fn call_counter(name: &str, outcome: &'static str) -> backends::telemetry::kit::
 #[cfg(feature = "fleet")]
 pub(crate) fn fleet_unreachable(circuit: &str, error: &backends::Error) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(name: "patterns.circuit_breaker.alone", circuit, %error, "a circuit cannot reach its fleet");
+    tracing::warn!(
+        name: "patterns.circuit_breaker.alone",
+        circuit,
+        %error,
+        "cannot reach the store of a shared circuit: this process uses only its local circuit"
+    );
     let _ = (circuit, error);
 }
 
