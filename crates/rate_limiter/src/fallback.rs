@@ -224,7 +224,7 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
         if let OnStoreError::Local { fraction } = self.on_error
             && !(fraction > 0.0 && fraction <= 1.0)
         {
-            let message = format!("the fraction is {fraction}; it must be above 0 and at most 1");
+            let message = format!("the local fraction must be above 0 and at most 1, but is {fraction}");
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
 
@@ -363,20 +363,29 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         if self.has_warned.swap(false, Ordering::Relaxed) {
             let deadline = self.deadline.current();
-            tracing::info!(?deadline, "the rate limit store has recovered and decides again");
+            tracing::info!(
+                ?deadline,
+                "the rate limit store has recovered: the local fallback ends, and the store decides again"
+            );
         }
     }
 
     /// Makes a call that is no decision, within the deadline. It does not probe a store that is down.
     async fn unless_down(&self, op: &'static str, call: impl Future<Output = Result<()>>) -> Result<()> {
         if self.next_attempt.load(Ordering::Relaxed) != 0 {
-            let message = "the store is down; the tokens will refill at the normal rate";
+            let message =
+                "the store is down, so the tokens were not restored; they will refill at the normal rate";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message));
         }
 
-        timeout(self.deadline.current(), call)
-            .await
-            .unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, BACKEND, op, "no response in time")))
+        timeout(self.deadline.current(), call).await.unwrap_or_else(|_| {
+            Err(Error::new(
+                ErrorKind::Timeout,
+                BACKEND,
+                op,
+                "the store did not respond within the deadline",
+            ))
+        })
     }
 
     /// Marks the store as down. Only a failed probe doubles the pause, because all requests that are in flight

@@ -72,7 +72,7 @@ impl Plan {
     /// ASCII characters.
     pub fn counting(counted: &str, name: impl Into<String>, limit: Limit) -> Result<Self> {
         if counted.is_empty() {
-            let message = r#"a plan needs a name for what it counts, such as "calls""#;
+            let message = r#"a plan must name the resource that it counts, such as "calls""#;
             return Err(Error::new(ErrorKind::Config, "any", "build", message));
         }
         Self::with_limit(name.into(), limit.counting(counted))

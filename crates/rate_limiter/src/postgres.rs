@@ -509,7 +509,7 @@ impl Inner {
             // missing privilege.
             #[cfg(feature = "tracing")]
             if let Err(error) = &deleted {
-                tracing::warn!(store = &*name, %error, "cannot delete the rows of idle keys");
+                tracing::warn!(store = &*name, %error, "failed to delete the rows of idle rate limit keys");
             }
             drop(deleted);
         });

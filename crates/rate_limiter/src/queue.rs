@@ -29,7 +29,7 @@ pub(crate) async fn submit<T>(
             ErrorKind::Overloaded,
             backend,
             "acquire",
-            "too many requests are queued",
+            "too many requests are waiting for the store; retry later",
         ));
     }
 
@@ -39,7 +39,7 @@ pub(crate) async fn submit<T>(
             ErrorKind::Unavailable,
             backend,
             "acquire",
-            "the runtime has shut down",
+            "the Tokio runtime shut down before the store responded; the tokens may have been taken",
         );
         Err(error.with_retry(Retry::Ambiguous))
     })

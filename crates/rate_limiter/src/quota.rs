@@ -269,14 +269,14 @@ pub enum QuotaError {
 impl fmt::Display for QuotaError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::ZeroTokens => "a quota of zero tokens denies everything; use at least 1",
-            Self::ZeroBurst => "a burst of zero denies everything; use at least 1",
-            Self::Period => "the period must be a whole number of microseconds, from 1us to 365day",
-            Self::TooFast => "the rate exceeds 1,000,000,000 tokens a second",
+            Self::ZeroTokens => "a quota of zero tokens would deny every request; use at least 1 token",
+            Self::ZeroBurst => "a burst of zero would deny every request; use a burst of at least 1",
+            Self::Period => "the period must be a whole number of microseconds, from 1 microsecond to 365 days",
+            Self::TooFast => "the rate must be at most 1,000,000,000 tokens per second",
             Self::Empty => "a limit needs at least one quota",
             Self::BurstInWindow => "a window algorithm cannot have a separate burst; leave the burst out",
             Self::Uncountable => {
-                "rate and burst together cannot be counted to within 1 ppm, or the burst takes over 146,000 years to refill; use a smaller burst or a simpler rate"
+                "the quota cannot be enforced to within one part per million, or its burst takes over 146,000 years to refill; use a smaller burst or a rounder rate"
             }
         })
     }
@@ -308,7 +308,7 @@ impl fmt::Display for ParseQuotaError {
         match self {
             Self::Malformed(text) => write!(
                 f,
-                "{text:?} is not a quota; write it like 100/s, 5/30s or '100/s burst 20' (us, ms, s, min, h, day); a limit may also be 1000/month or '1000/day fixed-window'"
+                "{text:?} is not a quota; write it like 100/s, 5/30s or '100/s burst 20' with one of the units us, ms, s, min, h or day (where a limit is expected, 1000/month and '1000/day fixed-window' also work)"
             ),
             Self::Ambiguous(readings) => f.write_str(readings),
             Self::Quota(error) => error.fmt(f),

@@ -407,7 +407,10 @@ impl RedisStore {
             // The caller is told to retry after the timeout of the wait.
             OnUnderReplicated::Deny => Ok(Response::denied(wait.timeout(), response.at)),
             OnUnderReplicated::Fail => {
-                let message = format!("only {replicas} of {} replicas acknowledged", wait.replicas());
+                let message = format!(
+                    "only {replicas} of {} replicas acknowledged the write",
+                    wait.replicas()
+                );
                 let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), "acquire", message);
                 Err(error.with_retry(Retry::Ambiguous))
             }

@@ -200,7 +200,7 @@ impl KeyLocks {
                     ErrorKind::Overloaded,
                     BACKEND,
                     "acquire",
-                    "too many requests are queued for the key",
+                    "timed out waiting for other requests on this key to finish; retry later",
                 )
             })
     }

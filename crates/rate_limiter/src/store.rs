@@ -409,7 +409,7 @@ fn cannot_reset(backend: &'static str) -> Error {
         ErrorKind::Unsupported,
         backend,
         "reset",
-        "this store cannot reset a key",
+        "this store does not support resetting a key",
     )
 }
 

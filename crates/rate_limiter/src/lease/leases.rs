@@ -551,7 +551,7 @@ fn source_failed(kind: ErrorKind) -> Error {
         kind,
         BACKEND,
         "acquire",
-        "the source of permits could not be reached",
+        "failed to lease a batch of tokens from the underlying store",
     )
     .with_retry(backends::Retry::Safe)
 }

@@ -72,7 +72,7 @@ fn runtime_shut_down() -> Error {
         ErrorKind::Unavailable,
         "redis",
         "acquire",
-        "the runtime has shut down",
+        "the Tokio runtime shut down before the store responded; the tokens may have been taken",
     )
     .with_retry(Retry::Ambiguous)
 }

@@ -421,7 +421,7 @@ fn push_part(arguments: &mut Vec<u64>, part: &Part) -> Result<()> {
 
     if !is_exact_in_lua {
         let message = format!(
-            "{} cannot be counted exactly in Lua: use fewer tokens",
+            "the quota {} is too large for the Redis script to count exactly; use fewer tokens",
             part.quota()
         );
         return Err(uncountable(message));

@@ -97,7 +97,7 @@ impl<S: Store + Clone> Drop for AsyncReservation<S> {
 
             #[cfg(feature = "tracing")]
             if let Err(error) = &refunded {
-                tracing::warn!(%error, tokens = cost, "cannot refund a dropped reservation");
+                tracing::warn!(%error, tokens = cost, "failed to refund the tokens of a dropped reservation");
             }
             drop(refunded);
         });
